@@ -47,7 +47,9 @@ def tag_devices(connection: Connection, server: ServerRecord, tags: Mapping[str,
 
 def _is_coming(connection: Connection, key: str) -> bool:
     """A volume names its server only when its task has succeeded."""
-    return bool(store.count_of(connection, TaskRecord, subject=key, kind="attach", state=TaskState.OPEN))
+    return any(
+        task.kind == "attach" for task in store.all_of(connection, TaskRecord, subject=key, state=TaskState.OPEN)
+    )
 
 
 def guest_devices(tags: Mapping[str, str], places: Mapping[str, Sequence[str]]) -> tuple[GuestDevice, ...]:

@@ -46,7 +46,7 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
         "uuid": guest.instance_id,
         "name": guest.name or guest.hostname,
         "hostname": guest.hostname,
-        "launch_index": 0,
+        "launch_index": guest.launch_index,
         "availability_zone": guest.zone,
         "project_id": guest.project,
         "devices": [_device(each) for each in guest.devices],

@@ -73,6 +73,7 @@ class Guest:
     name: str = field(default="", kw_only=True)
     project: str = field(default="", kw_only=True)
     zone: str = field(default="", kw_only=True)
+    launch_index: int = field(default=0, kw_only=True)
     devices: tuple[GuestDevice, ...] = field(default=(), kw_only=True)
     certificates: tuple[str, ...] = ()
     password: str = field(default="", repr=False)

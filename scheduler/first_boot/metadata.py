@@ -46,7 +46,7 @@ def _ec2_texts(guest: Guest, instance: Instance) -> dict[str, str]:
         "instance-id": ec2_id("i", guest.instance_id),
         "instance-type": instance.flavor,
         "ami-id": ec2_id("ami", instance.image_id),
-        "ami-launch-index": "0",
+        "ami-launch-index": str(guest.launch_index),
         "hostname": guest.hostname,
         "local-hostname": guest.hostname,
         "local-ipv4": ipv4,

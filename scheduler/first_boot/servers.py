@@ -169,7 +169,13 @@ def guest_of(
     name, zone = server.display_name or server.name, zone_label(_zone_of(connection, server))
     password = secrets.open_guest_password(record.sealed_password) if secrets else ""
     return replace(
-        guest, name=name, project=server.project, zone=zone, certificates=record.certificates, password=password
+        guest,
+        name=name,
+        project=server.project,
+        zone=zone,
+        certificates=record.certificates,
+        password=password,
+        launch_index=server.launch_index,
     )
 
 

@@ -23,9 +23,13 @@ from scheduler.lifecycle.operations import (
     TransactionContext,
     WrongStateForThis,
     check_name,
+    check_not_offloaded,
     check_own_root,
+    check_zone,
     idle_server,
+    power,
     ready_image,
+    submit_unshelve,
 )
 from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.lifecycle.task_data import ImageData, PowerData, RebuildData, ResizeData, ServerSize, StartData
@@ -61,6 +65,7 @@ def resize_server(
 ) -> Work:
     """To a flavor, a root disk size, or both. Without a size, the disk grows to the flavor's if that is larger."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
+    check_not_offloaded(server)
     if not flavor_name and not disk_bytes:
         raise RequestError("a resize needs a flavor or a disk size")
     wanted = _of_flavor(desk, server, flavor_name) if flavor_name else ServerSize()
@@ -71,11 +76,13 @@ def resize_server(
         wanted = replace(wanted, disk_bytes=disk_bytes)
     before = ServerSize(flavor=server.flavor, memory_mib=server.memory_mib, vcpus=server.vcpus, options=server.options)
     wanted = replace(wanted, resized_from=before if revertible and flavor_name else ServerSize())
-    return _submit(desk, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=or_hard))
+    data = ResizeData(start=_runs(server), wanted=wanted, or_hard=or_hard, from_host=server.host_id)
+    return _submit(desk, "resize", server, data)
 
 
 def _resized(desk: TransactionContext, name: str, project: str) -> ServerRecord:
     server = idle_server(desk, name, project, _ON_OR_OFF)
+    check_not_offloaded(server)
     if not server.resized_from:
         raise WrongStateForThis(f"server {server.name} has no resize that waits to be confirmed")
     return server
@@ -90,14 +97,34 @@ def revert_resize(desk: TransactionContext, name: str, project: str) -> Work:
     """Go back to the flavor before the last resize. The root disk cannot shrink."""
     server = _resized(desk, name, project)
     wanted = replace(ServerSize.of(server.resized_from), resized_from=ServerSize())
-    return _submit(desk, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=True))
+    return _submit(desk, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=True, reverts=True))
 
 
 def shelve_server(desk: TransactionContext, name: str, project: str) -> Work:
     """Stop it, and mark it as put away until its next start."""
     server = idle_server(desk, name, project)
+    check_not_offloaded(server)
     action = PowerAction.SHUT_DOWN if server.state is ServerState.ACTIVE else PowerAction.CUT
     return _submit(desk, "power", server, PowerData(action=action, or_hard=True, shelve=True))
+
+
+def offload_server(desk: TransactionContext, name: str, project: str) -> Work:
+    """Give back what a shelved server holds of its host."""
+    server = idle_server(desk, name, project, [ServerState.STOPPED])
+    if not server.shelved or server.is_offloaded:
+        problem = "is offloaded already" if server.is_offloaded else "is not shelved; shelve it first"
+        raise WrongStateForThis(f"server {server.name} {problem}")
+    return _submit(desk, "power", server, PowerData(action=PowerAction.CUT, shelve=True, offload=True))
+
+
+def unshelve_server(desk: TransactionContext, name: str, project: str, zone: str) -> Work:
+    """Start it. Only an offloaded one can get another zone."""
+    server = idle_server(desk, name, project, [ServerState.STOPPED], rescued_too=True)
+    if server.is_offloaded:
+        return server, submit_unshelve(desk, server, check_zone(desk, zone))
+    if zone:
+        raise WrongStateForThis(f"server {server.name} keeps its host unless it is offloaded; name no zone")
+    return power(desk, server.id, project, PowerAction.START)
 
 
 def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> ServerSize:
@@ -167,6 +194,7 @@ def rebuild_server(
 ) -> Work:
     """Give it a new root disk from an image; without a name, from the one that it was made from."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
+    check_not_offloaded(server)
     check_own_root(server, "a rebuild would erase it; create a new server")
     if store.find(desk.connection, RouterRecord, server.id) is not None:
         if first_boot.user_data:
@@ -194,6 +222,7 @@ def rebuild_server(
 def rescue_server(desk: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot) -> Work:
     """Boot it from an image, with its own disks attached. Its own user data does not run there: it might format them."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
+    check_not_offloaded(server)
     image = _image_for(desk, server, image_name)
     record = first_boot_with(desk.connection, server, first_boot, desk.secrets)
     user_data = record.user_data if first_boot.user_data else b""

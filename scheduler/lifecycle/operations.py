@@ -36,6 +36,7 @@ from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.lifecycle.task_data import (
+    UNSHELVE,
     AdoptData,
     BuildData,
     CaptureData,
@@ -43,7 +44,9 @@ from scheduler.lifecycle.task_data import (
     MoveData,
     NewSnapshotData,
     PowerData,
+    ResizeData,
     RevertData,
+    ServerSize,
     SnapshotData,
     VolumeAdoptData,
     power_action,
@@ -534,9 +537,23 @@ def power(
     server = idle_server(
         desk, name, project, sorted(POWER_STATES[action], key=lambda state: state.value), rescued_too=True
     )
+    if server.is_offloaded:
+        return server, submit_unshelve(desk, server, "")
     if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
         action = PowerAction.UNPAUSE
     return server, desk.submit("power", server.id, server.project, **PowerData(action=action, or_hard=or_hard))
+
+
+def submit_unshelve(desk: TransactionContext, server: ServerRecord, zone: str) -> TaskRecord:
+    """Have an offloaded server placed and started. See `scheduler.lifecycle.offloading`."""
+    data = ResizeData(start=True, wanted=ServerSize(flavor=server.flavor), action=UNSHELVE, to_zone=zone)
+    return desk.submit("resize", server.id, server.project, **data)
+
+
+def check_not_offloaded(server: ServerRecord) -> None:
+    """WrongStateForThis, for work that needs the server's host."""
+    if server.is_offloaded:
+        raise WrongStateForThis(f"server {server.name} is offloaded; unshelve or start it first")
 
 
 def set_server(
@@ -664,7 +681,9 @@ def migrate_server(
         raise RequestError(f"server {server.name} is on that host already")
     zone = check_zone(desk, to_zone)
     _check_moves_alone(desk, server)
-    return server, desk.submit("migrate", server.id, server.project, **MoveData(to_hosts=tuple(to_hosts), to_zone=zone))
+    runs = server.state is ServerState.ACTIVE
+    data = MoveData(to_hosts=tuple(to_hosts), to_zone=zone, from_host=server.host_id, live=runs)
+    return server, desk.submit("migrate", server.id, server.project, **data)
 
 
 def _check_moves_alone(desk: TransactionContext, server: ServerRecord) -> None:
@@ -705,6 +724,7 @@ def snapshot_of(desk: TransactionContext, server_id: str, name: str) -> Snapshot
 def revert_server(desk: TransactionContext, name: str, project: str, snapshot: str) -> tuple[ServerRecord, TaskRecord]:
     """Bring its disks back to the snapshot; it runs again afterwards if it runs now."""
     server = idle_server(desk, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
+    check_not_offloaded(server)
     found = snapshot_of(desk, server.id, snapshot)
     if found.pool_id != server.pool_id:
         raise RequestError(f"snapshot {found.name} was left behind in another pool when the server moved")

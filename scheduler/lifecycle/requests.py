@@ -86,11 +86,12 @@ def move_request_of(
     copy_disks: bool = True,
     here: Zone | None = None,
     any_zone: bool = False,
+    whole: bool = False,
 ) -> ServerRequest:
     """A server that is somewhere and is to be elsewhere. `volumes`: those attached, each with the SR that it lies on.
 
     It stays in the zone that it was asked to be in, unless another host or zone is named, or `any_zone` is given, or it has
-    left that zone already: `here` is where it is.
+    left that zone already: `here` is where it is. An offloaded server asks for no memory and no vCPUs, unless `whole`.
     """
     own = [
         Disk(
@@ -116,7 +117,7 @@ def move_request_of(
         for volume, sr_id in volumes.values()
     ]
     away_from = {*excluded, *((held.host.host_id,) if held.host is not None else ())}
-    return _request(
+    request = _request(
         server,
         (*own, *there),
         group,
@@ -124,6 +125,9 @@ def move_request_of(
         hosts=frozenset(to_hosts),
         zone=to_zone or (None if any_zone or to_hosts or parse_zone(server.zone) != here else here),
     )
+    if held.is_empty and not whole:
+        return replace(request, flavor=Flavor(server.flavor, 0, 0, is_empty=True))
+    return request
 
 
 def volume_request_of(

@@ -197,7 +197,7 @@ def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
     return ServerSummary(
         record,
         zone=own_zone or (record.zone if region is None else zone_name((region, zone))),
-        host=host or "",
+        host="" if record.is_offloaded else host or "",
         flavor_id=flavor_id or "",
         key_pairs=tuple(orjson.loads(key_pairs or "[]")),
         config_drive=key_pairs is not None or bool(allocated) or len(names) > 1,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from scheduler.drivers.checks import Finding
 from scheduler.drivers.hypervisor import PowerAction, PowerState
@@ -21,6 +21,7 @@ from scheduler.records.types import Firmware, ServerOptions, TaskData, TaskRecor
 
 CONVERTER.register_structure_hook(PowerAction, lambda name, _: PowerAction[name])
 CONVERTER.register_unstructure_hook(PowerAction, lambda action: action.name)
+UNSHELVE: Final = "unshelve"
 
 # ----------------------------------------------------------------------------------------------- shared by several kinds
 
@@ -99,6 +100,7 @@ class PowerData(StopData):
 
     action: PowerAction
     shelve: bool = False
+    offload: bool = False
 
 
 def power_action(task: TaskRecord) -> PowerAction | None:
@@ -125,6 +127,8 @@ class MoveData(TaskData):
     from_host: str = field(default="", metadata={"key": "from"})
     power: PowerState | None = None
     """The state in which the server has arrived."""
+    live: bool | None = None
+    """Whether the server ran when the move was asked for. Drains and earlier releases do not say."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -145,6 +149,15 @@ class ResizeData(StartData, StopData, MoveData):
     """`resize`. It gets `to_hosts` if the server has to move first."""
 
     wanted: ServerSize
+    reverts: bool = False
+    """It undoes the resize before it."""
+    action: str = ""
+    """`UNSHELVE` if it brings back an offloaded server. Lists of servers read this key, as of a `power` task."""
+
+    @property
+    def unshelves(self) -> bool:
+        """See `scheduler.lifecycle.offloading`."""
+        return self.action == UNSHELVE
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

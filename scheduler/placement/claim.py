@@ -85,6 +85,11 @@ class Claim:
         if self.membership is not None and self.host is None:
             raise RequestError(f"{self.owner}: only a server can be in a group")
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether it names a host and takes nothing of it: its server is offloaded."""
+        return self.host is not None and not self.host.vcpus
+
 
 @dataclass(frozen=True, slots=True)
 class Batch:

@@ -131,6 +131,7 @@ def _as_one(unit: Unit, away_from: frozenset[str]) -> ServerRequest:
             "together",
             sum(request.flavor.memory_mib for request in requests),
             sum(request.flavor.vcpus for request in requests),
+            is_empty=all(request.flavor.is_empty for request in requests),
         ),
         zone=min(zones, default=None),
         same_host_as=_outside(unit, [name for request in requests for name in request.same_host_as]),

@@ -51,7 +51,10 @@ def steps(inventory: Inventory, request: ServerRequest) -> Iterator[tuple[str, M
             yield reasons.GROUP, _only(inventory, only)
         if never:
             yield reasons.GROUP, ~_only(inventory, never)
-    yield reasons.MEMORY, inventory.memory_for_one_more() >= request.flavor.memory_mib
+    if request.flavor.is_empty:  # claims refuse only a host that is over its limit
+        yield reasons.MEMORY, inventory.memory_free >= 0
+    else:
+        yield reasons.MEMORY, inventory.memory_for_one_more() >= request.flavor.memory_mib
     yield reasons.VCPUS, inventory.vcpus_free >= request.flavor.vcpus
     if len(request.disks) > inventory.disks_on_any_host and not request.is_unit:
         yield reasons.DISK_COUNT, inventory.disks_max >= len(request.disks)

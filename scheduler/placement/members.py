@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from scheduler.placement.claim import Claim, Role
 from scheduler.placement.request import Policy, ServerRequest
@@ -22,6 +22,8 @@ class Member:
 
     held: str | None = None
     target: str | None = None
+    is_empty: bool = field(default=False, compare=False)
+    """See `Claim.is_empty`."""
 
     @property
     def host_ids(self) -> tuple[str, ...]:
@@ -41,7 +43,7 @@ class Members:
         self.servers: dict[str, Member] = {}
         self.groups: dict[str, dict[str, Member]] = {}
         self.count_by_host: Counter[str] = Counter()
-        """Servers that are on a host or moving to it."""
+        """Servers that are on a host or moving to it, without offloaded ones."""
 
     def copy(self) -> Members:
         """The same, to be changed by itself."""
@@ -77,7 +79,7 @@ class Members:
         self.servers.pop(server_id, None)
 
     def _count(self, server_id: str, step: int) -> None:
-        if member := self.servers.get(server_id):
+        if (member := self.servers.get(server_id)) and not member.is_empty:
             for host_id in member.host_ids:
                 self.count_by_host[host_id] += step
 
@@ -96,6 +98,8 @@ class Members:
                 if not present:
                     continue
                 member = members[claim.owner] = Member()
+            if present:
+                member.is_empty = claim.is_empty
             if claim.role is Role.HELD:
                 member.held = host_id
             else:

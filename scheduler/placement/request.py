@@ -86,8 +86,12 @@ class Flavor:
     required_traits: frozenset[str] = frozenset()
     forbidden_traits: frozenset[str] = frozenset()
     required_tags: frozenset[str] = frozenset()
+    is_empty: bool = False
+    """It has no memory and no vCPUs, as an offloaded server."""
 
     def __post_init__(self) -> None:
+        if self.is_empty and not self.memory_mib and not self.vcpus:
+            return
         if not 1 <= self.memory_mib <= MEMORY_MIB_MAX:
             raise RequestError(f"flavor {self.name}: memory of {self.memory_mib} MiB is outside 1..{MEMORY_MIB_MAX}")
         if not 1 <= self.vcpus <= VCPUS_MAX:

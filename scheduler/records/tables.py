@@ -174,6 +174,7 @@ SERVERS = Table(
     Column("reservation_id", _ID, nullable=False, server_default=""),
     Column("launch_index", Integer, nullable=False, server_default="0"),
     Column("shelved", Boolean, nullable=False, server_default=false()),
+    Column("offloaded", Boolean, nullable=False, server_default=false()),
     Column("device_tags", JSON, nullable=False, server_default="{}"),
     Column("device_places", JSON, nullable=False, server_default="{}"),
     Column("resized_from", JSON, nullable=False, server_default="{}"),

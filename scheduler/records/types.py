@@ -336,13 +336,15 @@ class ServerRecord:
     """`owner` or `admin`. Only administrators may change a locked server."""
     locked_reason: str = ""
     shelved: bool = False
-    """It was stopped to be put away. It keeps its claim."""
+    """It was stopped to be put away. It keeps its claim, unless it is `offloaded`."""
     resized_from: Mapping[str, Any] = field(default_factory=dict)
     """The fields that it had before a resize that is not confirmed yet."""
     updated_s: float = field(default=0.0, compare=False)
     """0 until its first change."""
     revision: int = field(default=0, compare=False)
     """Every UPDATE raises it, so that lists read only the servers that changed."""
+    offloaded: bool = field(default=False, kw_only=True)
+    """Its claim was emptied of memory and vCPUs. See `scheduler.lifecycle.offloading`, and ask `is_offloaded`."""
     device_tags: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     """By a NIC's MAC or a disk's id. See `scheduler.first_boot.devices`."""
     device_places: Mapping[str, Sequence[str]] = field(default_factory=dict, kw_only=True, compare=False)
@@ -358,6 +360,11 @@ class ServerRecord:
     def __post_init__(self) -> None:
         # The database passes JSON, and so do callers of released versions.
         object.__setattr__(self, "options", ServerOptions.of(self.options))
+
+    @property
+    def is_offloaded(self) -> bool:
+        """An earlier release, or another tool, may have started it since it was `offloaded`."""
+        return self.offloaded and self.shelved and self.state in (ServerState.STOPPED, ServerState.DELETING)
 
     @property
     def boots_from_volume(self) -> bool:

@@ -215,7 +215,9 @@ class EvacuateServer(InProject[ServerWork]):
             if recovery := recovery_of(desk.connection, pools, server):
                 raise WrongState(f"server {server.name} cannot restart elsewhere: {recovery.text}")
             to_hosts = (store.named(desk.connection, HostRecord, self.host).id,) if self.host else ()
-            data = MoveData(to_hosts=to_hosts, copy_disks=False)
+            if server.host_id in to_hosts:
+                raise RequestError(f"server {server.name} is on that host; name another one")
+            data = MoveData(to_hosts=to_hosts, copy_disks=False, from_host=server.host_id)
             return server, desk.submit("evacuate", server.id, server.project, **data)
 
         answer = await begin_work(context, work)

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from ringstead.api.compute import placing
 from ringstead.api.compute.creation import DISK_CONFIG, flavor_reference, server_notes
 from ringstead.api.compute.passwords import password_field, wanted_password
 from ringstead.api.compute.proxies.networks import add_floating_ip, remove_floating_ip
@@ -30,7 +31,6 @@ from scheduler.records.types import (
 )
 from scheduler.service import changes
 from scheduler.service.consoles import CreateConsoleToken, NoSerialPort, ShowConsoleLog
-from scheduler.service.fencing import EvacuateServer
 from scheduler.service.images import CaptureImage
 from scheduler.service.security_groups import ChangeServerGroups
 from scheduler.service.servers import (
@@ -41,6 +41,7 @@ from scheduler.service.servers import (
     SwitchServer,
 )
 from scheduler.service.service import InProject
+from scheduler.service.shelving import OffloadServer
 
 Action = Callable[[Call, ServerRecord, Fields], Awaitable[Response | None]]
 
@@ -105,15 +106,6 @@ async def _migrate(call: Call, server: ServerRecord, body: Fields) -> None:
         raise ApiError(403, "moving a server needs the role admin")
     host = body.only("host", "block_migration", disk_over_commit=False, force=False).text("host", "")
     await call.ask(MigrateServer(server.id, server.project, host))
-
-
-async def _evacuate(call: Call, server: ServerRecord, body: Fields) -> Response:
-    """Nova rebuilds a server with local disks from its image. That loses its data, so it is refused here."""
-    if not call.admin:
-        raise ApiError(403, "evacuating a server needs the role admin")
-    host = body.only("host", "onSharedStorage", force=False, adminPass="").text("host", "")
-    await call.ask(EvacuateServer(server.id, server.project, host))
-    return Response(status_code=200) if at_least(call, 14) else json_response({})
 
 
 async def _create_image(call: Call, server: ServerRecord, body: Fields) -> Response:
@@ -191,7 +183,8 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "resume": _power(PowerAction.RESUME),
     "reboot": _reboot,
     "shelve": _plain(changes.ShelveServer),
-    "unshelve": _power(PowerAction.START),
+    "shelveOffload": _plain(OffloadServer),
+    "unshelve": placing.unshelve,
     "resize": _resize,
     "confirmResize": _plain(changes.ConfirmResize, 204),
     "revertResize": _plain(changes.RevertResize),
@@ -200,7 +193,7 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "unrescue": _plain(changes.UnrescueServer),
     "migrate": _migrate,
     "os-migrateLive": _migrate,
-    "evacuate": _evacuate,
+    "evacuate": placing.evacuate,
     "createImage": _create_image,
     "lock": _lock,
     "unlock": _plain(partial(LockServer, locked=False)),
@@ -215,7 +208,6 @@ _ACTIONS: Final[Mapping[str, Action]] = {
 }
 _REFUSED: Final = {
     "changePassword": "a running guest's password can't be set from outside; give adminPass to a rebuild or rescue",
-    "shelveOffload": "a shelved server keeps its place; save an image and delete the server to free it",
     "createBackup": "use `ringstead backup create`",
     "os-resetState": "states follow the pool; `ringstead reconcile` repairs differences",
     **dict.fromkeys(("addFixedIp", "removeFixedIp"), "use the Network API"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ringstead.api.compute.device_tags import attachment_tag
 from ringstead.api.compute.servers import find_server
 from ringstead.api.compute.versions import PREFIX, offered, since
 from ringstead.api.core.call import Call, Json
@@ -27,8 +28,9 @@ routes = Routes(PREFIX + "/servers/{server}/os-volume_attachments")
 
 async def _view(call: Call, server: ServerRecord, volume_id: str) -> Json:
     volume = (await call.ask(ShowVolume(volume_id, server.project))).record
-    view = {"id": volume.id, "volumeId": volume.id, "serverId": server.id, "device": device_path(volume)}
-    return view | since(call, 70, tag=None) | since(call, 79, delete_on_termination=volume.delete_with_server)
+    view: Json = {"id": volume.id, "volumeId": volume.id, "serverId": server.id, "device": device_path(volume)}
+    view |= since(call, 70, tag=server.device_tags.get(volume.id))
+    return view | since(call, 79, delete_on_termination=volume.delete_with_server)
 
 
 async def _holder(call: Call) -> ServerRecord:
@@ -48,14 +50,16 @@ async def _list(call: Call) -> Json:
 async def _attach(call: Call) -> Json:
     """`device` is a wish in Nova, too; the answer has the one that the pool chose."""
     server, body = (await find_server(call)).record, await call.body("volumeAttachment")
-    body.only("volumeId", "device", *offered(call, body, delete_on_termination=79))
-    deleted = body.flag("delete_on_termination", False)
+    body.only("volumeId", "device", "tag", *offered(call, body, delete_on_termination=79))
+    deleted, tag = body.flag("delete_on_termination", False), attachment_tag(call, body)
     work = await ask_when_idle(
-        call, AttachVolume(body.text("volumeId"), server.project, server.id, delete_with_server=deleted, bring=True)
+        call,
+        AttachVolume(body.text("volumeId"), server.project, server.id, delete_with_server=deleted, bring=True, tag=tag),
     )
     await finish(call, work.task_id, server.project)
     return {
         "volumeAttachment": await _view(call, server, work.volume.record.id)
+        | since(call, 70, tag=tag or None)
         | since(call, 79, delete_on_termination=deleted)
     }
 

@@ -10,6 +10,7 @@ from typing import Final
 from starlette.responses import Response
 
 from old_imports import renamed_in
+from ringstead.api.compute.device_tags import disk_tag, nic_tag
 from ringstead.api.compute.passwords import password_field, wanted_password
 from ringstead.api.compute.versions import PREFIX, links, offered
 from ringstead.api.core.call import Call, Json, json_response
@@ -120,7 +121,7 @@ async def create_all(call: Call, servers: Sequence[NewServer], least: int) -> st
 def _new_server(call: Call, body: Fields) -> NewServer:
     if not body.text("name").strip():
         raise body.wrong("name", "must not be empty")
-    image, devices = _disks(call, body)
+    image, root_tag, devices = _disks(call, body)
     zone, _, host = wanted_zone(body).partition(":")
     boot, metadata = replace(first_boot(body), password=wanted_password(call, body)), body.text_map("metadata")
     asks_for_drive = bool(body.values.get("config_drive")) and body.flag("config_drive")
@@ -139,6 +140,7 @@ def _new_server(call: Call, body: Fields) -> NewServer:
         no_network=body.values.get("networks") == "none",
         security_groups=_security_groups(body),
         block_devices=devices,
+        root_tag=root_tag,
         description=body.text("description", ""),
         any_name=True,
     )
@@ -181,27 +183,27 @@ async def _check_buses(call: Call, body: Fields, zone: str) -> None:
             )
 
 
-def _disks(call: Call, body: Fields) -> tuple[str, list[BlockDevice]]:
-    """The image of the root disk, unless that is a volume, and the volumes."""
-    image, devices = body.text("imageRef", ""), []
+def _disks(call: Call, body: Fields) -> tuple[str, str, list[BlockDevice]]:
+    """The image and the tag of the root disk, unless that is a volume, and the volumes."""
+    image, root_tag, devices = body.text("imageRef", ""), "", []
     for entry in body.parts("block_device_mapping_v2"):
         known = ("source_type", "destination_type", "uuid", "boot_index", "volume_size", "delete_on_termination")
         # The pool chooses device names, as Nova's libvirt driver does.
-        entry.only(*known, "device_name", "disk_bus", *offered(call, entry, volume_type=67), device_type="disk")
+        entry.only(*known, "device_name", "disk_bus", "tag", *offered(call, entry, volume_type=67), device_type="disk")
         source = entry.choice("source_type", ("image", "volume", "snapshot", "blank"))
         boot = str(entry.values.get("boot_index")) == "0"
         default = "volume" if source in ("volume", "snapshot") else "local"
         if entry.choice("destination_type", ("volume", "local"), default) == "volume":
-            devices.append(_volume(entry, source, boot=boot))
+            devices.append(replace(_volume(entry, source, boot=boot), tag=disk_tag(call, entry)))
         elif source == "image" and boot and image in ("", entry.text("uuid")):
-            image = entry.text("uuid")
+            image, root_tag = entry.text("uuid"), disk_tag(call, entry)
         else:
             raise entry.wrong("destination_type", "local is only for the server's image; use a volume for other disks")
     if any(device.boot for device in devices):
-        return "", devices
+        return "", "", devices
     if not image:
         raise body.wrong("imageRef", "is required, unless a volume has boot_index 0")
-    return image, devices
+    return image, root_tag, devices
 
 
 def _volume(entry: Fields, source: str, *, boot: bool) -> BlockDevice:
@@ -222,8 +224,9 @@ def _cards(call: Call, body: Fields) -> list[NewCard]:
     if body.values.get("networks") in ("auto", "none"):
         offered(call, body, networks=37)
         return []
-    entries = [entry.only("uuid", "port", "fixed_ip") for entry in body.parts("networks")]
-    return [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
+    entries = [entry.only("uuid", "port", "fixed_ip", "tag") for entry in body.parts("networks")]
+    cards = [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
+    return [replace(card, tag=nic_tag(call, each)) for card, each in zip(cards, entries, strict=True)]
 
 
 def _security_groups(body: Fields) -> list[str]:

@@ -17,7 +17,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.task_data import PowerData
+from scheduler.lifecycle.task_data import PowerData, ResizeData
 from scheduler.records.types import (
     TaskRecord,
     TaskState,
@@ -41,7 +41,10 @@ def _view(call: Call, task: TaskRecord) -> Json:
     kind = task.kind
     if kind == "power":
         power = PowerData.of(task.data)
-        kind = "shelve" if power.shelve else power.action.name
+        kind = "shelveOffload" if power.offload else "shelve" if power.shelve else power.action.name
+    elif kind == "resize":
+        resize = ResizeData.of(task.data)
+        kind = "revertResize" if resize.reverts else resize.action or kind
     return {
         "action": WORK[kind].action if kind in WORK else kind,
         "instance_uuid": task.subject,

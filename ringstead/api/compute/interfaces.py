@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ringstead.api.compute.creation import new_card
+from ringstead.api.compute.device_tags import attachment_tag
 from ringstead.api.compute.servers import find_server
 from ringstead.api.compute.versions import PREFIX, since
 from ringstead.api.core.call import Call, Json
@@ -29,7 +32,7 @@ async def _views(call: Call, server: ServerRecord) -> list[Json]:
             "mac_addr": port.record.mac,
             "port_state": "ACTIVE" if port.active else "DOWN",
             "fixed_ips": [{"subnet_id": each.subnet_id, "ip_address": each.address} for each in port.addresses],
-            **since(call, 70, tag=None),
+            **since(call, 70, tag=server.device_tags.get(port.record.mac)),
         }
         for port in await call.ask(ListPorts(server.project, server.id))
     ]
@@ -55,12 +58,13 @@ async def _show(call: Call) -> Json:
 @routes.post("/os-interface", Rule.MEMBER)
 async def _attach(call: Call) -> Json:
     server = (await find_server(call)).record
-    body = (await call.body("interfaceAttachment")).only("net_id", "port_id", "fixed_ips")
+    body = (await call.body("interfaceAttachment")).only("net_id", "port_id", "fixed_ips", "tag")
     addresses = [each.text("ip_address") for each in body.parts("fixed_ips")]
     card = new_card(body.text("net_id", ""), body.text("port_id", ""), addresses)
+    card = replace(card, tag=attachment_tag(call, body))
     work = await ask_when_idle(call, AddCard(server.id, server.project, card))
     await finish(call, work.task_id, server.project)
-    return await _find(call, server, "mac_addr", work.mac)
+    return await _find(call, (await find_server(call)).record, "mac_addr", work.mac)
 
 
 @routes.delete("/os-interface/{port}", Rule.MEMBER, 202)

@@ -60,6 +60,7 @@ WORK: Final = {
     "evacuate": Work("evacuate", "rebuilding", "REBUILD"),
     "resize": Work("resize", "resize_migrating", "RESIZE"),
     "rebuild": Work("rebuild", "rebuilding", "REBUILD"),
+    "unshelve": Work("unshelve", "unshelving"),
     "rescue": Work("rescue", "rescuing"),
     "unrescue": Work("unrescue", "unrescuing", "RESCUE"),
     "capture": Work("createImage", "image_uploading"),
@@ -110,13 +111,14 @@ def changed_server_view(call: Call, server: ServerSummary) -> Json:
 
 def _view(call: Call, server: ServerSummary) -> Json:
     record = server.record
+    host_id = "" if record.is_offloaded else record.host_id
     return {
         "id": record.id,
         "name": displayed(record),
         "tenant_id": record.project,
         "user_id": record.creator,
         "metadata": record.metadata,
-        "hostId": record.host_id and hashlib.sha224((record.project + record.host_id).encode()).hexdigest(),
+        "hostId": host_id and hashlib.sha224((record.project + host_id).encode()).hexdigest(),
         "image": reference(call, "images", record.image_id) if record.image_id else "",
         "flavor": _flavor(record)
         if at_least(call, 47)
@@ -151,6 +153,8 @@ def _state(server: ServerSummary) -> Json:
     if record.state in (ServerState.ACTIVE, ServerState.STOPPED):
         if record.rescue_image and server.work != "rescue":
             status, vm_state = "RESCUE", "rescued"
+        elif record.is_offloaded:
+            status, vm_state = "SHELVED_OFFLOADED", "shelved_offloaded"
         elif record.shelved and record.state is ServerState.STOPPED:
             status, vm_state = "SHELVED", "shelved"
         elif record.resized_from:

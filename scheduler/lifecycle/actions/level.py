@@ -71,7 +71,7 @@ def _loose(
         together = request.membership is not None and request.membership.policy is Policy.AFFINITY
         if server is None or together or server_id in but:
             continue
-        if server.state not in (ServerState.ACTIVE, ServerState.STOPPED):
+        if server.state not in (ServerState.ACTIVE, ServerState.STOPPED) or request.flavor.is_empty:
             continue
         if store.count_of(connection, SnapshotRecord, server_id=server_id):
             continue

@@ -16,7 +16,9 @@ from dataclasses import replace
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import Gone, HostFacts, PowerAction, Refused
 from scheduler.errors import Conflict
+from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.servers import apply_size, read_server, switch
+from scheduler.lifecycle.actions.unshelve import claim_again
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import memory_claim_mib, move_request_of
@@ -49,6 +51,8 @@ async def _claim(job: Job, size: Size) -> None:
 
 async def claim_size(job: Job) -> Outcome:
     """On its host; NEXT if it has to move first."""
+    if job.data(ResizeData).unshelves:
+        return await claim_again(job)
     server, wanted = await _before_and_after(job)
     change_verbs(job.tools.pools.hypervisor(server.pool_id))
     host = job.tools.pools.host(server.host_id)
@@ -108,7 +112,10 @@ async def stop_for_resize(job: Job) -> Outcome:
 async def resize_server(job: Job) -> Outcome:
     """Give the VM its new size, and record it."""
     server, wanted = await _before_and_after(job)
-    await apply_size(job, wanted)
+    if not job.data(ResizeData).unshelves:
+        await apply_size(job, wanted)
+    elif job.data(ResizeData).to_hosts:  # it may be in another zone now
+        await refresh_drive(job, server)
     return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, **job.data(ResizeData).wanted)])
 
 

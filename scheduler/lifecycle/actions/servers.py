@@ -42,6 +42,7 @@ from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
 from scheduler.lifecycle.observed.adoption import identified
 from scheduler.lifecycle.observed.changes import STATES
+from scheduler.lifecycle.offloading import claim_host, release_host
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.task_data import (
@@ -379,7 +380,11 @@ async def power_server(job: Job) -> Outcome:
     if action is PowerAction.START:
         await _prepare_start(job, server)
     vm = await switch(job, server, action, held.host.host_id)
-    return Outcome(changes=[_state(server.id, STATES[vm.power], shelved=job.data(PowerData).shelve)])
+    changes = [_state(server.id, STATES[vm.power], shelved=job.data(PowerData).shelve)]
+    if job.data(PowerData).offload:
+        await release_host(job, server)
+        changes.append(lambda c: store.change(c, ServerRecord, server.id, offloaded=True))
+    return Outcome(changes=changes)
 
 
 async def switch(job: Job, server: ServerRecord, action: PowerAction, host: str = "") -> VmFacts:
@@ -473,6 +478,9 @@ async def _put_cards_after_revert(job: Job, server: ServerRecord, revert: Revert
 
 
 async def _prepare_start(job: Job, server: ServerRecord) -> None:
+    held, _ = await job.holds(server.id)
+    if held is not None and held.is_empty:  # its offloading was broken off, or an earlier release asked for this start
+        await claim_host(job.tools, server, job.fenced)
     await _finish_failed_revert(job, server)
     await match_cards(job.tools, server.id, server.pool_id)
 

@@ -15,7 +15,13 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
 from scheduler.lifecycle.networking.hosts import candidates
-from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, TransactionContext, check_name, idle_server
+from scheduler.lifecycle.operations import (
+    NAME_CHARACTERS_MAX,
+    TransactionContext,
+    check_name,
+    check_not_offloaded,
+    idle_server,
+)
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.task_data import (
@@ -131,6 +137,7 @@ def into_server(
 ) -> tuple[ServerRecord, TaskRecord]:
     """The root disk replaces that of any server; each other disk replaces itself, and must be in that server."""
     server = idle_server(desk, name, backup.project, [ServerState.ACTIVE, ServerState.STOPPED])
+    check_not_offloaded(server)
     volumes = {volume.id: volume for volume in store.all_of(desk.connection, VolumeRecord, server_id=server.id)}
     for volume in volumes.values():
         desk.not_busy("volume", volume.name, volume.id)

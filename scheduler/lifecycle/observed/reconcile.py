@@ -274,7 +274,10 @@ def _servers(picture: Picture) -> Iterable[Difference]:
             text = f"server {server.name} runs on {vm.host or 'no host'} in {inventory.name} and holds no claim"
             yield Difference(Kind.SERVER_WITHOUT_CLAIM, server.id, pool_id, text, Remedy.CLAIM_THERE)
             continue
-        if (moved := _moved(server, claim, inventory, vm)) is not None:
+        if claim.is_empty and not server.is_offloaded:
+            text = f"server {server.name} is not offloaded, and claims no memory and no vCPUs"
+            yield Difference(Kind.SERVER_WITHOUT_CLAIM, server.id, pool_id, text, Remedy.CLAIM_THERE)
+        elif (moved := _moved(server, claim, inventory, vm)) is not None:
             yield Difference(Kind.MOVED, server.id, pool_id, moved, Remedy.CLAIM_THERE)
         elif _is_on_dead_host(inventory, vm):
             text = f"server {server.name} is on host {vm.host}, which does not answer; evacuate it"

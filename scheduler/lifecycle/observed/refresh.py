@@ -35,13 +35,14 @@ from scheduler.lifecycle.pools import (
     srs_of,
     topology_devices,
 )
+from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.zones import record_zones
 from scheduler.placement.claim import HostLimit, HostUsage, SrLimit, SrUsage
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.tables import POOLS, SERVERS
-from scheduler.records.types import HostRecord, PoolRecord, SrRecord
+from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord
 from scheduler.records.volume_limits import TypeLimitsRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 
@@ -97,18 +98,21 @@ class Refresher:
                 _follow_nodes(connection, link, hosts, srs)
             return hosts, srs
 
-        host_records, sr_records, types, limited, aggregates, counts = await self.database.transact(
+        host_records, sr_records, types, limited, aggregates, counts, awake = await self.database.transact(
             lambda c: (
                 *record(c),
                 *_volume_types(c),
                 store.all_of(c, AggregateRecord),
                 _server_counts(c),
+                store.all_of(c, ServerRecord, offloaded=True, shelved=False),
             )
         )
         usage = await self.database.block(self.claims.usage)
         # The inventories are older than these claims, and may still have the VM of one that was just released.
         before, self._claimed_mib = self._claimed_mib, {each.limit.host_id: each.memory_mib for each in usage[0]}
         claimed_mib = {host: max(mib, before.get(host, 0)) for host, mib in self._claimed_mib.items()}
+        for each in awake:  # others have started it; its memory must not count twice when the watcher claims it
+            claimed_mib[each.host_id] = claimed_mib.get(each.host_id, 0) + memory_claim_mib(each.memory_mib, each.vcpus)
         hosts: list[Host] = []
         srs: list[Sr] = []
         for link in links:
@@ -191,8 +195,9 @@ def _volume_types(connection: Connection) -> tuple[list[VolumeTypeRecord], froze
 
 
 def _server_counts(connection: Connection) -> dict[str, int]:
-    """By host."""
-    rows = connection.execute(select(SERVERS.c.host_id, func.count().label("servers")).group_by(SERVERS.c.host_id))
+    """By host, without offloaded servers."""
+    counts = select(SERVERS.c.host_id, func.count().label("servers")).where(~SERVERS.c.offloaded)
+    rows = connection.execute(counts.group_by(SERVERS.c.host_id))
     return {row.host_id: row.servers for row in rows}
 
 

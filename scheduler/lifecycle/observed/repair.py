@@ -21,6 +21,7 @@ from scheduler.lifecycle.observed.adoption import adoptions
 from scheduler.lifecycle.observed.changes import STATES, home
 from scheduler.lifecycle.observed.reconcile import LOST, Difference, Kind, Picture, Remedy, differences, vms_of_servers
 from scheduler.lifecycle.observed.recorded import identities, read_records
+from scheduler.lifecycle.offloading import claim_host
 from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.task_data import DeleteData, Uses
 from scheduler.lifecycle.tools import Tools
@@ -235,6 +236,14 @@ async def claim_where_it_is(tools: Tools, subject: str, *, fresh: bool = True) -
     stays claimed, so that no third party is given it.
     """
     picture = await take_picture(tools, fresh=fresh)
+    await _claim_place(tools, picture, subject)
+    server = picture.servers.get(subject)
+    was_offloaded = any(claim.owner == subject and claim.is_empty for claim in picture.claims)
+    if server and (was_offloaded or server.offloaded) and not server.is_offloaded and subject not in picture.busy:
+        await claim_host(tools, server)
+
+
+async def _claim_place(tools: Tools, picture: Picture, subject: str) -> None:
     claims = await tools.database.block(lambda: tools.claims.of(subject))
     held = next((claim for claim in claims if claim.role is Role.HELD), None)
     wanted = await _claim_of(tools, picture, subject, held)
@@ -287,6 +296,8 @@ async def _claim_of(tools: Tools, picture: Picture, subject: str, held: Claim | 
     further = [each for each in (held.disks if held else ()) if each.disk_id != server.disk_id and each.disk_id in lies]
     moved = [replace(each, sr_id=lies[each.disk_id].sr) for each in further]
     share = HostShare(host, memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus)
+    if held.is_empty if held else server.is_offloaded:  # a move keeps a claim's size
+        share = HostShare(host, 0, 0)
     return Claim(server.id, server.project, share, (*disks, *moved), member)
 
 

@@ -32,10 +32,11 @@ from scheduler.lifecycle.observed.changes import (
 )
 from scheduler.lifecycle.observed.recorded import Records, identities, read_records
 from scheduler.lifecycle.observed.repair import claim_where_it_is
+from scheduler.lifecycle.offloading import claim_host
 from scheduler.lifecycle.task_data import RestartData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
-from scheduler.records.types import HostRecord, ServerRecord, SnapshotRecord, VolumeRecord
+from scheduler.records.types import HostRecord, ServerRecord, ServerState, SnapshotRecord, VolumeRecord
 
 Change: TypeAlias = tuple[type[Any], str, dict[str, Any]]
 """Kind and id of a record, and its new values."""
@@ -57,6 +58,7 @@ class Watcher:
         """What differed at the last look."""
         self._seen_volumes: dict[str, tuple[VolumeRecord, str]] = {}
         self._without_vm: dict[str, str] = {}
+        self._unclaimed: set[str] = set()
         self._booted: dict[str, float] = {}
         """When the boot of a host was noticed whose servers have not all been dealt with."""
 
@@ -78,6 +80,19 @@ class Watcher:
         self._note_missing(records, known.pools)
         await self._follow(records, known.pools)
         await self._follow_volumes(records, known.pools)
+        await self._follow_offloaded(records)
+
+    async def _follow_offloaded(self, records: Records) -> None:
+        """Claim for offloaded servers that others have started. A failure is logged once, and the reconciler shows it."""
+        before, self._unclaimed = self._unclaimed, set()
+        for server in records.servers:
+            if server.offloaded and not server.is_offloaded and server.id not in records.busy:
+                try:
+                    await claim_host(self._tools, server)
+                except SchedulerError as error:
+                    self._unclaimed.add(server.id)
+                    if server.id not in before:
+                        log.warning("a server that others started has no claim", server=server.name, reason=str(error))
 
     def _note_missing(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
         """Note which servers had no VM at two looks in a row. One inventory may be older than a new server."""
@@ -129,7 +144,8 @@ class Watcher:
             if tasks.open_task(connection, server.id) is not None:
                 return False
             changes = {"state": change.state, "pool_id": change.pool_id, "host_id": change.host_id}
-            store.change(connection, ServerRecord, server.id, **changes, shelved=False, updated_s=tools.now_s())
+            shelved = server.is_offloaded and change.state is ServerState.STOPPED
+            store.change(connection, ServerRecord, server.id, **changes, shelved=shelved, updated_s=tools.now_s())
             if returns(server, change, rebooted):
                 data = RestartData(order=server.start_order)
                 tasks.submit(connection, "restart", server.id, server.project, data, tools.now_s())

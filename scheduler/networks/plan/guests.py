@@ -85,7 +85,7 @@ def _documents(
     services = GuestServices(settings, dict(addresses))
     cards = tuple(port.guest_interface(services) for port in ports)
     guest = Guest(server.instance_id, server.hostname, server.public_keys, b"", cards, dict(server.metadata))
-    guest = replace(guest, devices=server.devices)
+    guest = replace(guest, devices=server.devices, launch_index=server.launch_index)
     floating = next((each.name for port in ports for each in port.floating), "")
     groups = tuple(dict.fromkeys(each.name for port in ports for each in port.groups))
     return metadata_documents(guest, replace(server.instance, floating_address=floating, group_names=groups))

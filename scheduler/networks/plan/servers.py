@@ -42,6 +42,7 @@ class ServedServer:
     instance: Instance
     user_data: bytes = field(default=b"", repr=False)
     devices: tuple[GuestDevice, ...] = ()
+    launch_index: int = 0
 
 
 def read_servers(connection: Connection, services: GuestServices) -> Mapping[str, ServedServer]:
@@ -57,6 +58,7 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
         select(
             *(servers[name] for name in ("id", "name", "display_name", "project", "flavor", "image_id", "created_s")),
             servers["metadata"],
+            servers.launch_index,
             servers.device_tags,
             servers.device_places,
             func.coalesce(REPORTED_ZONES.c.zones, servers.zone).label("zone"),
@@ -88,6 +90,7 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
             Instance(row.display_name or row.name, row.project, row.zone, row.flavor, row.image_id),
             kept.get(key, b""),
             guest_devices(row.device_tags, row.device_places),
+            row.launch_index,
         )
     _USER_DATA[connection.engine] = kept
     return found

@@ -244,6 +244,10 @@ async def test_metadata_follows_the_records_and_user_data_is_read_once(cloud, ho
     await transact(cloud, lambda c: store.change(c, ServerRecord, "a", metadata={"role": "db"}))
     meta = json.loads(await served("meta_data.json"))
     assert (meta["uuid"], meta["meta"], meta["public_keys"]) == ("a", {"role": "db"}, {"key-0": KEY})
+    tags, places = {"v1": "db", "left": "old"}, {"v1": ["pci", "0000:00:0d.0", ""]}
+    await transact(cloud, lambda c: store.change(c, ServerRecord, "a", device_tags=tags, device_places=places))
+    disk = {"type": "disk", "bus": "pci", "address": "0000:00:0d.0", "serial": "v1", "tags": ["db"]}
+    assert (meta["devices"], json.loads(await served("meta_data.json"))["devices"]) == ([], [disk])
     assert await served("user_data") == b"#!/bin/sh\n"
     assert not any(each.startswith("SELECT first_boots.user_data") for each in statements)
 

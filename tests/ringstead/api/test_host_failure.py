@@ -89,8 +89,8 @@ async def test_nova_forces_a_host_down_and_evacuates(failure: Failure) -> None:
     async def put(path: str, version: str, **body: object):
         return await root.put(f"{SERVICES}/{path}", json=body, headers={"OpenStack-API-Version": f"compute {version}"})
 
-    async def evacuate(name: str, client=root) -> int:
-        return (await client.post(f"{SERVERS}/{ids[name]}/action", json={"evacuate": {}})).status_code
+    async def evacuate(name: str, client=root, **fields: object) -> int:
+        return (await client.post(f"{SERVERS}/{ids[name]}/action", json={"evacuate": fields})).status_code
 
     assert (await evacuate("web"), (await put("h1", "2.79", forced_down=True)).status_code) == (400, 409)
     await failure.silence()
@@ -99,8 +99,12 @@ async def test_nova_forces_a_host_down_and_evacuates(failure: Failure) -> None:
     answer = await put("force-down", "2.11", host="h1", binary="nova-compute", forced_down=True)
     assert answer.json()["service"]["forced_down"] is True
     assert [(await put("h1", "2.79", forced_down=down)).status_code for down in (True, False)] == [200, 409]
+    assert [await evacuate("web", host=host) for host in ("h1", "h3", "h9")] == [400, 409, 404]
+    assert [await evacuate("web", host="h2", force=True), await evacuate("web", adminPass="new")] == [400, 400]
     assert [await evacuate("web", alice), await evacuate("db"), await evacuate("web")] == [403, 409, 200]
     assert await failure.host_of_web() == "h2"
+    listed = (await root.get("/compute/v2.1/os-migrations")).json()["migrations"]
+    assert [(each["status"], each["dest_compute"]) for each in listed] == [("done", "h2"), ("failed", None)]
 
 
 async def test_the_console_fences_and_offers_the_backup(failure: Failure) -> None:

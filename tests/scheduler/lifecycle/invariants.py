@@ -35,6 +35,7 @@ def check_always(world: World) -> None:
     for pool in world.pools.values():
         for vm in pool.vms.values():
             if vm.server_id and not vm.snapshot_id and vm.power is PowerState.RUNNING:
+                assert not any(claim.is_empty for claim in world.claims.of(vm.server_id)), f"{vm.name} runs offloaded"
                 running[vm.server_id] = running.get(vm.server_id, 0) + 1
     assert all(count == 1 for count in running.values()), f"running twice: {running}"
 
@@ -84,6 +85,7 @@ def _check_server(world: World, server: ServerRecord, claim: Claim | None) -> No
     assert not vm.unfinished
     assert claim is not None, f"{server.name} has no claim"
     assert claim.host is not None
+    assert claim.is_empty == server.is_offloaded, f"{server.name} claims {claim.host}"
     assert (server.pool_id, server.host_id) == (pool, claim.host.host_id)
     assert vm.host in ("", claim.host.host_id), f"{server.name} runs on {vm.host}, claims {claim.host.host_id}"
     assert [share.sr_id for share in claim.disks] == [disks[0].sr]

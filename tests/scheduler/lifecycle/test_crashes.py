@@ -22,6 +22,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
 )
 from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle.task_data import PowerData
 from scheduler.records.types import TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
 from tests.scheduler.lifecycle.world import GIB, World
@@ -73,7 +74,20 @@ def small_things(world: World) -> list[TaskRecord]:
     ]
 
 
-SCENARIOS: dict[str, Scenario] = {each.__name__: each for each in (build, remove, move, evacuate, volume, small_things)}
+def offload(world: World) -> list[TaskRecord]:
+    """A server is offloaded, and returns in the other pool."""
+    server = world.server("first")
+    away = "r1z2" if server.pool_id == "p1" else "r1z1"
+    data = PowerData(action=PowerAction.CUT, shelve=True, offload=True)
+    return [
+        world.ask(lambda desk: desk.submit("power", server.id, "demo", **data)),
+        world.ask(lambda desk: operations.submit_unshelve(desk, server, away)),
+    ]
+
+
+SCENARIOS: dict[str, Scenario] = {
+    each.__name__: each for each in (build, remove, move, evacuate, volume, small_things, offload)
+}
 
 
 class Faults:
@@ -149,7 +163,8 @@ def test_a_controller_may_die_at_any_step(name: str) -> None:
     counted = Faults()
     in_mock_time(lambda: history(SCENARIOS[name], counted))
     assert counted.count > 5
-    for at in range(counted.count):
+    # Most stages of `offload` are those of `move`, so a sample of its steps will do.
+    for at in range(0, counted.count, 5 if name == "offload" else 1):
         faults = Faults(at)
         world = in_mock_time(lambda faults=faults: history(SCENARIOS[name], faults))  # type: ignore[misc]
         assert faults.struck

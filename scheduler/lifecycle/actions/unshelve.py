@@ -1,0 +1,60 @@
+"""The first stage of a `resize` task that brings back an offloaded server. See `scheduler.lifecycle.offloading`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from scheduler.drivers.hypervisor import Refused
+from scheduler.errors import Conflict
+from scheduler.lifecycle.actions.networks import unfit_for
+from scheduler.lifecycle.actions.servers import read_server
+from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.offloading import claim_host
+from scheduler.lifecycle.requests import move_request_of, parse_zone
+from scheduler.lifecycle.task_data import MoveData
+from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
+from scheduler.placement import reasons
+from scheduler.placement.claim import Claim
+from scheduler.records import store
+from scheduler.records.types import GroupRecord, ServerRecord, TaskData, VolumeRecord
+
+
+async def claim_again(job: Job) -> Outcome:
+    """On its host; NEXT if it has to move first. It moves once at most."""
+    server, volumes, group = await read_server(job)
+    held, _ = await job.holds(server.id)
+    if held is None or held.host is None:
+        raise Refused(f"server {server.name} has no claim; `ringstead reconcile` says why")
+    data, pools = job.data(MoveData), job.tools.pools
+    host, zone = pools.host(held.host.host_id), parse_zone(data.to_zone)
+    if zone not in (None, pools.zone_of_host(host.uuid)):
+        why = f"host {host.name} is not in zone {data.to_zone}"
+    else:
+        try:
+            await claim_host(job.tools, server, job.fenced)
+        except Conflict as error:
+            if error.kind == reasons.CONTENDED:
+                raise
+            why = str(error).replace(host.uuid, host.name)
+        else:
+            asked = data.to_zone or server.zone
+            return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, zone=asked)])
+    if not host.live:
+        return Outcome(Event.NO_ROOM, f"{why}; its host is down, and must return or be evacuated first")
+    if data.to_hosts is None and (found := await _host_with_room(job, server, held, volumes, group)):
+        return Outcome(Event.NEXT, why, MoveData(to_hosts=(found,)))
+    return Outcome(Event.NO_ROOM, f"{why}, and no other host can take it", TaskData(lacks=CAPACITY))
+
+
+async def _host_with_room(
+    job: Job, server: ServerRecord, held: Claim, volumes: Sequence[VolumeRecord], group: GroupRecord | None
+) -> str:
+    """The best one for the server at its full size; empty if there is none."""
+    pools, lying = job.tools.pools, {volume.id: (volume, volume.sr_id) for volume in volumes}
+    vm = await pools.hypervisor(server.pool_id).find_server(server.id)
+    excluded = {*(await unfit_for(job.tools, [server.id]))[server.id], *pools.hosts_of_other_drivers(server.pool_id)}
+    excluded |= {*(pools.cut_off(server.pool_id, vm) if vm else ())}
+    zone = parse_zone(job.data(MoveData).to_zone or server.zone)
+    request = move_request_of(server, held, lying, group, to_zone=zone, excluded=excluded, any_zone=True, whole=True)
+    found = (await job.tools.database.block(lambda: job.tools.chooser.explain(request))).placement
+    return "" if found is None else found.chosen.host_id
