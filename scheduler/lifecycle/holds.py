@@ -30,6 +30,7 @@ from scheduler.records.types import TaskRecord, TaskState
 DESTRUCTIVE: Final = frozenset(
     (
         "revert", "rebuild", "restore", "volume-restore", "capture",  # overwrite a disk or an image
+        "volume-revert", "volume-upload",
         "delete", "volume-delete", "snapshot-delete",
         "migrate", "evacuate", "volume-move",  # delete the source
         "build", "volume-create", "restore-new",  # their rollback deletes what they made

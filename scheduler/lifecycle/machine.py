@@ -355,6 +355,16 @@ MACHINES: Final[Mapping[str, Machine]] = {
         },
         verb="back up",
     ),
+    "snapshot-backup": Machine(
+        "find",
+        {
+            "find": Stage("find_snapshot_for_backup", {Event.OK: Go("export")}, Go("fail"), 10),
+            "export": Stage("export_backup", {Event.OK: Go("seal")}, Go("fail"), 10),
+            "seal": Stage("seal_backup", {Event.OK: Go(DONE)}, Go("fail"), None),
+            "fail": _undoing("fail_backup", Go(FAILED)),
+        },
+        verb="back up snapshot",
+    ),
     "backup-verify": _simple("verify_backup", "verify backup"),
     "backup-test": Machine(
         "restore",
@@ -392,6 +402,23 @@ MACHINES: Final[Mapping[str, Machine]] = {
             "exchange": _undoing("exchange_disks", Go(DONE)),
         },
         verb="restore volume",
+    ),
+    "volume-revert": Machine(
+        "fill",
+        {
+            "fill": Stage("copy_snapshot", {Event.OK: Go("exchange")}, Go(FAILED)),
+            "exchange": _undoing("exchange_reverted", Go(DONE)),
+        },
+        verb="revert volume",
+    ),
+    "volume-upload": Machine(
+        "freeze",
+        {
+            "freeze": Stage("freeze_volume", {Event.OK: Go("export")}, Go(FAILED)),
+            "export": Stage("export_volume", {Event.OK: Go("thaw")}, Go(FAILED)),
+            "thaw": Stage("thaw_volume", {}, Go(DONE)),
+        },
+        verb="save image of volume",
     ),
     "pool-check": Machine(
         "exercise",

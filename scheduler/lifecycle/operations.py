@@ -361,6 +361,12 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
             raise WrongStateForThis(
                 f"volume {volume.name} is {volume.state.value}; only an available one can be attached"
             )
+        if volume.reserved:
+            raise WrongStateForThis(f"volume {volume.name} is reserved; end its reservation first")
+        if volume.read_only and volume.id == server.disk_id:
+            raise RequestError(
+                f"volume {volume.name} is read-only, and a server writes to the volume that it boots from"
+            )
         store.change(desk.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
     for key, device in devices.items():
         store.change(

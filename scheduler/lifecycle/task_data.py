@@ -249,6 +249,32 @@ class VolumeCreateData(NewDiskData):
     copy_of: str = ""
     """The disk id of the volume or snapshot that is copied, which is in `copy_pool`."""
     copy_pool: str = ""
+    scratch: str = field(default="", metadata=OMIT_DEFAULT)
+    """Set if `copy_of` is attached: a temporary snapshot of it is copied."""
+    preferred_zone: str = field(default="", metadata=OMIT_DEFAULT)
+    """Tried before the other zones."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class VolumeRevertData(SnapshotData, ScratchData):
+    """`volume-revert`. The disks are in `pool`."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class VolumeUploadData(ScratchData):
+    """`volume-upload`. The volume is in `pool`."""
+
+    image: str
+    bytes_max: int
+    """What the image's objects may take."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Dismissed(TaskData):
+    """Of a failed task of any kind."""
+
+    dismissed: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """Its project has deleted the message about it."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -339,10 +365,12 @@ class BackupProgress(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class NewBackupData(BackupData, BackupProgress):
-    """`backup`."""
+    """`backup` and `snapshot-backup`."""
 
     lock_s: int
     full: bool
+    snapshot: str = field(default="", metadata=OMIT_DEFAULT)
+    """The volume's snapshot that a `snapshot-backup` reads."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

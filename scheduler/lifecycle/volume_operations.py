@@ -8,13 +8,16 @@ from dataclasses import asdict, dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, Final
 
+from sqlalchemy import select
+
 from scheduler import references
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.backups.notes import restorable
+from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.image_catalog import check_minimums
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.operations import (
@@ -32,6 +35,7 @@ from scheduler.lifecycle.task_data import (
     ImageData,
     NewSnapshotData,
     SnapshotData,
+    Uses,
     VolumeCreateData,
     VolumeDeleteData,
     VolumeMoveData,
@@ -41,6 +45,7 @@ from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
 from scheduler.records import store
 from scheduler.records.deleted_images import DeletedImageRecord
+from scheduler.records.tables import VOLUMES
 from scheduler.records.templates import Template, data_images
 from scheduler.records.types import (
     Firmware,
@@ -98,17 +103,22 @@ def create_volume(
     id_: str = "",
     snapshot: str = "",
     notes: Notes | None = None,
+    backup: str = "",
+    with_others: bool = False,
 ) -> tuple[VolumeRecord, TaskRecord]:
     """A volume; `near` names a server whose host must reach it, `storage` is `local`, `shared` or empty, `id_` the id
-    that it is to have. `copied` names the volume that it is to be a copy of, which is attached to nothing and in whose
-    pool the copy will be; `snapshot` is the id of a snapshot to copy instead. A name in `notes` replaces `name`."""
+    that it is to have. `copied` names the volume that it is to be a copy of, in whose pool the copy will be;
+    `snapshot` is the id of a snapshot to copy instead, and `backup` names a volume's backup. A name in `notes` replaces
+    `name`. `with_others` prefers the zone of the project's oldest volume, if nothing else says where it goes."""
     check_name("project", project)
     if sum(map(bool, (image, copied, snapshot))) > 1:
         raise RequestError("a volume has the content of an image or of another volume, not of both")
+    if backup and (image or copied or snapshot):
+        raise RequestError("a volume that is restored from a backup has no other source")
     source, parent = None, None
     original: VolumeRecord | SnapshotRecord | None = None
     if copied:
-        original = parent = idle_volume(desk, copied, project, VolumeState.AVAILABLE)
+        original = parent = idle_volume(desk, copied, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
     elif snapshot:
         original, parent = volume_snapshot(desk.connection, snapshot, project)
     if original is not None:
@@ -127,7 +137,9 @@ def create_volume(
             raise RequestError(
                 f"image {source.name} holds a disk of {source.disk_bytes} bytes; {size_bytes} are too few"
             )
-    check_disk_bytes(size_bytes)
+    saved = restorable(desk.connection, backup, project, size_bytes) if backup else None
+    size_bytes = check_disk_bytes(size_bytes or (saved.size_bytes if saved else 0))
+    origin = parent or saved
     host = references.owned(desk.connection, ServerRecord, near, project).host_id if near else ""
     volume = VolumeRecord(
         id_ or desk.new_id(),
@@ -141,7 +153,8 @@ def create_volume(
         zone=check_zone(desk, zone),
         image_id="" if source is None else source.id,
         creator=desk.user,
-        bootable=parent.bootable if parent else source is not None,
+        bootable=origin.bootable if origin else source is not None,
+        image_metadata=origin.image_metadata if origin else image_metadata_of(source),
         source_volume_id=parent.id if parent and copied else "",
         source_snapshot_id=snapshot,
     )
@@ -150,8 +163,42 @@ def create_volume(
     store.add(desk.connection, volume)
     data = VolumeCreateData(near_host=host, storage=check_storage(storage))
     if original is not None:
-        data = replace(data, copy_of=original.id, copy_pool=original.pool_id)
+        scratch = desk.new_id() if parent and copied and parent.server_id else ""
+        data = replace(data, copy_of=original.id, copy_pool=original.pool_id, scratch=scratch)
+    if saved is not None:
+        data = replace(data, backup=saved.id)
+    if with_others and not (zone or near):
+        data = replace(data, preferred_zone=_usual_zone(desk, project, parent))
     return volume, desk.submit("volume-create", volume.id, project, **data)
+
+
+def _usual_zone(desk: TransactionContext, project: str, parent: VolumeRecord | None) -> str:
+    """That of the volume that is copied, or else of the project's oldest one; empty without any."""
+    if parent is None:
+        placed = select(VOLUMES).where(VOLUMES.c.project == project, VOLUMES.c.sr_id != "")
+        row = desk.connection.execute(placed.order_by(VOLUMES.c.created_s).limit(1)).first()
+        if row is None:
+            return ""
+        parent = store.from_row(VolumeRecord, row)
+    return RecordedZones(desk.connection, parent.sr_id).of_volume(parent)
+
+
+def image_metadata_of(image: ImageRecord | None) -> dict[str, str]:
+    """What a volume remembers of its image, in the words of the Image API."""
+    if image is None:
+        return {}
+    file = image.as_uploaded
+    return {
+        **image.properties,
+        "image_id": image.id,
+        "image_name": displayed(image),
+        "checksum": file.checksum,
+        "container_format": "bare",
+        "disk_format": file.format,
+        "min_disk": str(-(-image.min_disk_bytes >> 30) if image.min_disk_bytes else 0),
+        "min_ram": str(image.min_ram_mib),
+        "size": str(file.size_bytes),
+    }
 
 
 def type_id_of(desk: TransactionContext, name: str) -> str:
@@ -159,10 +206,17 @@ def type_id_of(desk: TransactionContext, name: str) -> str:
     return next((each.id for each in store.all_of(desk.connection, VolumeTypeRecord) if each.name == name), "")
 
 
-def idle_volume(desk: TransactionContext, name: str, project: str, *states: VolumeState) -> VolumeRecord:
-    """The volume of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis."""
+def idle_volume(
+    desk: TransactionContext, name: str, project: str, *states: VolumeState, for_server: str = ""
+) -> VolumeRecord:
+    """The volume of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis.
+
+    A reserved one is only for the server that it is reserved for.
+    """
     volume = references.owned(desk.connection, VolumeRecord, name, project, lock=True)
     desk.not_busy("volume", volume.name, volume.id)
+    if volume.reserved and not (for_server and for_server == volume.reserved_for):
+        raise WrongStateForThis(f"volume {volume.name} is reserved; end its reservation first")
     if volume.state not in states:
         may = " or ".join(state.value for state in states)
         raise WrongStateForThis(f"volume {volume.name} is {volume.state.value}; this needs one that is {may}")
@@ -179,6 +233,10 @@ def delete_volume(
         return volume, task
     if volume.server_id:
         raise InUse(f"volume {volume.name} is attached to server {volume.server_id}; detach it first")
+    if volume.reserved:
+        raise InUse(f"volume {volume.name} is reserved; end its reservation first")
+    if task is not None and task.kind == "volume-upload":
+        desk.not_busy("volume", volume.name, volume.id)
     if not with_snapshots and store.count_of(desk.connection, SnapshotRecord, volume_id=volume.id):
         raise InUse(f"volume {volume.name} has snapshots; delete them first, or together with it")
     tasks.cancel_open(desk.connection, volume.id)
@@ -200,15 +258,17 @@ def attach_volume(
 ) -> tuple[VolumeRecord, TaskRecord]:
     """Into a server that runs or is stopped. From one of `srs` that the host does not reach, it moves first."""
     server = idle_server(desk, server_name, project, [ServerState.ACTIVE, ServerState.STOPPED])
-    volume = idle_volume(desk, name, project, VolumeState.AVAILABLE)
+    volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, for_server=server.id)
     if any(sr.sr_id == volume.sr_id and server.host_id not in sr.host_ids for sr in srs):
         if volume.zone not in ("", RecordedZones(desk.connection).of_host(server.pool_id, server.host_id)):
             raise RequestError(
                 f"volume {volume.name} was asked to be in zone {volume.zone}, and server {server.name} is not there"
             )
+        store.change(desk.connection, VolumeRecord, volume.id, reserved=False, reserved_for="")  # the tasks keep it now
         _, move = move_volume(desk, volume.id, project, zone="", pool="", sr="", near=server.id, volume_type=None)
         store.change(desk.connection, TaskRecord, move.id, data=replace(VolumeMoveData.of(move.data), to_attach=True))
     tag_devices(desk.connection, server, {volume.id: tag})
+    read_only = read_only or bool(volume.read_only)
     data = AttachData(server=server.id, read_only=read_only, delete_with_server=delete_with_server)
     return volume, desk.submit("attach", volume.id, volume.project, **data)
 
@@ -304,6 +364,9 @@ def delete_snapshot(
         if snapshot in (known.name, known.id):
             if store.count_of(desk.connection, VolumeRecord, source_snapshot_id=known.id, state=VolumeState.CREATING):
                 raise InUse(f"snapshot {known.name} is being copied to a new volume; wait until that is done")
+            backups = store.all_of(desk.connection, TaskRecord, kind="snapshot-backup", state=TaskState.OPEN)
+            if any(Uses.of(task.data).snapshot == known.id for task in backups):
+                raise InUse(f"snapshot {known.name} is being backed up; wait until that is done")
             return volume, desk.submit("snapshot-delete", volume.id, volume.project, **SnapshotData(snapshot=known.id))
     raise store.NoSuchRecord(f"volume {volume.name} has no snapshot {snapshot!r}")
 

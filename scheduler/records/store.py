@@ -38,6 +38,7 @@ from sqlalchemy import (
 from scheduler.errors import SchedulerError
 from scheduler.records import balancers, first_boot, networks, qos, tables
 from scheduler.records.aggregates import AGGREGATES, AggregateRecord
+from scheduler.records.backup_notes import BACKUP_NOTES, BackupNotesRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.bmcs import HOST_BMCS, BmcRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
@@ -84,6 +85,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     TypeLimitsRecord: TYPE_LIMITS,
     QosSpecRecord: QOS_SPECS,
     BackupRecord: BACKUPS,
+    BackupNotesRecord: BACKUP_NOTES,
     ScheduleRecord: SCHEDULES,
     ConsoleTokenRecord: CONSOLE_TOKENS,
     first_boot.KeyPairRecord: first_boot.KEY_PAIRS,
@@ -113,6 +115,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     TypeLimitsRecord: "limit",
     QosSpecRecord: "QoS spec",
     BackupRecord: "backup",
+    BackupNotesRecord: "description of a backup",
     ScheduleRecord: "backup schedule",
     ConsoleTokenRecord: "console token",
     first_boot.KeyPairRecord: "key pair",

@@ -196,6 +196,7 @@ SNAPSHOTS = Table(
     Column("display_name", _NAME),
     Column("description", _NAME, nullable=False, server_default=""),
     Column("metadata", JSON, nullable=False, server_default="{}"),
+    Column("creator", _NAME, nullable=False, server_default=""),
 )
 VOLUMES = Table(
     "volumes",
@@ -224,6 +225,10 @@ VOLUMES = Table(
     Column("delete_with_server", Boolean, nullable=False, server_default=false()),
     Column("source_volume_id", _NAME, nullable=False, server_default=""),
     Column("source_snapshot_id", _NAME, nullable=False, server_default=""),
+    Column("read_only", Boolean),
+    Column("image_metadata", JSON, nullable=False, server_default="{}"),
+    Column("reserved", Boolean, nullable=False, server_default=false()),
+    Column("reserved_for", _ID, nullable=False, server_default=""),
     UniqueConstraint("project", "name"),
 )
 TASKS = Table(

@@ -388,6 +388,7 @@ class SnapshotRecord:
     display_name: str | None = None
     description: str = ""
     metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    creator: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -422,6 +423,13 @@ class VolumeRecord:
     delete_with_server: bool = False
     source_volume_id: str = ""
     source_snapshot_id: str = ""
+    read_only: bool | None = None
+    """Every attachment is read-only. None: nobody has said."""
+    image_metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """Describes the system on it, as the properties of an image do."""
+    reserved: bool = False
+    """Kept for the server `reserved_for`, or without one for whoever ends the reservation."""
+    reserved_for: str = ""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

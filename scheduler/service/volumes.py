@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
@@ -12,13 +12,16 @@ from scheduler import references
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts
+from scheduler.errors import RequestError
 from scheduler.lifecycle import operations, tasks, volume_operations
-from scheduler.lifecycle.operations import TransactionContext, known_zone
+from scheduler.lifecycle.labels import Labels, changed_metadata
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
+from scheduler.lifecycle.task_data import VolumeRevertData
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, VOLUMES
-from scheduler.records.types import ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.records.types import ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord, VolumeState
 from scheduler.service.service import Context, InProject, Request
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -102,6 +105,8 @@ class CreateVolume(InProject[VolumeWork]):
     near         a server whose host must reach it
     storage      `local`, `shared`, or empty for either
     snapshot     the id of the snapshot that it is a copy of
+    backup       the volume's backup that it is restored from
+    with_others  without `zone` and `near`, it goes to the zone of the project's oldest volume if that has room
     """
 
     action: ClassVar[str] = "volume.create"
@@ -115,6 +120,8 @@ class CreateVolume(InProject[VolumeWork]):
     id: str = ""
     snapshot: str = ""
     notes: Notes | None = None
+    backup: str = ""
+    with_others: bool = False
 
     async def perform(self, context: Context) -> VolumeWork:
         chosen, pools = operations.check_id(self.id), context.inventories()
@@ -137,6 +144,8 @@ class CreateVolume(InProject[VolumeWork]):
                 id_=self.id,
                 snapshot=self.snapshot,
                 notes=self.notes,
+                backup=self.backup,
+                with_others=self.with_others,
             )
 
         answer = await _begin(context, create)
@@ -182,21 +191,50 @@ class ShowVolume(Request[VolumeDetails]):
 
 @dataclass(frozen=True)
 class SetVolume(InProject[VolumeDetails]):
-    """Its name, description, metadata, and whether it is bootable. The disk keeps its name in the pool."""
+    """Its name, description, metadata, and flags. The disk keeps its name in the pool.
+
+    read_only         for later attachments; the volume must be detached
+    image_metadata    a change of those
+    metadata_before   the change is refused unless the volume still has exactly these metadata
+    """
 
     action: ClassVar[str] = "volume.set"
     notes: Notes = field(default_factory=Notes)
     bootable: bool | None = None
+    read_only: bool | None = None
+    image_metadata: Labels | None = None
+    metadata_before: Mapping[str, str] | None = None
 
     async def perform(self, context: Context) -> VolumeDetails:
         def work(desk: TransactionContext) -> VolumeDetails:
             volume = references.owned(desk.connection, VolumeRecord, self.name, self.project, lock=True)
+            if self.metadata_before not in (None, volume.metadata):
+                raise WrongStateForThis(f"the metadata of volume {volume.name} have changed; read them again")
             changes = self.notes.fields_for(desk, volume)
+            if self.read_only is not None:
+                volume_operations.idle_volume(desk, volume.id, self.project, VolumeState.AVAILABLE)
+                changes["read_only"] = self.read_only
+            if self.image_metadata is not None:
+                changes["image_metadata"] = _changed_image_metadata(volume, self.image_metadata)
             changes["bootable"] = volume.bootable if self.bootable is None else self.bootable
             store.change(desk.connection, VolumeRecord, volume.id, **changes)
             return volume_details(desk.connection, store.get(desk.connection, VolumeRecord, volume.id))
 
         return await context.request(work)
+
+
+def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
+    """Volumes of earlier releases, and those that a server's build has made, know only their image's id."""
+    return volume.image_metadata or ({"image_id": volume.image_id} if volume.image_id else {})
+
+
+def _changed_image_metadata(volume: VolumeRecord, change: Labels) -> dict[str, str]:
+    before = image_metadata(volume)
+    after = changed_metadata(before, change)
+    for key in ("hw_firmware_type", "os_secure_boot"):
+        if before.get(key) != after.get(key):
+            raise RequestError(f"{key} cannot be changed on a volume, where it has no effect; set it on an image")
+    return after
 
 
 @dataclass(frozen=True)
@@ -355,3 +393,55 @@ class DeleteVolume(InProject[VolumeWork]):
             context,
             lambda d: volume_operations.delete_volume(d, self.name, self.project, with_snapshots=self.with_snapshots),
         )
+
+
+@dataclass(frozen=True)
+class RevertVolume(InProject[VolumeWork]):
+    """Put a detached volume back to its newest snapshot, whose id is `snapshot`. What was written since is lost."""
+
+    action: ClassVar[str] = "volume.revert"
+    snapshot: str
+
+    async def perform(self, context: Context) -> VolumeWork:
+        def revert(desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
+            volume = volume_operations.idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE)
+            snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
+            newest = max(snapshots, key=lambda each: each.created_s, default=None)
+            if newest is None or newest.id != self.snapshot:
+                raise RequestError(f"{self.snapshot[:60]!r} is not the newest snapshot of volume {volume.name}")
+            data = VolumeRevertData(snapshot=newest.id, scratch=desk.new_id(), pool=volume.pool_id)
+            return volume, desk.submit("volume-revert", volume.id, volume.project, **data)
+
+        return await _begin(context, revert)
+
+
+@dataclass(frozen=True)
+class ReserveVolume(InProject[VolumeDetails]):
+    """Keep a detached volume from all use, except from being attached to `server`. Attaching ends the reservation."""
+
+    action: ClassVar[str] = "volume.reserve"
+    server: str = ""
+
+    async def perform(self, context: Context) -> VolumeDetails:
+        def reserve(desk: TransactionContext) -> VolumeDetails:
+            connection = desk.connection
+            volume = volume_operations.idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE)
+            server_id = self.server and references.owned(connection, ServerRecord, self.server, self.project).id
+            store.change(connection, VolumeRecord, volume.id, reserved=True, reserved_for=server_id)
+            return volume_details(connection, store.get(connection, VolumeRecord, volume.id))
+
+        return await context.request(reserve)
+
+
+@dataclass(frozen=True)
+class UnreserveVolume(InProject[None]):
+    """End its reservation, if it has one."""
+
+    action: ClassVar[str] = "volume.unreserve"
+
+    async def perform(self, context: Context) -> None:
+        def unreserve(desk: TransactionContext) -> None:
+            volume = references.owned(desk.connection, VolumeRecord, self.name, self.project, lock=True)
+            store.change(desk.connection, VolumeRecord, volume.id, reserved=False, reserved_for="")
+
+        await context.request(unreserve)

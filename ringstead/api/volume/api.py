@@ -1,7 +1,7 @@
 """The routes of Block Storage, put together.
 
-Microversions go up to 3.42, because clients extend an attached volume only from there on. What the versions between added
-for features that Ringstead lacks, such as groups and the attachments API, is absent.
+Microversions go up to 3.51, which Kubernetes' Cinder CSI driver asks for when it uses backups. What they added for features
+that Ringstead lacks, such as groups, clusters and replication, is refused.
 
 Clients put the project's ID before each path, or don't. So every route exists twice, and the ID must be the token's.
 """
@@ -16,10 +16,10 @@ from starlette.responses import Response
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError, fault_body
 from ringstead.api.core.routes import Api, Route, Routes, Rule, dotted
-from ringstead.api.volume import qos, quotas, snapshots, storage, volumes
+from ringstead.api.volume import actions, attachments, backups, messages, qos, quotas, snapshots, storage, volumes
 
 VERSION: Final = (3, 0)
-HIGHEST: Final = (3, 42)
+HIGHEST: Final = (3, 51)
 UPDATED: Final = "2026-12-29T00:00:00Z"
 
 routes = Routes()
@@ -45,7 +45,8 @@ def _with_project(route: Route) -> Route:
     return replace(route, path="/v3/{scope}" + route.path, handler=handle)
 
 
-for _route in (*qos.routes.all, *quotas.routes.all, *snapshots.routes.all, *storage.routes.all, *volumes.routes.all):
+_MODULES: Final = (actions, attachments, backups, messages, qos, quotas, snapshots, storage, volumes)
+for _route in (route for module in _MODULES for route in module.routes.all):
     routes.all += [replace(_route, path=f"/v3{_route.path}"), _with_project(_route)]
 
 API: Final = Api("volume", [routes], fault_body, (VERSION, HIGHEST), quota_status=413)

@@ -11,6 +11,7 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.service.quotas import SetQuota, ShowQuota
+from scheduler.service.volume_backups import ListVolumeBackups
 from scheduler.service.volumes import (
     ListVolumes,
 )
@@ -33,7 +34,10 @@ async def _details(call: Call, project: str) -> dict[str, Json]:
         "volumes": -1 if found.quota.volumes is None else found.quota.volumes,
         "gigabytes": -1 if found.quota.disk_bytes is None else found.quota.disk_bytes // GIB,
     }
+    backups = await call.ask(ListVolumeBackups(project))
     used = {
+        "backups": len(backups),
+        "backup_gigabytes": sum(gibibytes(backup.notes.size_bytes) for backup in backups),
         "volumes": found.usage.volumes,
         "gigabytes": gibibytes(found.usage.disk_bytes),
         "snapshots": sum(len(volume.snapshots) for volume in await call.ask(ListVolumes(project))),
@@ -74,7 +78,7 @@ async def _update(call: Call) -> Json:
     volumes = body.integer("volumes", minimum=-1) if "volumes" in body else None
     disk_bytes = max(-1, body.integer("gigabytes", minimum=-1) * GIB) if "gigabytes" in body else None
     await call.ask(SetQuota(project, volumes=volumes, disk_bytes=disk_bytes))
-    return await _show(call)
+    return {"quota_set": {name: each["limit"] for name, each in (await _details(call, project)).items()}}
 
 
 @routes.delete("/os-quota-sets/{project}", Rule.ADMIN)

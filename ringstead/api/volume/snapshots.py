@@ -14,10 +14,11 @@ from ringstead.api.core.cloud import (
     gibibytes,
     listed_project,
     searched_project,
+    zone_label,
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.forms import NOTES, listed, new_notes, notes_of
+from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, since, wrong_state_is_400
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.task_data import NewSnapshotData, SnapshotData, Uses
@@ -41,6 +42,7 @@ class _Snapshot(NamedTuple):
     record: SnapshotRecord
     project: str
     status: str
+    zone: str = ""
 
 
 def _snapshots(volumes: tuple[VolumeDetails, ...]) -> Iterator[_Snapshot]:
@@ -48,7 +50,7 @@ def _snapshots(volumes: tuple[VolumeDetails, ...]) -> Iterator[_Snapshot]:
         volume, task = details.record, details.task
         for record in details.snapshots:
             deleting = task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == record.id
-            yield _Snapshot(record, volume.project, "deleting" if deleting else "available")
+            yield _Snapshot(record, volume.project, "deleting" if deleting else "available", details.zone)
         if task is not None and task.kind == "volume-snapshot":
             data = NewSnapshotData.of(task.data)
             record = SnapshotRecord(
@@ -60,7 +62,7 @@ def _snapshots(volumes: tuple[VolumeDetails, ...]) -> Iterator[_Snapshot]:
                 volume.pool_id,
                 task.created_s,
             )
-            yield _Snapshot(replace(record, **data.fields), volume.project, "creating")
+            yield _Snapshot(replace(record, creator=data.user, **data.fields), volume.project, "creating", details.zone)
 
 
 def _view(snapshot: _Snapshot) -> Json:
@@ -78,9 +80,14 @@ def _view(snapshot: _Snapshot) -> Json:
     }
 
 
-def _read_view(snapshot: _Snapshot) -> Json:
+def _full_view(call: Call, snapshot: _Snapshot) -> Json:
+    creator = snapshot.record.creator or None
+    return _view(snapshot) | since(call, 14, group_snapshot_id=None) | since(call, 41, user_id=creator)
+
+
+def _read_view(call: Call, snapshot: _Snapshot) -> Json:
     """With the fields that Cinder's extensions add only when a snapshot is shown or listed in detail."""
-    return _view(snapshot) | {
+    return _full_view(call, snapshot) | {
         "os-extended-snapshot-attributes:project_id": snapshot.project,
         "os-extended-snapshot-attributes:progress": "0%" if snapshot.status == "creating" else "100%",
     }
@@ -97,38 +104,45 @@ async def _find(call: Call, snapshot_id: str = "") -> _Snapshot:
 @routes.get("", Rule.READER)
 @routes.get("/detail", Rule.READER)
 async def _list(call: Call) -> Json:
-    view = _read_view if call.request.url.path.endswith("/detail") else _view
-    views = [view(each) for each in _snapshots(await call.ask(ListVolumes(listed_project(call))))]
-    return listed(call, "snapshots", views, "id", "name", "status", "volume_id")
+    in_detail = call.request.url.path.endswith("/detail")
+    views = [
+        (_read_view(call, each) if in_detail else _view(each)) | {"_availability_zone": zone_label(each.zone)}
+        for each in _snapshots(await call.ask(ListVolumes(listed_project(call))))
+    ]
+    return listed(call, "snapshots", views, FILTERS["snapshot"])
 
 
 @routes.get("/{snapshot}", Rule.READER)
 async def _show(call: Call) -> Json:
-    return {"snapshot": _read_view(await _find(call))}
+    return {"snapshot": _read_view(call, await _find(call))}
 
 
 @routes.post("", Rule.MEMBER, 202)
 async def _create(call: Call) -> Json:
     """An attached volume needs no `force`."""
     body = (await call.body("snapshot")).only(*NOTES, "volume_id", "force")
+    if "volume_id" in body and body.values["volume_id"] is None:  # Cinder looks it up like any other
+        raise ApiError(404, "there is no volume with the ID null")
     volume = (await call.ask(ShowVolume(body.text("volume_id"), searched_project(call)))).record
-    work = await ask_when_idle(call, SnapshotVolume(volume.id, volume.project, "", new_notes(body)))
+    with wrong_state_is_400():
+        work = await ask_when_idle(call, SnapshotVolume(volume.id, volume.project, "", new_notes(body)))
     await finish(call, work.task_id, volume.project)
     assert work.volume.task is not None
-    return {"snapshot": _view(await _find(call, SnapshotData.of(work.volume.task.data).snapshot))}
+    return {"snapshot": _full_view(call, await _find(call, SnapshotData.of(work.volume.task.data).snapshot))}
 
 
 @routes.put("/{snapshot}", Rule.MEMBER)
 async def _update(call: Call) -> Json:
     found, body = await _find(call), (await call.body("snapshot")).only(*NOTES)
     record = await call.ask(SetVolumeSnapshot(found.record.id, found.project, notes_of(body)))
-    return {"snapshot": _view(found._replace(record=record))}
+    return {"snapshot": _full_view(call, found._replace(record=record))}
 
 
 @routes.delete("/{snapshot}", Rule.MEMBER, 202)
 async def _delete(call: Call) -> None:
-    record, project, _ = await _find(call)
-    work = await ask_when_idle(call, DeleteVolumeSnapshot(record.volume_id, project, record.id))
+    record, project, *_ = await _find(call)
+    with wrong_state_is_400():
+        work = await ask_when_idle(call, DeleteVolumeSnapshot(record.volume_id, project, record.id))
     await finish(call, work.task_id, project)
 
 
@@ -137,7 +151,7 @@ async def _metadata(call: Call) -> Mapping[str, str]:
 
 
 async def _change_metadata(call: Call, labels: Labels) -> Mapping[str, str]:
-    record, project, _ = await _find(call)
+    record, project, *_ = await _find(call)
     return (await call.ask(SetVolumeSnapshot(record.id, project, Notes(labels=labels)))).metadata
 
 

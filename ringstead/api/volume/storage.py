@@ -7,17 +7,34 @@ from typing import Final
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     availability_zones,
+    gibibytes,
     zone_label,
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.volume.forms import FILTERS, since
 from scheduler.service.hosts import ListHosts
 from scheduler.service.volume_types import ListVolumeTypes
+from scheduler.service.volumes import ListVolumes, VolumeDetails
 
 DEFAULT_TYPE: Final = "__DEFAULT__"
 """Name and ID of the type of volumes that may lie on any storage. In Cinder every volume has a type."""
-_EXTENSIONS: Final = {"os-availability-zone": "AvailabilityZones", "os-quota-sets": "Quotas", "os-services": "Services"}
+_EXTENSIONS: Final = {
+    "os-availability-zone": "AvailabilityZones",
+    "os-quota-sets": "Quotas",
+    "os-services": "Services",
+    "os-hosts": "Hosts",
+    "backups": "Backups",
+    "os-volume-actions": "VolumeActions",
+    "os-vol-image-meta": "VolumeImageMetadata",
+    "os-vol-tenant-attr": "VolumeTenantAttribute",
+    "os-vol-host-attr": "VolumeHostAttribute",
+    "os-extended-snapshot-attributes": "ExtendedSnapshotAttributes",
+    "os-used-limits": "UsedLimits",
+    "OS-SCH-HNT": "SchedulerHints",
+    "qos-specs": "Qos_specs_manage",
+}
 
 routes = Routes()
 
@@ -70,8 +87,7 @@ async def _list_zones(call: Call) -> Json:
     return {"availabilityZoneInfo": await availability_zones(call)}
 
 
-@routes.get("/os-services", Rule.ADMIN)
-async def _list_services(call: Call) -> Json:
+async def _services(call: Call) -> list[Json]:
     services = {
         (host.pool, host.zone): {
             "binary": "cinder-volume",
@@ -81,10 +97,59 @@ async def _list_services(call: Call) -> Json:
             "state": "down" if host.state == "pool down" else "up",
             "updated_at": None,
             "disabled_reason": None,
+            "replication_status": "disabled",
+            "active_backend_id": None,
+            "frozen": False,
+            **since(call, 7, cluster=None),
+            **since(call, 49, backend_state="down" if host.state == "pool down" else "up"),
         }
         for host in await call.ask(ListHosts())
     }
-    return {"services": filtered(call, services.values(), "host", "binary")}
+    return list(services.values())
+
+
+@routes.get("/os-services", Rule.ADMIN)
+async def _list_services(call: Call) -> Json:
+    return {"services": filtered(call, await _services(call), "host", "binary")}
+
+
+@routes.get("/os-hosts", Rule.ADMIN)
+async def _list_hosts(call: Call) -> Json:
+    hosts = [
+        {
+            "host_name": service["host"],
+            "service": service["binary"],
+            "zone": service["zone"],
+            "service-status": "available" if service["state"] == "up" else "unavailable",
+            "service-state": service["status"],
+            "last-update": None,
+        }
+        for service in await _services(call)
+    ]
+    return {"hosts": filtered(call, hosts, "zone")}
+
+
+@routes.get("/os-hosts/{host}", Rule.ADMIN)
+async def _show_host(call: Call) -> Json:
+    """What a pool holds, in all and by project. Cinder writes the numbers as text."""
+    if (pool := call.path("host")) not in {service["host"] for service in await _services(call)}:
+        raise ApiError(404, f"there is no host {pool!r}; each pool is one")
+    volumes = [each for each in await call.ask(ListVolumes()) if each.pool == pool]
+
+    def resource(project: str, held: list[VolumeDetails]) -> Json:
+        snapshots = [snapshot for each in held for snapshot in each.snapshots]
+        numbers = {
+            "volume_count": len(held),
+            "total_volume_gb": sum(gibibytes(each.record.size_bytes) for each in held),
+            "snapshot_count": len(snapshots),
+            "total_snapshot_gb": sum(gibibytes(each.size_bytes) for each in snapshots),
+        }
+        return {"resource": {"host": pool, "project": project} | {key: str(each) for key, each in numbers.items()}}
+
+    by_project: dict[str, list[VolumeDetails]] = {}
+    for each in volumes:
+        by_project.setdefault(each.record.project, []).append(each)
+    return {"host": [resource("(total)", volumes), *(resource(*each) for each in sorted(by_project.items()))]}
 
 
 @routes.get("/os-volume-transfer", Rule.READER)
@@ -94,15 +159,17 @@ async def _list_transfers(call: Call) -> Json:
     return {"transfers": []}
 
 
-@routes.get("/messages", Rule.READER)
-async def _list_messages(call: Call) -> Json:
-    """There are none. Horizon asks for these and for groups wherever the microversion has them."""
-    return {"messages": []}
+@routes.get("/resource_filters", Rule.READER, since=(3, 33))
+async def _list_filters(call: Call) -> Json:
+    wanted = call.query.only("resource").text("resource", "")
+    found = [{"resource": name, "filters": list(keys)} for name, keys in FILTERS.items() if wanted in ("", name)]
+    return {"resource_filters": found}
 
 
 @routes.get("/groups", Rule.READER)
 @routes.get("/groups/detail", Rule.READER)
 async def _list_groups(call: Call) -> Json:
+    """None can be created. Horizon asks for groups wherever the microversion has them."""
     return {"groups": []}
 
 

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import hashlib
+import uuid
 from collections.abc import Mapping
+from contextlib import nullcontext
+from dataclasses import replace
 from typing import Final
 
+import orjson
 from starlette.responses import Response
 
-from ringstead.api.core.call import Call, Json, time_us
+from ringstead.api.core.call import Call, Json, json_response, time_us
 from ringstead.api.core.cloud import (
     GIB,
     add_metadata_routes,
-    finish,
     gibibytes,
     listed_project,
     references,
@@ -21,7 +25,17 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.forms import NOTES, listed, new_notes, notes_of
+from ringstead.api.volume.forms import (
+    FILTERS,
+    NOTES,
+    links,
+    listed,
+    new_notes,
+    notes_of,
+    require_version,
+    since,
+    wrong_state_is_400,
+)
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, stored_type
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
@@ -31,15 +45,15 @@ from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import (
     VolumeRecord,
 )
+from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.volumes import (
     CreateVolume,
     DeleteVolume,
-    ExtendVolume,
     ListVolumes,
-    MoveVolume,
     SetVolume,
     ShowVolume,
     VolumeDetails,
+    image_metadata,
 )
 
 _STATUS_OF_TASK: Final = {
@@ -48,6 +62,8 @@ _STATUS_OF_TASK: Final = {
     "extend": "extending",
     "volume-move": "retyping",
     "volume-restore": "restoring-backup",
+    "volume-revert": "reverting",
+    "volume-upload": "uploading",
 }
 
 routes = Routes("/volumes")
@@ -58,12 +74,19 @@ def device_path(volume: VolumeRecord) -> str | None:
     return f"/dev/{volume.device}" if volume.device else None
 
 
-def _view(call: Call, volume: VolumeDetails) -> Json:
-    """As the answer to a creation or a change has it."""
+def status_of(volume: VolumeDetails) -> str:
+    """In Cinder's words."""
     record, task = volume.record, volume.task
     work = "" if task is None else task.kind
     if task is not None and work == "volume-move" and VolumeMoveData.of(task.data).to_attach:
         work = "attach"
+    at_rest = ("reserved" if record.reserved_for else "attaching") if record.reserved else record.state.value
+    return _STATUS_OF_TASK.get(work, at_rest)
+
+
+def _view(call: Call, volume: VolumeDetails) -> Json:
+    """As the answer to a creation or a change has it."""
+    record = volume.record
     attachment = {
         **dict.fromkeys(("id", "attachment_id", "volume_id"), record.id),
         "server_id": record.server_id,
@@ -76,12 +99,12 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
         "name": displayed(record),
         "description": record.description or None,
         "size": gibibytes(record.size_bytes),
-        "status": _STATUS_OF_TASK.get(work, record.state.value),
+        "status": status_of(volume),
         "availability_zone": zone_label(volume.zone or record.zone),
         "volume_type": record.type or DEFAULT_TYPE,
         "bootable": "true" if record.bootable else "false",
         "attachments": [attachment] if record.server_id else [],
-        "metadata": record.metadata,
+        "metadata": {**record.metadata, **({} if record.read_only is None else {"readonly": str(record.read_only)})},
         "snapshot_id": record.source_snapshot_id or None,
         "source_volid": record.source_volume_id or None,
         "created_at": time_us(record.created_s),
@@ -91,28 +114,32 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
         "multiattach": False,
         "consistencygroup_id": None,
         "replication_status": None,
-        "links": [{"rel": "self", "href": f"{call.url}/volume/v3/volumes/{record.id}"}],
-        **({"group_id": None} if call.version >= (3, 13) else {}),
-        **({"migration_status": None} if call.admin else {}),
-        **({"provider_id": None} if call.admin and call.version >= (3, 21) else {}),
+        "links": links(call, "volumes", record.id),
+        **since(call, 13, group_id=None),
+        **since(call, 48, shared_targets=False, service_uuid=_service_id(record.pool_id)),
+        **({"migration_status": None} | since(call, 21, provider_id=None) if call.admin else {}),
     }
+
+
+def _service_id(pool_id: str) -> str | None:
+    return str(uuid.uuid5(uuid.NAMESPACE_OID, pool_id)) if pool_id else None
 
 
 def _read_view(call: Call, volume: VolumeDetails) -> Json:
     """With the fields that Cinder's extensions add only when a volume is shown or listed."""
     record = volume.record
     view = _view(call, volume) | {"os-vol-tenant-attr:tenant_id": record.project}
-    if record.image_id:
-        view["volume_image_metadata"] = {"image_id": record.image_id}
+    if described := image_metadata(record):
+        view["volume_image_metadata"] = described
     if call.admin:
         view["os-vol-host-attr:host"] = volume.pool or None
         view |= dict.fromkeys(("os-vol-mig-status-attr:migstat", "os-vol-mig-status-attr:name_id"))
     return view
 
 
-async def _find(call: Call) -> VolumeDetails:
+async def find_volume(call: Call, volume_id: str = "") -> VolumeDetails:
     """By ID alone: several volumes may show one name."""
-    wanted = call.path("volume")
+    wanted = volume_id or call.path("volume")
     if UUID.fullmatch(wanted):
         volume = await call.ask(ShowVolume(wanted, searched_project(call)))
         if volume.record.id == wanted:
@@ -120,94 +147,110 @@ async def _find(call: Call) -> VolumeDetails:
     raise ApiError(404, f"there is no volume with the ID {wanted!r}")
 
 
-@routes.get("/detail", Rule.READER)
-async def _list_details(call: Call) -> Json:
-    views = [_read_view(call, volume) for volume in await call.ask(ListVolumes(listed_project(call)))]
-    return listed(call, "volumes", views, "id", "name", "status", "size", "availability_zone", "user_id", "bootable")
-
-
 @routes.get("", Rule.READER)
+@routes.get("/detail", Rule.READER)
 async def _list(call: Call) -> Json:
-    found = await _list_details(call)
-    return found | {"volumes": [{key: view[key] for key in ("id", "name", "links")} for view in found["volumes"]]}
+    require_version(call, call.query, (3, 4), "glance_metadata")
+    views = [
+        _read_view(call, volume) | {"_glance_metadata": image_metadata(volume.record)}
+        for volume in await call.ask(ListVolumes(listed_project(call)))
+    ]
+    shown = () if call.request.url.path.endswith("/detail") else ("id", "name", "links")
+    return listed(call, "volumes", views, FILTERS["volume"], shown)
+
+
+@routes.get("/summary", Rule.READER, since=(3, 12))
+async def _summarize(call: Call) -> Json:
+    call.query.only("all_tenants", "project_id")
+    records = [volume.record for volume in await call.ask(ListVolumes(listed_project(call)))]
+    values: dict[str, list[str]] = {}
+    for key, value in sorted({item for record in records for item in record.metadata.items()}):
+        values.setdefault(key, []).append(value)
+    totals = {"total_count": len(records), "total_size": sum(gibibytes(record.size_bytes) for record in records)}
+    return {"volume-summary": totals | since(call, 36, metadata=values)}
 
 
 @routes.get("/{volume}", Rule.READER)
 async def _show(call: Call) -> Json:
-    return {"volume": _read_view(call, await _find(call))}
+    return {"volume": _read_view(call, await find_volume(call))}
 
 
 @routes.post("", Rule.MEMBER, 202)
 async def _create(call: Call) -> Json:
     whole = (await call.body()).only("volume", "OS-SCH-HNT:scheduler_hints")
     hints = whole.part("OS-SCH-HNT:scheduler_hints", required=False).only("local_to_instance")
-    sources = ("imageRef", "snapshot_id", "source_volid")
+    sources = ("imageRef", "snapshot_id", "source_volid", "backup_id")
     body = whole.part("volume").only(*NOTES, *sources, "size", "availability_zone", "volume_type", multiattach=False)
-    image, snapshot, source = (body.text(name, "") for name in sources)
+    require_version(call, body, (3, 47), "backup_id")
+    image, snapshot, source, backup = (body.text(name, "") for name in sources)
     wanted = CreateVolume(
         "",
         call.project,
-        body.integer("size", 0 if snapshot or source else None, minimum=1) * GIB,
+        body.integer("size", 0 if snapshot or source or backup else None, minimum=1) * GIB,
         zone=wanted_zone(body),
-        type=await _type_name(call, body.text("volume_type", "")),
+        type=await type_name(call, body.text("volume_type", "")),
         image=image,
         source=source,
         snapshot=snapshot,
         near=hints.text("local_to_instance", ""),
         notes=new_notes(body),
+        backup=backup,
+        with_others=True,
     )
-    with references():
+    # Cinder answers 404 for its own kinds of source, and 400 for an image or a server.
+    with wrong_state_is_400(), nullcontext() if snapshot or source or backup else references():
         return {"volume": _view(call, (await call.ask(wanted)).volume)}
 
 
-async def _type_name(call: Call, wanted: str) -> str:
+async def type_name(call: Call, wanted: str) -> str:
+    """What the cloud service calls the type of that name or ID."""
     return wanted and stored_type((await find_type(call, wanted))["name"])
 
 
 @routes.put("/{volume}", Rule.MEMBER)
 async def _update(call: Call) -> Json:
-    volume, body = (await _find(call)).record, (await call.body("volume")).only(*NOTES)
+    volume, body = (await find_volume(call)).record, (await call.body("volume")).only(*NOTES)
     return {"volume": _view(call, await call.ask(SetVolume(volume.id, volume.project, notes_of(body))))}
 
 
 @routes.delete("/{volume}", Rule.MEMBER, 202)
-async def _delete(call: Call) -> None:
-    volume = (await _find(call)).record
-    await call.ask(DeleteVolume(volume.id, volume.project, with_snapshots=call.query.flag("cascade", False)))
-
-
-@routes.post("/{volume}/action", Rule.MEMBER, 202)
-async def _act(call: Call) -> Response | None:
-    volume, body = (await _find(call)).record, await call.body()
-    match list(body.values):
-        case ["os-extend" as name]:
-            if volume.server_id and call.version < (3, 42):
-                raise ApiError(400, "the volume is in-use; extending it needs microversion 3.42 or later")
-            work = await call.ask(ExtendVolume(volume.id, volume.project, body.part(name).integer("new_size") * GIB))
-            await finish(call, work.task_id, volume.project)
-        case ["os-retype" as name]:
-            if body.part(name).text("migration_policy", "never") != "on-demand":
-                raise body.part(name).wrong("migration_policy", "must be on-demand: a new type may move the volume")
-            kind = await _type_name(call, body.part(name).text("new_type"))
-            await call.ask(MoveVolume(volume.id, volume.project, zone=volume.zone, type=kind))
-        case ["os-set_bootable" as name]:
-            await call.ask(SetVolume(volume.id, volume.project, bootable=body.part(name).flag("bootable")))
-            return Response()
-        case ["os-force_delete"]:
-            await _delete(call)
-        case names:
-            known = "os-extend, os-retype, os-set_bootable, os-force_delete"
-            raise ApiError(400, f"the action {', '.join(names)[:60]!r} is not supported; there are {known}")
-    return None
+async def delete_volume(call: Call) -> None:
+    """`force` changes nothing: a volume in any state can be deleted, unless it is attached or reserved."""
+    volume = (await find_volume(call)).record
+    with wrong_state_is_400():
+        await call.ask(DeleteVolume(volume.id, volume.project, with_snapshots=call.query.flag("cascade", False)))
 
 
 async def _metadata(call: Call) -> Mapping[str, str]:
-    return (await _find(call)).record.metadata
+    return (await find_volume(call)).record.metadata
+
+
+def _etag(metadata: Mapping[str, str]) -> str:
+    return hashlib.md5(orjson.dumps(metadata, option=orjson.OPT_SORT_KEYS), usedforsecurity=False).hexdigest()
 
 
 async def _change_metadata(call: Call, labels: Labels) -> Mapping[str, str]:
-    volume = (await _find(call)).record
-    return (await call.ask(SetVolume(volume.id, volume.project, Notes(labels=labels)))).record.metadata
+    """From 3.15 on, `If-Match` keeps a change that somebody else has made meanwhile from being lost."""
+    volume, condition = (await find_volume(call)).record, call.request.headers.get("if-match", "*").strip()
+    is_conditional = call.version >= (3, 15) and condition != "*"
+    changed = ApiError(412, "the metadata have changed since that Etag; read them again")
+    if is_conditional and _etag(volume.metadata) not in (each.strip(' "') for each in condition.split(",")):
+        raise changed
+    before = volume.metadata if is_conditional else None
+    try:
+        done = await call.ask(SetVolume(volume.id, volume.project, Notes(labels=labels), metadata_before=before))
+    except ServiceError as error:
+        raise changed if error.kind is ErrorKind.CONFLICT else error from None
+    return done.record.metadata
+
+
+async def _show_metadata(call: Call) -> Response:
+    metadata = await _metadata(call)
+    return json_response({"metadata": metadata}, headers=since(call, 15, etag=_etag(metadata)))
 
 
 add_metadata_routes(routes, "/{volume}", _metadata, _change_metadata, 200)
+routes.all = [
+    replace(route, handler=_show_metadata) if (route.method, route.path[-9:]) == ("GET", "/metadata") else route
+    for route in routes.all
+]

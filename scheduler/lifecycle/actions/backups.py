@@ -39,6 +39,7 @@ from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.task_data import BackupData, BackupProgress, NewBackupData, PruneData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
+from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import ROOT, BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.records.types import ServerRecord, TaskData, VolumeRecord
 
@@ -100,6 +101,20 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     )
 
 
+async def find_snapshot_for_backup(job: Job) -> Outcome:
+    """Note the size of the volume's snapshot that is backed up. No changes are tracked for it, so it is read whole."""
+    backup, data = await read_backup(job), job.data(NewBackupData)
+    for disk in (await job.tools.pools.look(data.pool, fresh=True)).disks:
+        if disk.disk_id == data.snapshot:
+            found = replace(backup.disks[0], size_bytes=disk.size_bytes, uuid=disk.uuid)
+            return Outcome(data=BackupProgress(untracked=(0,)), changes=[_change(backup.id, contents=[asdict(found)])])
+    raise Gone(f"the pool does not have the snapshot of backup {backup.name}")
+
+
+def _read_disk_id(job: Job, backup: BackupRecord, index: int) -> str:
+    return job.data(NewBackupData).snapshot or snapshot_id(backup.id, index)
+
+
 def _idle_source(connection: Connection, backup: BackupRecord) -> tuple[Source, list[VolumeRecord]]:
     """The source and its volumes, once no task works on them. Gone, TryAgain."""
     volume = store.find(connection, VolumeRecord, backup.source_id)
@@ -157,7 +172,7 @@ async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
     """
     if instant_verbs(job.tools.pools.hypervisor(job.task.data.pool)) is None:
         return set()
-    ids = {snapshot_id(backup.id, index) for index in range(len(backup.disks))}
+    ids = {_read_disk_id(job, backup, index) for index in range(len(backup.disks))}
     inventory = await job.tools.pools.look(job.task.data.pool, fresh=True)
     if len(uuids := {disk.uuid for disk in inventory.disks if disk.disk_id in ids}) < len(ids):
         raise TryAgain(f"a snapshot of backup {backup.name} is missing")
@@ -221,7 +236,7 @@ class _Export:
         return replace(manifest, record=record)
 
     async def _whole(self, index: int, progress: Progress) -> Written:
-        async with exported(self._hypervisor, snapshot_id(self._backup.id, index)) as vhd:
+        async with exported(self._hypervisor, _read_disk_id(self._job, self._backup, index)) as vhd:
             return await self._repository.write_disk(
                 vhd.blocks(), {}, self._known, lambda n: progress(n / len(vhd.offsets)), reusable=self._reusable
             )
@@ -401,6 +416,8 @@ async def prune_backups(job: Job) -> Outcome:
 
     def note(connection: Connection) -> None:
         for each in marked:
+            if each not in locked:
+                store.remove(connection, BackupNotesRecord, each.id)
             if each in locked:  # by the storage nodes' clocks, which decide
                 store.change(connection, BackupRecord, each.id, state=BackupState.AVAILABLE, locked_until_s=later_s)
             elif is_clean or (each.state is BackupState.DELETED and each is not last):
@@ -419,6 +436,7 @@ async def prune_backups(job: Job) -> Outcome:
 
 ACTIONS: Final = (
     snapshot_for_backup,
+    find_snapshot_for_backup,
     export_backup,
     seal_backup,
     tidy_backup,

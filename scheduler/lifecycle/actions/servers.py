@@ -211,7 +211,7 @@ async def attach_volumes(job: Job) -> Outcome:
     order = {volume_id: index for index, volume_id in enumerate(job.data(BuildData).volume_order)}
     volumes.sort(key=lambda volume: order.get(volume.id, 0))
     await apply_limits(job.tools, job.task.data.pool, [volume.id for volume in volumes])
-    attached = {volume.id: await hypervisor.attach_disk(server.id, volume.id) for volume in volumes}
+    attached = {v.id: await hypervisor.attach_disk(server.id, v.id, read_only=bool(v.read_only)) for v in volumes}
 
     def note(connection: Connection) -> None:
         for volume_id, disk in attached.items():

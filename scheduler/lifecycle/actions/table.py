@@ -22,6 +22,8 @@ from scheduler.lifecycle.actions import (
     restore,
     servers,
     volume_move,
+    volume_revert,
+    volume_upload,
     volumes,
 )
 from scheduler.lifecycle.task_data import CaptureData
@@ -106,6 +108,8 @@ ACTIONS: Final[Mapping[str, Action]] = {
         *pool_check.ACTIONS,
         *restore.ACTIONS,
         *volume_move.ACTIONS,
+        *volume_revert.ACTIONS,
+        *volume_upload.ACTIONS,
     )
 }
 
@@ -145,6 +149,8 @@ def _note_failure(connection: Connection, task: TaskRecord) -> None:
     if task.kind == "capture":
         store.change(connection, ImageRecord, CaptureData.of(task.data).image, state=ImageState.ERROR, fault=task.error)
         return
+    if task.kind == "volume-upload":
+        volume_upload.note_failure(connection, task)
     if task.kind in ("attach", "detach"):
         volume = store.find(connection, VolumeRecord, task.subject)
         if volume is not None:

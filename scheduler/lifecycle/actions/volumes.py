@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from scheduler.drivers.hypervisor import DiskSpec, Gone, Refused
-from scheduler.errors import Conflict, RequestError
+from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, Refused
+from scheduler.errors import Conflict, NoValidSr, RequestError
 from scheduler.lifecycle.actions.servers import assert_identified
+from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.requests import volume_request_of
@@ -45,8 +47,17 @@ async def claim_volume(job: Job) -> Outcome:
         near, excluded = data.near_host, set(data.excluded)
         if data.copy_of:  # a pool copies within itself
             excluded |= job.tools.pools.srs_outside(data.copy_pool)
-        request = volume_request_of(volume, near, excluded, data.storage)
-        await job.tools.database.block(lambda: job.tools.chooser.book_volume(request, job.claim_key, guard=job.fenced))
+
+        def book(zone: str) -> None:
+            request = volume_request_of(replace(volume, zone=zone), near, excluded, data.storage)
+            job.tools.chooser.book_volume(request, job.claim_key, guard=job.fenced)
+
+        try:
+            await job.tools.database.block(lambda: book(data.preferred_zone or volume.zone))
+        except NoValidSr:
+            if not data.preferred_zone:
+                raise
+            await job.tools.database.block(lambda: book(volume.zone))
         held, _ = await job.holds(volume.id)
     if held is None:
         return Outcome(Event.AGAIN, "the claim was released by somebody else")
@@ -70,16 +81,23 @@ async def create_volume(job: Job) -> Outcome:
         image = await job.tools.database.transact(lambda c: store.find(c, ImageRecord, volume.image_id))
         if image is None or image.state is not ImageState.READY:
             raise Refused(f"image {volume.image_id} is not there any more")
+    data, hypervisor = job.data(VolumeCreateData), job.tools.pools.hypervisor(job.task.data.pool)
+    frozen = data.scratch and scratch_id(job.task, 0)
+    if frozen:
+        await hypervisor.snapshot_disk(data.copy_of, frozen, f"source of {volume.name}")
     spec = DiskSpec(
         volume.id,
         volume.name,
         volume.size_bytes,
         held.disks[0].sr_id,
         await restored_image(job) if image is None else job.tools.images.source(image),
-        copy_of=job.data(VolumeCreateData).copy_of,
+        copy_of=frozen or data.copy_of,
         image_id=volume.image_id,
     )
-    disk = await job.tools.pools.hypervisor(job.task.data.pool).create_disk(spec, job.progress)
+    disk = await hypervisor.create_disk(spec, job.progress)
+    if frozen:
+        with suppress(HypervisorError):  # the backup planner removes what is left
+            await hypervisor.delete_disk(frozen)
     await apply_limits(job.tools, job.task.data.pool, [volume.id])
 
     def note(connection: Connection) -> None:
@@ -157,7 +175,7 @@ async def attach_volume(job: Job) -> Outcome:
     def note(connection: Connection) -> None:
         values = {"state": VolumeState.IN_USE, "server_id": server.id, "device": attached.device}
         values["delete_with_server"] = job.data(AttachData).delete_with_server
-        store.change(connection, VolumeRecord, volume.id, **values)
+        store.change(connection, VolumeRecord, volume.id, reserved=False, reserved_for="", **values)
 
     return Outcome(changes=[note])
 
@@ -212,4 +230,6 @@ async def snapshot_volume(job: Job) -> Outcome:
     record = SnapshotRecord(
         data.snapshot, name, "", volume.id, volume.size_bytes, volume.pool_id, job.tools.now_s(), disk.uuid
     )
-    return Outcome(changes=[lambda connection: store.add(connection, replace(record, **data.fields))])
+    return Outcome(
+        changes=[lambda connection: store.add(connection, replace(record, creator=data.user, **data.fields))]
+    )

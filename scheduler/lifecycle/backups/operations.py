@@ -9,7 +9,7 @@ not busy. A task names the backup that it reads in its data, and such a backup c
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
@@ -24,8 +24,16 @@ from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, Wron
 from scheduler.lifecycle.task_data import NewBackupData, PruneData, ScratchData, Uses, VerifyData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
-from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState, VolumeRecord, VolumeState
+from scheduler.records.backups import BackupDisk, BackupRecord, BackupState, SourceKind
+from scheduler.records.types import (
+    ServerRecord,
+    ServerState,
+    SnapshotRecord,
+    TaskRecord,
+    TaskState,
+    VolumeRecord,
+    VolumeState,
+)
 
 TESTS_MAX: Final = 4
 """Test restores of one project at a time. They take memory, and count against no quota."""
@@ -84,8 +92,10 @@ def create_backup(
     full: bool = False,
     schedule_id: str = "",
     id_: str = "",
+    snapshot: SnapshotRecord | None = None,
 ) -> tuple[BackupRecord, TaskRecord]:
-    """Without a name it is called after its source and the time. WrongStateForThis, NameTaken, RequestError."""
+    """Without a name it is called after its source and the time. With `snapshot`, which is one of the volume's, it has
+    that content and date. WrongStateForThis, NameTaken, RequestError."""
     kind = SourceKind.SERVER if isinstance(source, ServerRecord) else SourceKind.VOLUME
     if not has_disks(source):
         raise WrongStateForThis(f"{kind.value} {source.name} is {source.state.value}: there is nothing to back up")
@@ -103,10 +113,15 @@ def create_backup(
         schedule_id,
     )
     backup = backup if name else with_free_name(desk.connection, backup)
+    task_kind, data = "backup", NewBackupData(backup=backup.id, lock_s=lock_s, full=full)
+    if snapshot is not None:
+        assert isinstance(source, VolumeRecord)
+        assert snapshot.volume_id == source.id
+        disk = BackupDisk(source.id, source.name, snapshot.size_bytes, snapshot.disk_uuid, source.type)
+        backup = replace(backup, created_s=snapshot.created_s, contents=(asdict(disk),))
+        task_kind, data = "snapshot-backup", replace(data, snapshot=snapshot.id, pool=snapshot.pool_id)
     store.add(desk.connection, backup)
-    return backup, desk.submit(
-        "backup", queue_of(source.id), source.project, **NewBackupData(backup=backup.id, lock_s=lock_s, full=full)
-    )
+    return backup, desk.submit(task_kind, queue_of(source.id), source.project, **data)
 
 
 def with_free_name(connection: Connection, backup: BackupRecord) -> BackupRecord:

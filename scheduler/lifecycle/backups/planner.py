@@ -101,7 +101,7 @@ def by_source(backups: Iterable[BackupRecord]) -> dict[str, list[BackupRecord]]:
 
 def _may_start(connection: Connection, source_id: str) -> bool:
     running = store.all_of(connection, TaskRecord, state=TaskState.OPEN)
-    transfers = sum(task.kind in ("backup", "backup-test") for task in running)
+    transfers = sum(task.kind in ("backup", "snapshot-backup", "backup-test") for task in running)
     return transfers < TRANSFERS_MAX and all(task.subject != queue_of(source_id) for task in running)
 
 

@@ -16,6 +16,7 @@ REFERENCES = {
     "volume": "volume volumes boot_volume source AdoptVolume.disk",
     "snapshot": "snapshot SetVolumeSnapshot.name",
     "image": "image",
+    "backup": "backup",
     "template": "template",
     "network": "network external pool_network",
     "subnet": "subnet subnets subnet_id external_subnet_id",

@@ -64,8 +64,8 @@ async def test_a_refused_server_leaves_nothing(demo: Demo) -> None:
     snapshot = (await bob.post("/volume/v3/snapshots", json={"snapshot": {"volume_id": theirs}})).json()["snapshot"][
         "id"
     ]
-    await demo.call("POST", VOLUMES, {"volume": {"snapshot_id": snapshot}}, status=400)
-    await demo.call("POST", VOLUMES, {"volume": {"source_volid": theirs}}, status=400)
+    await demo.call("POST", VOLUMES, {"volume": {"snapshot_id": snapshot}}, status=404)
+    await demo.call("POST", VOLUMES, {"volume": {"source_volid": theirs}}, status=404)
     await demo.api.cloud.ask(SetQuota("demo", servers=1, volumes=1))
     for fields, status, says in (
         ({"adminPass": "x" * 128}, 400, "a password has at most"),

@@ -1,0 +1,75 @@
+"""Actions that save a volume as an image.
+
+A temporary snapshot is exported, so the volume may be attached. It is a scratch disk: the backup planner removes it if the
+task does not. The image's record names its objects from the start, so deleting a failed image removes what was stored.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.drivers.hypervisor import Gone
+from scheduler.images import export
+from scheduler.lifecycle.actions.volumes import read_volume
+from scheduler.lifecycle.backups.operations import scratch_id
+from scheduler.lifecycle.task_data import VolumeUploadData
+from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.records import store
+from scheduler.records.types import ImageRecord, ImageState, TaskRecord
+
+
+async def freeze_volume(job: Job) -> Outcome:
+    """Take the snapshot."""
+    volume, hypervisor = await read_volume(job), job.tools.pools.hypervisor(job.task.data.pool)
+    await hypervisor.snapshot_disk(volume.id, scratch_id(job.task, 0), f"{volume.name} image")
+    return Outcome()
+
+
+async def export_volume(job: Job) -> Outcome:
+    """Store the snapshot's bytes in the image's format."""
+    data, library = job.data(VolumeUploadData), job.tools.images
+    image = await job.tools.database.transact(lambda c: store.find(c, ImageRecord, data.image))
+    if image is None:
+        raise Gone(f"image {data.image} was deleted")
+    hypervisor = job.tools.pools.hypervisor(data.pool)
+    async with hypervisor.export_disk(scratch_id(job.task, 0), "raw" if image.format == "raw" else "vhd") as pieces:
+        if image.upload_format == image.format:
+            disk = shown = await export.save(library, image.object_name, pieces, data.bytes_max)
+        else:
+            names = (image.object_name, image.upload_object)
+            disk, shown = await export.save_converted(library, names, pieces, image.upload_format, data.bytes_max)
+
+    def note(connection: Connection) -> None:
+        store.change(
+            connection,
+            ImageRecord,
+            data.image,
+            state=ImageState.READY,
+            size_bytes=disk.size_bytes,
+            checksum=disk.md5,
+            upload_bytes=shown.size_bytes,
+            upload_md5=shown.md5,
+            upload_sha512=shown.sha512,
+            updated_s=job.tools.now_s(),
+        )
+
+    return Outcome(changes=[note])
+
+
+async def thaw_volume(job: Job) -> Outcome:
+    """Remove the snapshot."""
+    await job.tools.pools.hypervisor(job.task.data.pool).delete_disk(scratch_id(job.task, 0))
+    return Outcome()
+
+
+def note_failure(connection: Connection, task: TaskRecord) -> None:
+    """An image that is not complete is in error."""
+    for image in store.all_of(
+        connection, ImageRecord, id=VolumeUploadData.of(task.data).image, state=ImageState.SAVING
+    ):
+        store.change(connection, ImageRecord, image.id, state=ImageState.ERROR, fault=task.error)
+
+
+ACTIONS: Final = (freeze_volume, export_volume, thaw_volume)

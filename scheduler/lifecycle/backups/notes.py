@@ -1,0 +1,44 @@
+"""Backups of single volumes with their notes (`scheduler.records.backup_notes`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sqlalchemy import Connection
+
+from scheduler.errors import RequestError
+from scheduler.lifecycle.backups.operations import named_backup
+from scheduler.lifecycle.operations import WrongStateForThis
+from scheduler.records import store
+from scheduler.records.backup_notes import BackupNotesRecord
+from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+
+
+def volume_backup(connection: Connection, name: str, project: str) -> BackupRecord:
+    """A backup of one volume, locked for this transaction. NoSuchRecord."""
+    backup = named_backup(connection, name, project)
+    if backup.source_kind is not SourceKind.VOLUME:
+        raise store.NoSuchRecord(f"there is no backup {name!r} of a volume")
+    return backup
+
+
+def default_notes(backup: BackupRecord) -> BackupNotesRecord:
+    """For a backup that a command or a schedule has made."""
+    size_bytes = sum(disk.size_bytes for disk in backup.disks)
+    return BackupNotesRecord(backup.id, backup.name, backup.created_s, size_bytes, incremental=backup.increments > 0)
+
+
+def notes_of(connection: Connection, backup: BackupRecord) -> BackupNotesRecord:
+    """The recorded ones, or else the default."""
+    return store.find(connection, BackupNotesRecord, backup.id) or default_notes(backup)
+
+
+def restorable(connection: Connection, name: str, project: str, size_bytes: int) -> BackupNotesRecord:
+    """The notes of a backup that a volume of that size can take; 0 is any size. RequestError, WrongStateForThis."""
+    backup = volume_backup(connection, name, project)
+    if backup.state is not BackupState.AVAILABLE:
+        raise WrongStateForThis(f"backup {backup.name} is {backup.state.value}; this needs one that is available")
+    needed_bytes = backup.disks[0].size_bytes
+    if 0 < size_bytes < needed_bytes:
+        raise RequestError(f"backup {backup.name} holds a disk of {needed_bytes} bytes; {size_bytes} are too few")
+    return replace(notes_of(connection, backup), size_bytes=needed_bytes)

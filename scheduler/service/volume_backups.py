@@ -1,0 +1,201 @@
+"""Backups of single volumes as Block Storage has them: with any name, a description and metadata.
+
+They are the backups of `scheduler.service.backups`, which also deletes them. `CreateVolume` restores one as a new volume.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field, replace
+from typing import ClassVar
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.errors import RequestError
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.backups import operations, restores
+from scheduler.lifecycle.backups.notes import default_notes, notes_of, restorable, volume_backup
+from scheduler.lifecycle.display_names import DISPLAY_CHARACTERS_MAX
+from scheduler.lifecycle.labels import changed_metadata, check_description
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name, check_zone
+from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.volume_operations import Notes
+from scheduler.records import store
+from scheduler.records.backup_notes import BackupNotesRecord
+from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+from scheduler.records.types import SnapshotRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.service.service import Context, InProject, Request
+from scheduler.service.volumes import VolumeWork, image_metadata, volume_details
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeBackup:
+    """A backup with its notes. `is_restoring`: a volume is being filled from it."""
+
+    record: BackupRecord
+    notes: BackupNotesRecord
+    is_restoring: bool = False
+
+
+def _restoring(connection: Connection) -> set[str]:
+    running = store.all_of(connection, TaskRecord, state=TaskState.OPEN)
+    return {Uses.of(task.data).backup for task in running if task.kind in ("volume-create", "volume-restore")}
+
+
+def _readable(context: Context, backup: BackupRecord) -> BackupRecord:
+    return replace(backup, fault=context.readable(backup.fault))
+
+
+def _changed(notes: BackupNotesRecord, change: Notes) -> BackupNotesRecord:
+    name = notes.display_name if change.name is None else change.name
+    if len(name) > DISPLAY_CHARACTERS_MAX or not name.isprintable():
+        raise RequestError(f"a name has at most {DISPLAY_CHARACTERS_MAX} characters, all printable")
+    description = notes.description if change.description is None else check_description(change.description)
+    metadata = changed_metadata(notes.metadata, change.labels)
+    return replace(notes, display_name=name, description=description, metadata=metadata)
+
+
+def _own_name(connection: Connection, wanted: str, project: str) -> str:
+    """The wanted name, if commands can use it and it is free. Otherwise the backup is called after its volume."""
+    try:
+        check_name("backup", wanted)
+    except RequestError:
+        return ""
+    store.lock_name(connection, wanted)
+    return "" if store.count_of(connection, BackupRecord, project=project, name=wanted) else wanted
+
+
+@dataclass(frozen=True)
+class BackUpVolume(InProject[VolumeBackup]):
+    """A backup of the volume `name`, or of its snapshot with the id `snapshot`.
+
+    incremental   read only the changes if they are known; the volume must have a backup already
+    force         allow an attached volume
+    zone          is only checked and shown: the object store keeps every backup in all zones
+    """
+
+    action: ClassVar[str] = "volume.back-up"
+    notes: Notes = field(default_factory=Notes)
+    snapshot: str = ""
+    incremental: bool = False
+    force: bool = False
+    zone: str = ""
+
+    async def perform(self, context: Context) -> VolumeBackup:
+        operations.backup_store(context.controller.tools)
+        return await context.request(self._create)
+
+    def _create(self, desk: TransactionContext) -> VolumeBackup:
+        connection = desk.connection
+        volume = references.owned(connection, VolumeRecord, self.name, self.project, lock=True)
+        snapshot = self._snapshot(desk, volume) if self.snapshot else None
+        if volume.server_id and snapshot is None and not self.force:
+            raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or back it up with force")
+        earlier = store.count_of(connection, BackupRecord, source_id=volume.id, state=BackupState.AVAILABLE)
+        if self.incremental and not earlier:
+            raise RequestError(f"volume {volume.name} has no backup that an incremental one could build on")
+        name = _own_name(connection, self.notes.name or "", self.project)
+        backup, _ = operations.create_backup(desk, volume, name=name, full=not self.incremental, snapshot=snapshot)
+        notes = BackupNotesRecord(
+            backup.id,
+            "",
+            desk.now_s,
+            (snapshot or volume).size_bytes,
+            snapshot_id=self.snapshot,
+            zone=check_zone(desk, self.zone),
+            incremental=self.incremental,
+            bootable=volume.bootable,
+            image_metadata=image_metadata(volume),
+        )
+        notes = _changed(notes, self.notes)
+        store.add(connection, notes)
+        return VolumeBackup(backup, notes)
+
+    def _snapshot(self, desk: TransactionContext, volume: VolumeRecord) -> SnapshotRecord:
+        snapshot, _ = references.volume_snapshot(desk.connection, self.snapshot, self.project)
+        if snapshot.volume_id != volume.id:
+            raise RequestError(f"snapshot {snapshot.name} is not one of volume {volume.name}")
+        task = tasks.open_task(desk.connection, volume.id)
+        if task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == snapshot.id:
+            raise WrongStateForThis(f"snapshot {snapshot.name} is being deleted")
+        return snapshot
+
+
+@dataclass(frozen=True)
+class ListVolumeBackups(Request[tuple[VolumeBackup, ...]]):
+    """All, or those of a project. Backups of servers are left out."""
+
+    action: ClassVar[str] = "backup.volume-list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[VolumeBackup, ...]:
+        def read(connection: Connection) -> tuple[VolumeBackup, ...]:
+            where = {"project": self.project} if self.project else {}
+            found = store.all_of(connection, BackupRecord, source_kind=SourceKind.VOLUME, **where)
+            notes = {each.id: each for each in store.all_of(connection, BackupNotesRecord)}
+            restoring = _restoring(connection)
+            return tuple(
+                VolumeBackup(_readable(context, each), notes.get(each.id) or default_notes(each), each.id in restoring)
+                for each in context.visible("backup", found)
+                if each.state is not BackupState.DELETED
+            )
+
+        return await context.controller.read(read)
+
+
+@dataclass(frozen=True)
+class ShowVolumeBackup(Request[VolumeBackup]):
+    """One."""
+
+    action: ClassVar[str] = "backup.volume-show"
+    name: str
+    project: str = ""
+
+    async def perform(self, context: Context) -> VolumeBackup:
+        def read(connection: Connection) -> VolumeBackup:
+            backup = volume_backup(connection, self.name, context.searched(self.project))
+            context.require("backup", backup.name, backup.project)
+            is_restoring = backup.id in _restoring(connection)
+            return VolumeBackup(_readable(context, backup), notes_of(connection, backup), is_restoring)
+
+        return await context.controller.read(read)
+
+
+@dataclass(frozen=True)
+class SetVolumeBackup(InProject[BackupNotesRecord]):
+    """The name that it shows, its description and its metadata. Commands keep knowing it by its first name."""
+
+    action: ClassVar[str] = "backup.volume-set"
+    notes: Notes
+
+    async def perform(self, context: Context) -> BackupNotesRecord:
+        def change(desk: TransactionContext) -> BackupNotesRecord:
+            backup = volume_backup(desk.connection, self.name, self.project)
+            notes = replace(_changed(notes_of(desk.connection, backup), self.notes), updated_s=desk.now_s)
+            if not store.change(desk.connection, BackupNotesRecord, backup.id, **asdict(notes)):
+                store.add(desk.connection, notes)
+            return notes
+
+        return await context.request(change)
+
+
+@dataclass(frozen=True)
+class RestoreVolumeBackup(InProject[VolumeWork]):
+    """Overwrite a detached volume that is large enough. It gets the image metadata of a bootable backup, too."""
+
+    action: ClassVar[str] = "backup.volume-restore"
+    volume: str
+
+    async def perform(self, context: Context) -> VolumeWork:
+        context.require("volume", self.volume, self.project)
+
+        def begin(desk: TransactionContext) -> VolumeWork:
+            connection = desk.connection
+            volume = references.owned(connection, VolumeRecord, self.volume, self.project, lock=True)
+            notes = restorable(connection, self.name, self.project, volume.size_bytes)
+            _, task = restores.into_volume(desk, store.get(connection, BackupRecord, notes.id), volume.id, "")
+            if notes.bootable:
+                store.change(connection, VolumeRecord, volume.id, bootable=True, image_metadata=notes.image_metadata)
+            return VolumeWork(volume_details(connection, volume), task.id)
+
+        return await context.request(begin)

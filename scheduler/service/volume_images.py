@@ -1,0 +1,103 @@
+"""Images that are made from volumes: what can be asked for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import ClassVar, Final
+
+from scheduler.errors import RequestError
+from scheduler.images import export, qemu
+from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.image_catalog import check_labels
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
+from scheduler.lifecycle.task_data import VolumeUploadData
+from scheduler.lifecycle.volume_operations import idle_volume, image_metadata_of
+from scheduler.records import store
+from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility, VolumeRecord, VolumeState
+from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.images import ImageWork
+from scheduler.service.project_images import IMAGES_MAX
+from scheduler.service.service import Context, InProject
+
+_BLANK: Final = ImageRecord("", "", ImageState.SAVING, "", 0, 0, "", "", 0.0)
+_NOT_INHERITED: Final = frozenset(
+    (
+        *image_metadata_of(_BLANK), "id", "name", "status", "visibility", "protected", "owner", "tags", "virtual_size",
+        "created_at", "updated_at", "file", "self", "schema", "locations", "direct_url", "os_hidden", "os_hash_algo",
+        "os_hash_value",
+    )
+)  # fmt: skip
+"""These keys of a volume's image metadata are fields of an image, and not its properties."""
+
+
+@dataclass(frozen=True)
+class UploadVolume(InProject[ImageWork]):
+    """Save the volume as the project's image `new_name`, which need not be unique. `force` allows an attached one."""
+
+    action: ClassVar[str] = "volume.upload"
+    new_name: str
+    format: str = "raw"
+    force: bool = False
+    visibility: Visibility = Visibility.PRIVATE
+    protected: bool = False
+
+    async def perform(self, context: Context) -> ImageWork:
+        if self.visibility is Visibility.PUBLIC:
+            context.require_operator("make an image public")
+        if self.format not in export.FORMATS:
+            raise RequestError(f"disk format {self.format[:20]!r} is none of {', '.join(export.FORMATS)}")
+        if self.format not in export.DIRECT_FORMATS and not qemu.is_installed():
+            raise RequestError(f"disk format {self.format} needs qemu-img on the controller; ask for raw or vhd")
+
+        def begin(desk: TransactionContext) -> ImageWork:
+            volume = idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE, VolumeState.IN_USE)
+            if volume.server_id and not self.force:
+                raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or upload it with force")
+            room_bytes = self._room_bytes(desk, volume, context.controller.self_service.image_bytes_max)
+            image = self._image(desk, volume)
+            store.add(desk.connection, image)
+            data = VolumeUploadData(image=image.id, bytes_max=room_bytes, scratch=desk.new_id(), pool=volume.pool_id)
+            return ImageWork(image, desk.submit("volume-upload", volume.id, volume.project, **data).id)
+
+        return await context.request(begin)
+
+    def _room_bytes(self, desk: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
+        """What the project has left for images. One that is being saved counts with the size of its disk."""
+        store.lock_name(desk.connection, f"images of {self.project}")
+        images = store.all_of(desk.connection, ImageRecord, project=self.project)
+        if len(images) >= IMAGES_MAX:
+            raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
+        room_bytes = bytes_max - sum(
+            each.disk_bytes
+            if each.state is ImageState.SAVING
+            else each.size_bytes + (each.upload_bytes if each.upload_object != each.object_name else 0)
+            for each in images
+        )
+        if room_bytes < (volume.size_bytes if self.format == "raw" else 1):
+            message = f"the images of a project may take {bytes_max / (1 << 30):g} GiB, and this one does not fit"
+            raise ServiceError(ErrorKind.QUOTA, f"{message}; delete another")
+        return room_bytes
+
+    def _image(self, desk: TransactionContext, volume: VolumeRecord) -> ImageRecord:
+        image_id, shown = desk.new_id(), f"image-{desk.new_id()}"
+        is_direct = self.format in export.DIRECT_FORMATS
+        properties = {key: value for key, value in volume.image_metadata.items() if key not in _NOT_INHERITED}
+        check_labels(properties)
+        origin = store.find(desk.connection, ImageRecord, volume.image_id)
+        is_uefi = properties.get("hw_firmware_type") == "uefi"
+        return replace(
+            _BLANK,
+            id=image_id,
+            format=self.format if is_direct else "vhd",
+            disk_bytes=volume.size_bytes,
+            object_name=shown if is_direct else f"{shown}.vhd",
+            upload_format=self.format,
+            upload_object=shown,
+            created_s=desk.now_s,
+            firmware=origin.firmware if origin else Firmware.UEFI if is_uefi else Firmware.DEFAULT,
+            project=self.project,
+            visibility=self.visibility,
+            protected=self.protected,
+            properties=properties,
+            **names_for(desk.connection, ImageRecord, image_id, self.new_name, project=self.project),
+        )

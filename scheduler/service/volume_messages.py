@@ -1,0 +1,84 @@
+"""Messages that tell a project why work on its volumes failed. Each is a failed task, and lasts as long as that is kept."""
+
+from __future__ import annotations
+
+import uuid
+from dataclasses import dataclass, replace
+from typing import ClassVar, Final
+
+from sqlalchemy import Connection
+
+from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.task_data import Dismissed, Uses
+from scheduler.records import store
+from scheduler.records.types import TaskRecord, TaskState
+from scheduler.service.service import Context, Request
+
+_BACKUP_KINDS: Final = ("backup", "snapshot-backup")
+_VOLUME_KINDS: Final = (
+    "attach", "detach", "extend", "volume-create", "volume-move", "volume-restore", "volume-revert", "volume-snapshot",
+    "volume-upload",
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """`about` is `volume` or `backup`, and `about_id` says which."""
+
+    id: str
+    about: str
+    about_id: str
+    text: str
+    task: TaskRecord
+    until_s: float
+
+
+def _messages(context: Context, connection: Connection, project: str) -> list[Message]:
+    from scheduler.lifecycle.controller import KEEP_TASKS_S  # commands import this module, and must not load that
+
+    failed = store.all_of(connection, TaskRecord, state=TaskState.FAILED, **({"project": project} if project else {}))
+    return [
+        Message(
+            str(uuid.uuid5(uuid.NAMESPACE_OID, f"{task.id} {task.subject}")),
+            "backup" if task.kind in _BACKUP_KINDS else "volume",
+            Uses.of(task.data).backup if task.kind in _BACKUP_KINDS else task.subject,
+            f"{MACHINES[task.kind].verb}: {context.readable(task.error)}",
+            replace(task, error=""),
+            task.finished_s + KEEP_TASKS_S,
+        )
+        for task in failed
+        if task.kind in (*_BACKUP_KINDS, *_VOLUME_KINDS)
+        and not (task.cancelled or Dismissed.of(task.data).dismissed)
+        and context.sees("volume", "", task.project)
+    ]
+
+
+@dataclass(frozen=True)
+class ListVolumeMessages(Request[tuple[Message, ...]]):
+    """All, or those of a project."""
+
+    action: ClassVar[str] = "volume.message-list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[Message, ...]:
+        return tuple(await context.controller.read(lambda c: _messages(context, c, self.project)))
+
+
+@dataclass(frozen=True)
+class DeleteVolumeMessage(Request[None]):
+    """Stop showing the message about a task. The task stays."""
+
+    action: ClassVar[str] = "volume.message-delete"
+    task_id: int
+    project: str
+
+    async def perform(self, context: Context) -> None:
+        def dismiss(desk: TransactionContext) -> None:
+            for task in store.all_of(
+                desk.connection, TaskRecord, id=self.task_id, project=self.project, state=TaskState.FAILED
+            ):
+                data = replace(Dismissed.of(task.data), dismissed=True)
+                store.change(desk.connection, TaskRecord, task.id, data=data)
+
+        await context.request(dismiss)
