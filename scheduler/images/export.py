@@ -63,7 +63,7 @@ async def save_converted(
             source, target = Path(folder, "exported"), Path(folder, "converted")
             size_bytes = await _spool(vhd, source, bytes_max)
             await _convert(source, target, image_format)
-            _check_size(size_bytes + target.stat().st_size, bytes_max)
+            _check_size(size_bytes + (await trio.Path(target).stat()).st_size, bytes_max)
             return await _save_file(library, names[0], source), await _save_file(library, names[1], target)
     except OSError as error:
         raise RequestError(f"the controller cannot convert the image: {error.strerror}; ask for raw or vhd") from error

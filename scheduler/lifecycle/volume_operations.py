@@ -17,6 +17,7 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups.notes import restorable
+from scheduler.lifecycle.backups.operations import queue_of
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.image_catalog import check_minimums
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
@@ -364,8 +365,8 @@ def delete_snapshot(
         if snapshot in (known.name, known.id):
             if store.count_of(desk.connection, VolumeRecord, source_snapshot_id=known.id, state=VolumeState.CREATING):
                 raise InUse(f"snapshot {known.name} is being copied to a new volume; wait until that is done")
-            backups = store.all_of(desk.connection, TaskRecord, kind="snapshot-backup", state=TaskState.OPEN)
-            if any(Uses.of(task.data).snapshot == known.id for task in backups):
+            queued = store.all_of(desk.connection, TaskRecord, subject=queue_of(volume.id), state=TaskState.OPEN)
+            if any(Uses.of(task.data).snapshot == known.id for task in queued):
                 raise InUse(f"snapshot {known.name} is being backed up; wait until that is done")
             return volume, desk.submit("snapshot-delete", volume.id, volume.project, **SnapshotData(snapshot=known.id))
     raise store.NoSuchRecord(f"volume {volume.name} has no snapshot {snapshot!r}")

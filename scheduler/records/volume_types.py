@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from sqlalchemy import JSON, Column, String, Table
 
@@ -18,6 +18,7 @@ class VolumeTypeRecord:
     name: str
     sr_ids: tuple[str, ...] = ()
     tags: tuple[str, ...] = ()
+    description: str = field(default="", kw_only=True)
 
 
 def offered_types(sr_id: str, tags: frozenset[str], types: Iterable[VolumeTypeRecord]) -> frozenset[str]:
@@ -33,4 +34,5 @@ VOLUME_TYPES = Table(
     Column("name", String(255), nullable=False, unique=True),
     Column("sr_ids", JSON, nullable=False),
     Column("tags", JSON, nullable=False),
+    Column("description", String(255), nullable=False, server_default=""),
 )

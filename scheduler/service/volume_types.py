@@ -11,6 +11,7 @@ from sqlalchemy import Connection
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.limits import check_disk_limits
 from scheduler.errors import RequestError
+from scheduler.lifecycle.labels import check_description
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
@@ -36,7 +37,14 @@ class VolumeTypeDetails(VolumeTypeRecord):
 def _details(connection: Connection, record: VolumeTypeRecord) -> VolumeTypeDetails:
     limits = store.find(connection, TypeLimitsRecord, record.id) or TypeLimitsRecord(record.id)
     return VolumeTypeDetails(
-        record.id, record.name, record.sr_ids, record.tags, limits.iops, limits.bytes_per_s, limits.qos_spec_id
+        record.id,
+        record.name,
+        record.sr_ids,
+        record.tags,
+        limits.iops,
+        limits.bytes_per_s,
+        limits.qos_spec_id,
+        description=record.description,
     )
 
 
@@ -80,7 +88,8 @@ def _check_enforced(context: Context, connection: Connection, kind: VolumeTypeRe
 @dataclass(frozen=True)
 class SetVolumeType(Request[VolumeTypeDetails]):
     """A type of these SRs (names or uuids) and of all SRs with one of these tags. With `existing` it replaces what a type is
-    made of, unless only limits are given; its volumes stay where they are.
+    made of, unless only limits or a description are given; its volumes stay where they are. `everywhere` means all SRs
+    that there are now.
 
     `iops` and `bytes_per_s` limit each of its volumes. None keeps a limit, and 0 removes it. A type whose limits change no
     longer follows a QoS spec.
@@ -93,11 +102,14 @@ class SetVolumeType(Request[VolumeTypeDetails]):
     existing: bool = False
     iops: int | None = None
     bytes_per_s: int | None = None
+    description: str | None = None
+    everywhere: bool = False
 
     async def perform(self, context: Context) -> VolumeTypeDetails:
         check_disk_limits(self.iops or 0, self.bytes_per_s or 0)
-        members = len(self.srs) + len(self.tags)
-        only_limits = self.existing and not members and (self.iops, self.bytes_per_s) != (None, None)
+        srs = tuple(sr.sr_id for sr in context.controller.chooser.srs()) if self.everywhere else self.srs
+        members = len(srs) + len(self.tags)
+        only_limits = self.existing and not members and {self.iops, self.bytes_per_s, self.description} != {None}
         if not only_limits and not 1 <= members <= MEMBERS_MAX:
             raise RequestError(
                 f"a volume type needs 1..{MEMBERS_MAX} SRs or tags; `ringstead volume storage` lists them"
@@ -106,7 +118,7 @@ class SetVolumeType(Request[VolumeTypeDetails]):
 
         def write(desk: TransactionContext) -> VolumeTypeDetails:
             connection = desk.connection
-            sr_ids = tuple(sorted({store.named(connection, SrRecord, name).id for name in self.srs}))
+            sr_ids = tuple(sorted({store.named(connection, SrRecord, name).id for name in srs}))
             if not self.existing:
                 store.add(
                     connection, VolumeTypeRecord(desk.new_id(), check_name("volume type", self.name), sr_ids, tags)
@@ -114,6 +126,8 @@ class SetVolumeType(Request[VolumeTypeDetails]):
             known = _details(connection, store.named(connection, VolumeTypeRecord, self.name, lock=True))
             if not only_limits:
                 store.change(connection, VolumeTypeRecord, known.id, sr_ids=sr_ids, tags=tags)
+            if self.description is not None:
+                store.change(connection, VolumeTypeRecord, known.id, description=check_description(self.description))
             iops = known.iops if self.iops is None else self.iops
             bytes_per_s = known.bytes_per_s if self.bytes_per_s is None else self.bytes_per_s
             spec_id = known.qos_spec_id if (iops, bytes_per_s) == (known.iops, known.bytes_per_s) else ""

@@ -16,7 +16,18 @@ from starlette.responses import Response
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError, fault_body
 from ringstead.api.core.routes import Api, Route, Routes, Rule, dotted
-from ringstead.api.volume import actions, attachments, backups, messages, qos, quotas, snapshots, storage, volumes
+from ringstead.api.volume import (
+    actions,
+    attachments,
+    backups,
+    messages,
+    qos,
+    quotas,
+    snapshots,
+    storage,
+    volume_types,
+    volumes,
+)
 
 VERSION: Final = (3, 0)
 HIGHEST: Final = (3, 51)
@@ -45,7 +56,7 @@ def _with_project(route: Route) -> Route:
     return replace(route, path="/v3/{scope}" + route.path, handler=handle)
 
 
-_MODULES: Final = (actions, attachments, backups, messages, qos, quotas, snapshots, storage, volumes)
+_MODULES: Final = (actions, attachments, backups, messages, qos, quotas, snapshots, storage, volume_types, volumes)
 for _route in (route for module in _MODULES for route in module.routes.all):
     routes.all += [replace(_route, path=f"/v3{_route.path}"), _with_project(_route)]
 

@@ -9,6 +9,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.volume.forms import links
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type
 from scheduler.drivers.limits import RATE_MAX
 from scheduler.records.volume_limits import QosSpecRecord
@@ -24,6 +25,10 @@ routes = Routes("/qos-specs")
 def _view(spec: QosSpecRecord) -> Json:
     specs = {key: str(value) for key, value in ((_IOPS, spec.iops), (_BYTES, spec.bytes_per_s)) if value}
     return {"id": spec.id, "name": spec.name, "consumer": spec.consumer, "specs": specs}
+
+
+def _one(call: Call, spec: QosSpecRecord) -> Json:
+    return {"qos_specs": _view(spec), "links": links(call, "qos-specs", spec.id)}
 
 
 async def _find(call: Call) -> QosSpecRecord:
@@ -49,12 +54,12 @@ async def _list(call: Call) -> Json:
 @routes.post("", Rule.ADMIN)
 async def _create(call: Call) -> Json:
     body = await call.body("qos_specs")
-    return {"qos_specs": _view(await call.ask(_setting(body, body.text("name"), existing=False)))}
+    return _one(call, await call.ask(_setting(body, body.text("name"), existing=False)))
 
 
 @routes.get(_ONE, Rule.ADMIN)
 async def _show(call: Call) -> Json:
-    return {"qos_specs": _view(await _find(call))}
+    return _one(call, await _find(call))
 
 
 @routes.put(_ONE, Rule.ADMIN)

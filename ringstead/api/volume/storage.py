@@ -15,12 +15,16 @@ from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, since
 from scheduler.service.hosts import ListHosts
-from scheduler.service.volume_types import ListVolumeTypes
+from scheduler.service.volume_types import ListVolumeTypes, VolumeTypeDetails
 from scheduler.service.volumes import ListVolumes, VolumeDetails
 
 DEFAULT_TYPE: Final = "__DEFAULT__"
 """Name and ID of the type of volumes that may lie on any storage. In Cinder every volume has a type."""
+BACKEND: Final = "volume_backend_name"
+"""The extra spec of a type that is made of the SRs with one tag."""
 _EXTENSIONS: Final = {
+    "os-types-manage": "TypesManage",
+    "os-types-extra-specs": "TypesExtraSpecs",
     "os-availability-zone": "AvailabilityZones",
     "os-quota-sets": "Quotas",
     "os-services": "Services",
@@ -45,13 +49,18 @@ def stored_type(name: str) -> str:
 
 
 async def _types(call: Call) -> list[Json]:
-    types = await call.ask(ListVolumeTypes())
-    names = {DEFAULT_TYPE: DEFAULT_TYPE} | {each.id: each.name for each in types}
-    specs = {each.id: each.qos_spec_id or None for each in types}
-    same: Json = {"description": None, "is_public": True, "os-volume-type-access:is_public": True, "extra_specs": {}}
+    types = [VolumeTypeDetails(DEFAULT_TYPE, DEFAULT_TYPE), *await call.ask(ListVolumeTypes())]
     return [
-        {"id": key, "name": name} | same | ({"qos_specs_id": specs.get(key)} if call.admin else {})
-        for key, name in names.items()
+        {
+            "id": each.id,
+            "name": each.name,
+            "description": each.description or None,
+            "is_public": True,
+            "os-volume-type-access:is_public": True,
+            "extra_specs": {BACKEND: each.tags[0]} if call.admin and len(each.tags) == 1 and not each.sr_ids else {},
+            **({"qos_specs_id": each.qos_spec_id or None} if call.admin else {}),
+        }
+        for each in types
     ]
 
 

@@ -1,0 +1,92 @@
+"""Creating and changing volume types. The only extra spec is `volume_backend_name`, which names a tag of SRs."""
+
+from __future__ import annotations
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.volume.forms import wrong_state_is_400
+from ringstead.api.volume.storage import BACKEND, DEFAULT_TYPE, find_type
+from scheduler.service.volume_types import DeleteVolumeType, SetVolumeType
+
+routes = Routes("/types")
+
+
+async def _changeable(call: Call) -> Json:
+    found = await find_type(call, call.path("volume_type"))
+    if found["id"] == DEFAULT_TYPE:
+        raise ApiError(400, f"{DEFAULT_TYPE} is any storage, and cannot be changed or deleted")
+    return found
+
+
+def _tags(specs: Fields) -> tuple[str, ...]:
+    return (specs.text(BACKEND),) if BACKEND in specs.only(BACKEND) else ()
+
+
+async def _shown(call: Call, type_id: str, *left_out: str) -> Json:
+    found = await find_type(call, type_id)
+    return {"volume_type": {key: value for key, value in found.items() if key not in ("qos_specs_id", *left_out)}}
+
+
+@routes.post("", Rule.ADMIN)
+async def _create(call: Call) -> Json:
+    public = {"is_public": True, "os-volume-type-access:is_public": True}
+    body = (await call.body("volume_type")).only("name", "description", "extra_specs", **public)
+    name, tags = body.text("name"), _tags(body.part("extra_specs", required=False))
+    if name == DEFAULT_TYPE:
+        raise ApiError(409, f"there is a volume type {name!r} already")
+    wanted = SetVolumeType(name, tags=tags, description=body.text("description", ""), everywhere=not tags)
+    return await _shown(call, (await call.ask(wanted)).id)
+
+
+@routes.put("/{volume_type}", Rule.ADMIN)
+async def _update(call: Call) -> Json:
+    """Volumes name their type, so it cannot be renamed."""
+    found = await _changeable(call)
+    body = (await call.body("volume_type")).only("description", name=found["name"], is_public=True)
+    description = body.text("description", found["description"] or "")
+    await call.ask(SetVolumeType(found["id"], existing=True, description=description))
+    return await _shown(call, found["id"], "os-volume-type-access:is_public")
+
+
+@routes.delete("/{volume_type}", Rule.ADMIN, 202)
+async def _delete(call: Call) -> None:
+    with wrong_state_is_400():
+        await call.ask(DeleteVolumeType((await _changeable(call))["id"]))
+
+
+@routes.get("/{volume_type}/extra_specs", Rule.READER)
+async def _list_specs(call: Call) -> Json:
+    return {"extra_specs": (await find_type(call, call.path("volume_type")))["extra_specs"]}
+
+
+@routes.post("/{volume_type}/extra_specs", Rule.ADMIN)
+async def _set_specs(call: Call) -> Json:
+    found, specs = await _changeable(call), await call.body("extra_specs")
+    if tags := _tags(specs):
+        await call.ask(SetVolumeType(found["id"], tags=tags, existing=True))
+    return await _list_specs(call)
+
+
+@routes.get("/{volume_type}/extra_specs/{spec}", Rule.READER)
+async def _show_spec(call: Call) -> Json:
+    key, specs = call.path("spec"), (await _list_specs(call))["extra_specs"]
+    if key not in specs:
+        raise ApiError(404, f"the volume type has no extra spec {key!r}")
+    return {key: specs[key]}
+
+
+@routes.put("/{volume_type}/extra_specs/{spec}", Rule.ADMIN)
+async def _set_spec(call: Call) -> Json:
+    found, body = await _changeable(call), await call.body()
+    if list(body.values) != [call.path("spec")]:
+        raise ApiError(400, "the body must have just the key that is in the URL")
+    await call.ask(SetVolumeType(found["id"], tags=_tags(body), existing=True))
+    return await _show_spec(call)
+
+
+@routes.delete("/{volume_type}/extra_specs/{spec}", Rule.ADMIN, 202)
+async def _delete_spec(call: Call) -> None:
+    await _show_spec(call)
+    await call.ask(SetVolumeType((await _changeable(call))["id"], existing=True, everywhere=True))

@@ -1,0 +1,212 @@
+"""Reverts, uploads, clones and backups of snapshots: the bytes that result, also if the controller dies on the way."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import subprocess
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from sqlalchemy import update
+
+from scheduler.images import qemu
+from scheduler.lifecycle import holds
+from scheduler.lifecycle.actions.table import ACTIONS
+from scheduler.lifecycle.machine import MACHINES, Event
+from scheduler.lifecycle.self_service import SelfService
+from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.volume_operations import Notes
+from scheduler.records.backup_notes import BackupNotesRecord
+from scheduler.records.tables import TASKS
+from scheduler.records.types import ImageRecord, ImageState, SnapshotRecord, TaskRecord, VolumeRecord
+from scheduler.service import backups, volumes
+from scheduler.service.volume_backups import BackUpVolume, RestoreVolumeBackup
+from scheduler.service.volume_images import UploadVolume
+from tests.scheduler.site import MIB, Site
+from tests.scheduler.xen.simulated import content_of
+
+pytestmark = pytest.mark.slow
+
+
+async def snapshot(site: Site, name: str) -> str:
+    """The id of a new snapshot of the volume `data`."""
+    await site.do(volumes.SnapshotVolume("data", "demo", name))
+    return site.records(SnapshotRecord, name=name)[0].id
+
+
+async def back_up(site: Site, **wanted: Any) -> str:
+    """The id of a new backup of the volume `data`."""
+    made = await site.ask(BackUpVolume("data", "demo", **wanted))
+    await site.settle()
+    return made.record.id
+
+
+class Death:
+    """Cancels a stage right after its `at`-th call to a pool. The stage is then begun anew, as another controller would."""
+
+    def __init__(self, site: Site, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+        self.at, self.struck, self._scope = 0, False, None
+        for stage in MACHINES[kind].stages.values():
+            monkeypatch.setitem(ACTIONS, stage.action, self._mortal(ACTIONS[stage.action]))
+        context = site.tools.pools.hypervisor("p1")._context
+        for verb in ("call", "task"):
+            monkeypatch.setattr(context, verb, self._counted(getattr(context, verb)))
+
+    def _mortal(self, action: Callable[[Job], Any]) -> Callable[[Job], Any]:
+        async def run(job: Job) -> Outcome:
+            with trio.CancelScope() as self._scope:
+                try:
+                    return await action(job)
+                finally:
+                    self._scope = None
+            return Outcome(Event.AGAIN, "the controller died")
+
+        return run
+
+    def _counted(self, verb: Callable[..., Any]) -> Callable[..., Any]:
+        async def run(*arguments: Any, **more: Any) -> Any:
+            answer = await verb(*arguments, **more)
+            if self._scope is not None:
+                self.at -= 1
+                if self.at == 0:
+                    self.struck = True
+                    self._scope.cancel()
+                    await trio.lowlevel.checkpoint()
+            return answer
+
+        return run
+
+
+@pytest.mark.parametrize("kind", ["volume-revert", "volume-restore"])
+async def test_an_overwrite_survives_a_death_at_every_call(
+    site: Site, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """The volume has the old content in one disk, its snapshot is still whole, and nothing is left over."""
+    content = await site.volume("data")
+    kept = await snapshot(site, "kept")
+    if kind == "volume-revert":
+        request = volumes.RevertVolume("data", "demo", kept)
+    else:
+        request = RestoreVolumeBackup(await back_up(site), "demo", "data")
+    death = Death(site, monkeypatch, kind)
+    for at in itertools.count(1):
+        death.at, death.struck = at, False
+        site.write("data", 0)
+        await site.do(request)
+        assert site.read("data") == content, at
+        if not death.struck:
+            break
+    assert at > 5
+    await site.do(volumes.CreateVolume("copy", "demo", snapshot=kept))
+    assert (site.read("copy"), await site.leftovers()) == (content, [])
+
+
+async def test_a_revert_is_not_repeated_when_the_database_goes_back(site: Site) -> None:
+    """The task is held, and what was written after the revert stays."""
+    await site.volume("data")
+    task = await site.do(volumes.RevertVolume("data", "demo", await snapshot(site, "kept")))
+    later = site.write("data", 0)
+    older = {key: task.data[key] for key in ("snapshot", "scratch", "pool")}
+    with site.engine.begin() as connection:
+        connection.execute(update(TASKS).where(TASKS.c.id == task.id).values(state="open", stage="fill", data=older))
+    site.controller.executor.wake()
+    while not holds.is_held(site.records(TaskRecord, id=task.id)[0]):
+        assert (await site.controller.await_task(task.id, 0.05)).stage == "fill"
+    assert site.read("data") == later
+
+
+async def test_a_revert_that_is_refused_or_fails_changes_nothing(site: Site) -> None:
+    """It needs the newest snapshot and a detached volume. A volume that has grown keeps its size."""
+    await site.volume("data")
+    older, newer = await snapshot(site, "older"), await snapshot(site, "newer")
+    later = site.write("data", 0)
+    assert "not the newest" in await site.refused(volumes.RevertVolume("data", "demo", older))
+    site.sim.fault("VDI.copy", error=["OPERATION_NOT_ALLOWED", "no"], count=1)
+    assert (await site.attempt(volumes.RevertVolume("data", "demo", newer))).error
+    assert (site.read("data"), await site.leftovers()) == (later, [])
+    await site.do(volumes.ExtendVolume("data", "demo", 16 * MIB))
+    await site.do(volumes.RevertVolume("data", "demo", newer))
+    assert int(site.vdi("data")["virtual_size"]) == 16 * MIB
+    await site.server("web", volumes=["data"])
+    assert "is in-use" in await site.refused(volumes.RevertVolume("data", "demo", newer))
+
+
+async def test_a_backup_of_a_snapshot_has_the_snapshots_content(site: Site) -> None:
+    """It outlives the snapshot, and the volume's next backup still reads only the changes."""
+    site.serve_nbd()
+    first = await site.volume("data")
+    kept = await snapshot(site, "kept")
+    site.write("data", 0)
+    await back_up(site)
+    made = await site.ask(BackUpVolume("data", "demo", Notes("any/name"), snapshot=kept))
+    assert "being backed up" in await site.refused(volumes.DeleteVolumeSnapshot("data", "demo", kept))
+    await site.settle()
+    await site.do(volumes.DeleteVolumeSnapshot("data", "demo", kept))
+    assert await site.leftovers() == []
+    await site.do(volumes.CreateVolume("copy", "demo", backup=made.record.id))
+    assert site.read("copy") == first
+    assert (await site.ask(backups.ShowBackup(await back_up(site, incremental=True)))).read_bytes == 0
+    assert "too few" in await site.refused(volumes.CreateVolume("small", "demo", MIB, backup=made.record.id))
+    await site.do(backups.DeleteBackup(made.record.id, "demo"))
+    assert site.records(BackupNotesRecord, id=made.record.id) == []
+
+
+async def test_an_attached_volume_is_cloned(site: Site) -> None:
+    """Through a snapshot that does not stay."""
+    content = await site.volume("data")
+    await site.server("web", volumes=["data"])
+    await site.do(volumes.CreateVolume("copy", "demo", source="data"))
+    assert not any(vdi["is_a_snapshot"] for vdi in site.rows("VDI"))
+    assert (site.read("copy"), await site.leftovers()) == (content, [])
+
+
+@pytest.mark.parametrize("image_format", ["raw", "vhd", "qcow2"])
+async def test_an_uploaded_volume_is_an_image_of_its_bytes(site: Site, tmp_path: Path, image_format: str) -> None:
+    """The file has the format and the digest that the image shows, and a volume made from it has the same content."""
+    if image_format == "qcow2" and not qemu.is_installed():
+        pytest.skip("needs qemu-img")
+    content = await site.volume("data")
+    await site.server("web", volumes=["data"])
+    assert "with force" in await site.refused(UploadVolume("data", "demo", "saved", image_format))
+    await site.do(UploadVolume("data", "demo", "saved", image_format, force=True))
+    (image,) = site.records(ImageRecord, name="saved")
+    file = site.tools.images.objects[image.upload_object]
+    assert (image.as_uploaded.format, image.upload_sha512) == (image_format, hashlib.sha512(file).hexdigest())
+    if image_format == "qcow2":
+        (tmp_path / "file").write_bytes(file)
+        words = ["qemu-img", "convert", "-f", "qcow2", "-O", "raw", tmp_path / "file", tmp_path / "raw"]
+        await trio.run_process(words, stdin=subprocess.DEVNULL)
+        assert (tmp_path / "raw").read_bytes() == content_of(site.sim, site.vdi("data"))
+    await site.do(volumes.CreateVolume("copy", "demo", image="saved"))
+    assert (site.read("copy"), await site.leftovers()) == (content, [])
+
+
+async def test_an_upload_obeys_the_limit_on_images(site: Site) -> None:
+    """A raw one is refused at once. The size of a VHD is known only later, and its image is then in error."""
+    await site.volume("data")
+    site.controller.self_service = SelfService(image_bytes_max=MIB)
+    assert "does not fit" in await site.refused(UploadVolume("data", "demo", "saved"))
+    assert "larger than the room" in (await site.attempt(UploadVolume("data", "demo", "saved", "vhd"))).error
+    assert site.records(ImageRecord, name="saved")[0].state is ImageState.ERROR
+    assert await site.leftovers() == []
+
+
+async def test_volumes_without_a_zone_stay_together_while_there_is_room(site: Site) -> None:
+    """They go to the zone of the project's oldest volume, and elsewhere once that is full."""
+    await site.volume("first", zone="z2")
+    for name in "abc":
+        await site.do(volumes.CreateVolume(name, "demo", MIB, with_others=True))
+    assert {each.pool_id for each in site.records(VolumeRecord)} == {"p2"}
+    book = site.tools.chooser.book_volume
+
+    def without_z2(request: Any, key: str, **more: Any) -> Any:
+        return book(replace(request, excluded_sr_ids=frozenset(site.tools.pools.srs_outside("p1"))), key, **more)
+
+    site.tools.chooser.book_volume = without_z2
+    await site.do(volumes.CreateVolume("last", "demo", MIB, with_others=True))
+    assert site.records(VolumeRecord, name="last")[0].pool_id == "p1"
