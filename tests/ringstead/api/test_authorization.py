@@ -169,7 +169,7 @@ async def test_every_route_with_two_projects_and_three_roles(tmp_path, monkeypat
         for project, role in product(("red", "blue"), ROLES):
             more = {"admin": True} if role == "admin" else {"role": ProjectRole[role.upper()]}
             clients[project, role] = await api.user(project, role, **more)
-            clients[project, role].headers["OpenStack-API-Version"] = "compute latest"
+            clients[project, role].headers["OpenStack-API-Version"] = "compute latest, volume latest"
         things = await furnish(api, clients["red", "member"])
         reds = {**things, "project": "red", "user": "red:member"}
         guarded = [route for route in ROUTES if route[2] is not Rule.PUBLIC]
@@ -209,7 +209,7 @@ async def test_a_guest_passes_no_rule_of_a_project(tmp_path):
     """Their token shows the role and the catalog, and opens only what every user may ask."""
     async with served_api(tmp_path) as api:
         guest = await api.user("red", "guest", role=ProjectRole.GUEST)
-        guest.headers["OpenStack-API-Version"] = "compute latest"
+        guest.headers["OpenStack-API-Version"] = "compute latest, volume latest"
         shown = await guest.get("/identity/v3/auth/tokens", headers={"X-Subject-Token": guest.headers["X-Auth-Token"]})
         assert [role["name"] for role in shown.json()["token"]["roles"]] == ["guest"]
         assert "object-store" in {service["type"] for service in shown.json()["token"]["catalog"]}
