@@ -104,7 +104,7 @@ def _matching(call: Call, views: list[Json], filters: tuple[str, ...], inexact: 
     query = call.query
     if not any(key in query for key in (*filters, *inexact, "display_name")):
         return views
-    rows = [
+    rows: list[Json] = [
         {"display_name": view.get("name"), "_view": view} | {key: view.get(key, view.get(f"_{key}")) for key in filters}
         for view in views
     ]

@@ -152,6 +152,7 @@ def _wanted(visit: Visit) -> volumes.CreateVolume:
         visit.project,
         visit.size_bytes("size"),
         notes=Notes(visit.text("new_name")),
+        with_others=False,
         **{name: visit.text(name, "") for name in ("zone", "type", "image", "near", "storage", "id")},
     )
 

@@ -198,9 +198,7 @@ ANSWERS = {
     "DELETE /v3/qos-specs/{qos_spec}": ACCEPTED,
     "GET /v3/limits": Answer(200, {"limits": {"rate": list, "absolute": LIMITS}}),
     "GET /v3/os-quota-sets/{project}": Answer(200, {"quota_set": {"id": str, **QUOTA}}),
-    "GET /v3/os-quota-sets/{project} usage": Answer(
-        200, {"quota_set": {"id": str, **dict.fromkeys(QUOTAS, USAGE)}}
-    ),
+    "GET /v3/os-quota-sets/{project} usage": Answer(200, {"quota_set": {"id": str, **dict.fromkeys(QUOTAS, USAGE)}}),
     "GET /v3/os-quota-sets/{project}/defaults": Answer(200, {"quota_set": {"id": str, **QUOTA}}),
     "PUT /v3/os-quota-sets/{project}": Answer(200, {"quota_set": QUOTA}),
     "DELETE /v3/os-quota-sets/{project}": Answer(200),
