@@ -128,7 +128,7 @@ def test_credentials_for_programs(cloud: TestCluster, admin: Openstack) -> None:
     bearer = admin.using(address | {"OS_AUTH_TYPE": "token", "OS_TOKEN": token})
     assert bearer.json("container list") == []
     rita(f"token revoke {token}")
-    assert "401" in bearer.fails("container list")
+    assert "not valid" in bearer.fails("container list")
 
 
 def test_commands_for_projects_and_roles(cloud: TestCluster, admin: Openstack) -> None:
@@ -176,6 +176,10 @@ def test_renaming_custom_roles_trusts_and_the_catalog(cloud: TestCluster, admin:
     assert trustee.json("token issue")["project_id"] == "crm"
     assert "https://dns.example.com/crm" in trustee("catalog show dns")
     assert "doris" in admin.using(robot | {"OS_SYSTEM_SCOPE": "all"}).column("user list")
+    assert trustee.column("server list") == []
+    assert "403" in trustee.fails("volume create --size 1 data")
+    system = {name: value for name, value in cloud.credentials.items() if "PROJECT" not in name}
+    assert admin.using(system | {"OS_SYSTEM_SCOPE": "all"}).json("hypervisor list")
     for command, shown in (
         ("project list", "crm (renamed to sales)"),
         ("user list", "@default:dora  (renamed to doris)"),
