@@ -31,7 +31,7 @@ from scheduler.errors import RequestError
 from scheduler.metadata import METADATA
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
-from scheduler.records.networks import NetworkRecord, SubnetRecord
+from scheduler.records.networks import NetworkRecord, SecurityGroupRecord, SubnetPoolRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
 from scheduler.records.tables import SERVERS, TASKS
@@ -206,12 +206,36 @@ def find_subnet(connection: Connection, name: str, project: str) -> SubnetRecord
     return shared[0]
 
 
+def find_subnet_pool(connection: Connection, pool_id: str, project: str) -> SubnetPoolRecord:
+    """The project's own subnet pool of that id, or a shared one. NoSuchRecord."""
+    pool = store.find(connection, SubnetPoolRecord, pool_id) if pool_id.isprintable() else None
+    if pool is None or not (pool.shared or pool.project == project):
+        raise store.NoSuchRecord(f"there is no subnet pool {pool_id[:60]!r}")
+    return pool
+
+
 def joinable_network(connection: Connection, name: str, project: str) -> NetworkRecord:
     """A network that the project may put servers on. RequestError, and as `find_network`."""
     network = find_network(connection, name, project)
     if network.project != project and not network.shared:
         raise RequestError(f"network {network.name} is not shared: reach it through a router and a floating address")
     return network
+
+
+def find_security_group(connection: Connection, name: str, project: str) -> SecurityGroupRecord:
+    """The project's group of that id or name, also by the name that it displays. NoSuchRecord, AmbiguousName."""
+    shown = (
+        store.all_of(connection, SecurityGroupRecord, project=project, display_name=name) if name.isprintable() else []
+    )
+    named = [
+        each for each in store.matching(connection, SecurityGroupRecord, name, project) if name in (each.id, each.name)
+    ]
+    if not (name and shown) or any(each.id == name for each in named):
+        return owned(connection, SecurityGroupRecord, name, project)
+    if len(found := [*named, *shown]) > 1:
+        ids = ", ".join(each.id for each in found)
+        raise store.AmbiguousName(f"several security groups are called {name[:60]!r}; use the id: {ids}")
+    return found[0]
 
 
 def find_qos_policy(connection: Connection, name: str, project: str) -> QosPolicyRecord:

@@ -25,6 +25,8 @@ VNI_MAX: Final = (1 << 24) - 1
 DEVICE_NAME_MAX: Final = 15
 DHCP6_PREFIX_MIN: Final = 64
 """dnsmasq serves no larger IPv6 subnet."""
+SERVICE_MAC: Final = "02:52:53:00:00:01"
+"""A network's bridge has it on every host, so a guest's ARP entry for the service address survives a migration."""
 
 
 def text_check(noun: str, pattern: str) -> Callable[..., None]:
@@ -190,6 +192,8 @@ class Port:
     egress: Bandwidth = Bandwidth()
     """For what it sends."""
     ingress: Bandwidth = Bandwidth()
+    up: bool = True
+    """Without it, the port sends and receives nothing."""
 
     def __post_init__(self) -> None:
         check_ids(self.id, self.owner_id, *self.group_ids)

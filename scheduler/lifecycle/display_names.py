@@ -18,7 +18,7 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord, CertificateRecord
-from scheduler.records.networks import NetworkRecord, RouterRecord, SubnetRecord
+from scheduler.records.networks import NetworkRecord, RouterRecord, SecurityGroupRecord, SubnetRecord
 from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, VolumeRecord
 
 DISPLAY_CHARACTERS_MAX: Final = 255
@@ -33,6 +33,7 @@ Displayed = (
     | NetworkRecord
     | SubnetRecord
     | RouterRecord
+    | SecurityGroupRecord
     | BalancerRecord
     | CertificateRecord
 )

@@ -6,10 +6,11 @@ Addresses are stored in their canonical text, so two spellings of one IPv6 addre
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Collection
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_interface, ip_network
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from scheduler.drivers.network_plan import link_local as link_local
 from scheduler.errors import RequestError
@@ -17,6 +18,15 @@ from scheduler.records.networks import SubnetRecord
 
 Address: TypeAlias = IPv4Address | IPv6Address
 Block: TypeAlias = IPv4Network | IPv6Network
+_UNICAST_MAC: Final = re.compile(r"(?!00(:00){5})[0-9a-f][02468ace](:[0-9a-f]{2}){5}")
+
+
+def parse_mac(text: str) -> str:
+    """A unicast MAC, in lower case and with colons. RequestError."""
+    mac = text.lower().replace("-", ":")
+    if not _UNICAST_MAC.fullmatch(mac):
+        raise RequestError(f"{text[:60]!r} is not a unicast MAC address; write it like 02:00:00:00:00:05")
+    return mac
 
 
 def parse_address(text: str) -> Address:
@@ -56,9 +66,12 @@ def host_address(text: str, block: Block) -> Address:
 
 
 def first_free(subnet: SubnetRecord, taken: Collection[str]) -> str | None:
-    """The lowest free address of the allocation range. It costs as much as there are addresses in use."""
-    first, last = ip_address(subnet.range_start), ip_address(subnet.range_end)
-    candidates = (_after(subnet.range_start, offset) for offset in range(int(last) - int(first) + 1))
+    """The lowest free address of the first range that has one. It costs as much as there are addresses in use."""
+    candidates = (
+        _after(start, offset)
+        for start, end in subnet.ranges
+        for offset in range(int(ip_address(end)) - int(ip_address(start)) + 1)
+    )
     return next((each for each in candidates if each not in taken and each != subnet.gateway), None)
 
 
@@ -69,8 +82,17 @@ def _after(address: str, offset: int) -> str:
 
 def free_count(subnet: SubnetRecord, taken: Collection[str]) -> int:
     """How many addresses can still be allocated automatically."""
-    first, last = int(ip_address(subnet.range_start)), int(ip_address(subnet.range_end))
-    return last - first + 1 - sum(first <= int(ip_address(each)) <= last for each in {*taken, subnet.gateway} - {""})
+    numbers = [int(ip_address(each)) for each in {*taken, subnet.gateway} - {""}]
+    return sum(last - first + 1 - sum(first <= each <= last for each in numbers) for first, last in _bounds(subnet))
+
+
+def is_offered(subnet: SubnetRecord, address: Address) -> bool:
+    """Whether one of the allocation ranges has this address of the subnet."""
+    return any(first <= int(address) <= last for first, last in _bounds(subnet))
+
+
+def _bounds(subnet: SubnetRecord) -> list[tuple[int, int]]:
+    return [(int(ip_address(start)), int(ip_address(end))) for start, end in subnet.ranges]
 
 
 def version_of(subnet: SubnetRecord) -> int:

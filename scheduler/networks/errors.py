@@ -9,6 +9,10 @@ class AddressTaken(SchedulerError):
     """The caller's: something else has this address. Choose another, or let the subnet choose."""
 
 
+class MacTaken(SchedulerError):
+    """The caller's: something else in the cluster has this MAC. Choose another, or leave it out."""
+
+
 class PortInUse(SchedulerError):
     """The caller's: another server has this port. Detach it there first."""
 

@@ -69,13 +69,17 @@ class Port:
 
     @property
     def ipv4(self) -> str:
-        """The address that floating addresses lead to; empty if it has none."""
+        """Its first IPv4 address; empty if it has none."""
         return next((each.address for each in self.fixed if "." in each.address), "")
+
+    def target_of(self, record: FloatingIpRecord | PortForwardingRecord) -> str:
+        """The address of this port that the record leads to."""
+        return next((each.address for each in self.fixed if each.address == record.fixed_address), self.ipv4)
 
     def guest_interface(self, services: GuestServices | None = None) -> GuestInterface:
         """What the config drive says about it, which is what DHCP would say. A router is not its own gateway."""
         services = services or GuestServices()
-        addresses, servers, domain = [], list[str](), ""
+        addresses, servers, domain = list[GuestAddress](), list[str](), ""
         for each in self.fixed:
             subnet, own = each.subnet, ip_interface(each.with_prefix)
             routes = {ip_network(destination): next_hop for destination, next_hop in subnet.routes}
@@ -85,6 +89,10 @@ class Port:
                 if metadata and own.version == 4 and ip_address(metadata) not in own.network:
                     routes.setdefault(ip_network(metadata), service)
             others = tuple((to, ip_address(by)) for to, by in routes.items() if by != each.address)
+            if any(earlier.address.version == own.version and earlier.gateway for earlier in addresses):
+                gateway = ""  # one default route for each IP version
+            if any(earlier.address.network == own.network for earlier in addresses):
+                others = ()
             addresses.append(GuestAddress(own, None if gateway in ("", each.address) else ip_address(gateway), others))
             servers += subnet.dns or filter(None, [service])
         dns = tuple(map(ip_address, dict.fromkeys(servers)))
@@ -117,7 +125,7 @@ class Layout:
     def translations(self, router_id: str) -> dict[str, str]:
         """Floating address -> fixed address, for one router."""
         return {
-            floating.name: port.fixed[0].address
+            floating.name: port.target_of(floating)
             for port in self.all_ports()
             for floating in port.floating
             if floating.router_id == router_id

@@ -21,17 +21,19 @@ from typing import Final
 from sqlalchemy import Connection, select, text
 
 from scheduler import references
-from scheduler.drivers.network_plan import autoconfigured
+from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
 from scheduler.errors import RequestError
 from scheduler.networks import host_limits, quotas, xcp_limits
 from scheduler.networks.addresses import (
     first_free,
     host_address,
+    is_offered,
     mac_of_port,
     parse_address,
+    parse_mac,
     version_of,
 )
-from scheduler.networks.errors import AddressTaken, PortInUse, SubnetExhausted, Unenforceable
+from scheduler.networks.errors import AddressTaken, MacTaken, PortInUse, SubnetExhausted, Unenforceable
 from scheduler.networks.guest_services import read_settings
 from scheduler.networks.rules import NewRule, default_rules, new_rule
 from scheduler.records import store
@@ -55,6 +57,8 @@ CARDS_MAX: Final = 7
 """What a pool gives one VM."""
 GROUPS_MAX: Final = 100
 """Of one port, in a cluster with libvirt hosts. It bounds what a project adds to a shared network's part of the plan."""
+ADDRESSES_MAX: Final = 16
+"""That can be asked for on one port."""
 ADVISORY_LOCK: Final = 0x4E455453
 """`NETS`."""
 DEFAULT_GROUP: Final = "default"
@@ -144,9 +148,11 @@ def _attach(connection: Connection, server: ServerRecord, card: NewCard) -> Port
         raise RequestError("a port has its addresses already: name a port or an address, not both")
     if port.server_id:
         raise PortInUse(f"port {port.name or port.id} is in server {port.server_id}; detach it first")
+    if port.device_id:
+        raise PortInUse(f"port {port.name or port.id} is used by device {port.device_id}; clear its device id first")
     position = _next_position(connection, server)
-    store.change(connection, PortRecord, port.id, server_id=server.id, position=position)
-    return replace(port, server_id=server.id, position=position)
+    store.change(connection, PortRecord, port.id, server_id=server.id, position=position, device_owner="")
+    return replace(port, server_id=server.id, position=position, device_owner="")
 
 
 def _require_address(network: NetworkRecord, addresses: Sequence[AddressRecord]) -> None:
@@ -168,7 +174,7 @@ def find_group(connection: Connection, name: str, project: str) -> SecurityGroup
         lock(connection)
         if not store.count_of(connection, SecurityGroupRecord, name=name, project=project):
             _add_default_group(connection, project)
-    return references.owned(connection, SecurityGroupRecord, name, project)
+    return references.find_security_group(connection, name, project)
 
 
 def _add_default_group(connection: Connection, project: str) -> None:
@@ -225,11 +231,24 @@ def add_port(
 
 
 def add_standalone_port(
-    connection: Connection, port_id: str, project: str, network: NetworkRecord, group_ids: tuple[str, ...]
+    connection: Connection,
+    port_id: str,
+    project: str,
+    network: NetworkRecord,
+    group_ids: tuple[str, ...],
+    mac: str = "",
 ) -> PortRecord:
-    """A port without addresses and without a server. RequestError, QuotaExceeded."""
-    port = PortRecord(port_id, project, network.id, "", 0, mac_of_port(port_id), group_ids, standalone=True)
-    return _add(connection, network, port)
+    """A port without addresses and without a server. RequestError, MacTaken, QuotaExceeded."""
+    mac = _free_mac(connection, mac) if mac else mac_of_port(port_id)
+    return _add(connection, network, PortRecord(port_id, project, network.id, "", 0, mac, group_ids, standalone=True))
+
+
+def _free_mac(connection: Connection, written: str) -> str:
+    """Hosts name a port's devices after its MAC, so it is unique in the cluster and not just on its network."""
+    mac = parse_mac(written)
+    if mac == SERVICE_MAC or store.count_of(connection, PortRecord, mac=mac):
+        raise MacTaken(f"the MAC address {mac} is in use; choose another, or leave it out")
+    return mac
 
 
 def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> PortRecord:
@@ -249,10 +268,16 @@ def _next_position(connection: Connection, server: ServerRecord) -> int:
 
 
 def assign(connection: Connection, network: NetworkRecord, port_id: str, wanted: Sequence[WantedAddress]) -> None:
-    """Give a port exactly these addresses; without any, one of each IP version that the network has, if any."""
-    fixed = [choose(connection, network, each, port_id) for each in wanted]
-    versions = [parse_address(each).version for each in fixed] or [4, 6]
-    allocate(connection, network, port_id, fixed, versions)
+    """Give a port exactly these addresses; without any, what `allocate` gives."""
+    if len(wanted) > ADDRESSES_MAX:
+        raise RequestError(f"a port has at most {ADDRESSES_MAX} addresses")
+    if not all(each.address or each.subnet_id for each in wanted):
+        raise RequestError("name a subnet or an address for each of a port's addresses")
+    if not wanted:
+        allocate(connection, network, port_id)
+    for each in sorted(wanted, key=lambda each: not each.address):  # a free address must not be one that is named later
+        address = choose(connection, network, each, port_id)
+        allocate(connection, network, port_id, [address], [parse_address(address).version])
 
 
 def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress, owner_id: str = "") -> str:
@@ -276,12 +301,11 @@ def check_addresses(connection: Connection, network_name: str, project: str, add
         return
     network = find_network(connection, network_name, project)
     for subnet in store.all_of(connection, SubnetRecord, network_id=network.id) if network.project != project else ():
-        first, last = (int(parse_address(each)) for each in (subnet.range_start, subnet.range_end))
         for address in wanted:
-            if address in ip_network(subnet.cidr) and not first <= int(address) <= last:
+            if address in ip_network(subnet.cidr) and not is_offered(subnet, address):
+                offered = " or ".join(f"from {start} to {end}" for start, end in subnet.ranges)
                 raise RequestError(
-                    f"{address} is not offered on network {network.name}: choose one from {subnet.range_start} to"
-                    f" {subnet.range_end}, or ask an administrator"
+                    f"{address} is not offered on network {network.name}: choose one {offered}, or ask an administrator"
                 )
 
 
@@ -292,17 +316,21 @@ def allocate(
     fixed: Sequence[str] = (),
     versions: Sequence[int] = (4, 6),
 ) -> list[AddressRecord]:
-    """One address of each IP version that the network has: the fixed one, or the lowest free one."""
+    """One address of each IP version that the network has: the fixed one, or the lowest free one.
+
+    Without a fixed IPv6 address, a port also gets those that its guest will give itself by SLAAC.
+    """
     subnets = [s for s in store.all_of(connection, SubnetRecord, network_id=network.id) if version_of(s) in versions]
-    chosen: dict[int, tuple[SubnetRecord, str]]
-    chosen = {parse_address(each).version: _fixed(connection, network, subnets, each, owner_id) for each in fixed}
-    if len(chosen) < len(fixed):
-        raise RequestError("a card has at most one IPv4 and one IPv6 address")
-    for version in sorted({version_of(subnet) for subnet in subnets} - chosen.keys()):
-        chosen[version] = _free(
-            connection, network, [each for each in subnets if version_of(each) == version], owner_id
-        )
-    return [take(connection, subnet, address, owner_id) for subnet, address in chosen.values()]
+    named = {parse_address(each).version for each in fixed}
+    chosen = [_fixed(connection, network, subnets, each, owner_id) for each in fixed]
+    if len(named) < len(fixed):
+        raise RequestError("a card has at most one IPv4 and one IPv6 address; create a port to have more")
+    for version in sorted({version_of(subnet) for subnet in subnets} - named):
+        own = {each: _own_address(connection, each, owner_id) for each in subnets if version_of(each) == version}
+        if managed := [subnet for subnet, address in own.items() if not address]:
+            chosen.append(_free(connection, network, managed, owner_id))
+        chosen += [(subnet, address) for subnet, address in own.items() if address]
+    return [take(connection, subnet, address, owner_id) for subnet, address in chosen]
 
 
 def _fixed(
@@ -405,4 +433,4 @@ def detach_floating(connection: Connection, **where: str) -> None:
     """These floating addresses no longer lead anywhere."""
     for floating in store.all_of(connection, FloatingIpRecord, **where):
         remove_forwardings(connection, floating_id=floating.id)
-        store.change(connection, FloatingIpRecord, floating.id, port_id="", router_id="")
+        store.change(connection, FloatingIpRecord, floating.id, port_id="", router_id="", fixed_address="")

@@ -22,6 +22,7 @@ KINDS: Final[Mapping[str, type[Any]]] = {
     "security_groups": networks.SecurityGroupRecord,
     "rules": networks.RuleRecord,
     "load_balancers": balancers.BalancerRecord,
+    "subnet_pools": networks.SubnetPoolRecord,
 }
 
 

@@ -56,14 +56,16 @@ class RouterPlan:
     gateway: str
     inside: tuple[Leg, ...]
     floating: Mapping[str, str]
+    up: bool = True
 
 
 def plan_of(layout: Layout, router_id: str) -> RouterPlan:
     """What the records say of a router."""
     outside, inside = layout.outside(router_id), tuple(map(_leg, layout.inside(router_id)))
+    up = layout.routers[router_id].up
     if outside is None:
-        return RouterPlan(None, "", inside, {})
-    return RouterPlan(_leg(outside), outside.fixed[0].subnet.gateway, inside, layout.translations(router_id))
+        return RouterPlan(None, "", inside, {}, up)
+    return RouterPlan(_leg(outside), outside.fixed[0].subnet.gateway, inside, layout.translations(router_id), up)
 
 
 def _leg(port: Port) -> Leg:
@@ -97,7 +99,9 @@ def ruleset(plan: RouterPlan) -> str:
             *(f"{each} accept" for each in inside),
         ],
     }
-    if plan.outside:
+    if not plan.up:
+        chains = {"input": chains["input"][:2], "forward": chains["forward"][:1]}
+    elif plan.outside:
         own = IPv4Interface(plan.outside.address).ip
         chains |= {
             "prerouting": [

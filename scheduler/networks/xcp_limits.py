@@ -76,7 +76,7 @@ def bound_ports(connection: Connection, ports: Iterable[PortRecord]) -> list[tup
 def check_ports(connection: Connection, ports: Iterable[PortRecord]) -> None:
     """Unenforceable if one of these is bound, and XCP-ng cannot enforce it. The caller holds the networking lock."""
     for port, whose in bound_ports(connection, ports):
-        if reason := port_obstacle(connection, port):
+        if reason := port_obstacle(connection, port, in_server=bool(port.server_id)):
             raise Unenforceable(whose + reason)
 
 
@@ -86,12 +86,19 @@ def server_obstacle(connection: Connection, server_id: str) -> str:
     return next(filter(None, (port_obstacle(connection, port) for port in ports)), "")
 
 
-def port_obstacle(connection: Connection, port: PortRecord) -> str:
-    """Why XCP-ng cannot enforce a port; empty if it can. Routers are exempt from protection and limits."""
+def port_obstacle(connection: Connection, port: PortRecord, *, in_server: bool = True) -> str:
+    """Why XCP-ng cannot enforce a port; empty if it can. Routers are exempt from protection and limits.
+
+    A port that is not `in_server` carries no packets and only reserves its addresses.
+    """
+    if in_server and not port.up:
+        return "XCP-ng pools cannot keep a port down (admin_state_up); that needs libvirt hosts"
     if store.count_of(connection, RouterRecord, id=port.server_id):
         return ""
     addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]
     network = store.get(connection, NetworkRecord, port.network_id)
+    if in_server and network.protection is Protection.SECURITY_GROUPS and sum("." in each for each in addresses) > 1:
+        return "XCP-ng filters by one address for each card; several addresses need an anti-spoofing network"
     return settings_obstacle(port, network, addresses) or groups_obstacle(connection, port.group_ids)
 
 
@@ -106,6 +113,8 @@ def groups_obstacle(connection: Connection, group_ids: Iterable[str]) -> str:
 
 def settings_obstacle(port: PortRecord, network: NetworkRecord, addresses: Collection[str]) -> str:
     """The same for all but its security groups. Pure."""
+    if not network.up:
+        return f"XCP-ng pools cannot keep network {network.name} down (admin_state_up); that needs libvirt hosts"
     if policy_of(port, network):
         return "XCP-ng pools have no bandwidth limits here; a QoS policy needs libvirt hosts"
     if network.protection is Protection.SECURITY_GROUPS:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueConstraint, false, true
 
 from scheduler.metadata import METADATA
+from scheduler.records.stamps import Stamped, stamp_columns
 
 
 class Protection(Enum):
@@ -40,7 +41,7 @@ class Direction(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class NetworkRecord:
+class NetworkRecord(Stamped):
     """One layer 2 network in all pools.
 
     pool_network   its name in the pools; `PoolRecord.networks` has the exceptions. Empty for an overlay
@@ -49,6 +50,7 @@ class NetworkRecord:
     vlan, device   the tag and the hosts' interface, if Ringstead created it in the pools; else 0 and empty
     vni            the VXLAN network identifier of an overlay; else 0
     mtu            0 where Ringstead does not set it
+    up             without it, none of its ports carries a packet
     """
 
     id: str
@@ -67,6 +69,7 @@ class NetworkRecord:
     vni: int = 0
     mtu: int = 0
     qos_policy_id: str = ""
+    up: bool = True
 
     @property
     def kind(self) -> str:
@@ -75,8 +78,8 @@ class NetworkRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class SubnetRecord:
-    """A block of addresses on a network. Those from `range_start` to `range_end` are allocated automatically."""
+class SubnetRecord(Stamped):
+    """A block of addresses on a network. Those of its `ranges` are allocated automatically."""
 
     id: str
     name: str
@@ -96,6 +99,13 @@ class SubnetRecord:
     """Destination and next hop of each route that its guests get."""
     ipv6_address_mode: str = ""
     ipv6_ra_mode: str = ""
+    more_ranges: tuple[tuple[str, str], ...] = ()
+    subnet_pool_id: str = ""
+
+    @property
+    def ranges(self) -> tuple[tuple[str, str], ...]:
+        """The first and last address of each allocation range. Earlier releases use only the first range."""
+        return ((self.range_start, self.range_end), *self.more_ranges)
 
     @property
     def is_autoconfigured(self) -> bool:
@@ -104,7 +114,33 @@ class SubnetRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class PortRecord:
+class SubnetPoolRecord(Stamped):
+    """Blocks of one IP version, from which subnets get CIDRs that do not overlap. Names may repeat.
+
+    default_quota   what one project may take: IPv4 addresses, or IPv6 blocks of /64. None is no limit
+    """
+
+    id: str
+    name: str
+    project: str
+    prefixes: tuple[str, ...]
+    min_prefixlen: int
+    default_prefixlen: int
+    max_prefixlen: int
+    shared: bool = False
+    is_default: bool = False
+    default_quota: int | None = None
+    description: str = ""
+    tags: tuple[str, ...] = ()
+
+    @property
+    def ip_version(self) -> int:
+        """4 or 6."""
+        return 6 if ":" in self.prefixes[0] else 4
+
+
+@dataclass(frozen=True, slots=True)
+class PortRecord(Stamped):
     """A server's place on a network: one network card. `position` orders the cards of a server.
 
     A `standalone` port was created by itself and outlives its servers; between them, `server_id` is empty.
@@ -126,6 +162,11 @@ class PortRecord:
     address_pairs: tuple[tuple[str, str], ...] = ()
     """MAC, and address or CIDR, of the further addresses that it may send from."""
     qos_policy_id: str = ""
+    up: bool = True
+    """Without it, the port carries no packet."""
+    device_id: str = ""
+    device_owner: str = ""
+    """What a client says uses the port, while nothing of Ringstead's does. No server takes a port with a `device_id`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +180,7 @@ class AddressRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class SecurityGroupRecord:
+class SecurityGroupRecord(Stamped):
     """A named set of rules."""
 
     id: str
@@ -147,10 +188,11 @@ class SecurityGroupRecord:
     project: str
     description: str = ""
     tags: tuple[str, ...] = ()
+    display_name: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class RuleRecord:
+class RuleRecord(Stamped):
     """Traffic that a group allows. Port 0 is any; the remote end is a CIDR or a group, never both.
 
     `protocol` is a name or number as `scheduler.networks.rules` normalizes it.
@@ -177,7 +219,7 @@ class RuleRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class RouterRecord:
+class RouterRecord(Stamped):
     """A router. `id` is also its server's; `network_id` is the external network, if it has one."""
 
     id: str
@@ -192,10 +234,12 @@ class RouterRecord:
     snat: bool = True
     routes: tuple[tuple[str, str], ...] = ()
     """Destination and next hop of each static route."""
+    up: bool = True
+    """Without it, the router forwards and answers nothing."""
 
 
 @dataclass(frozen=True, slots=True)
-class FloatingIpRecord:
+class FloatingIpRecord(Stamped):
     """An external address, which is its `name`. While it is attached, a router translates it to a port's address.
 
     With port forwardings it has a router but no port.
@@ -209,6 +253,8 @@ class FloatingIpRecord:
     router_id: str = ""
     description: str = ""
     tags: tuple[str, ...] = ()
+    fixed_address: str = ""
+    """Which of the port's IPv4 addresses it leads to; empty is the first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +274,8 @@ class PortForwardingRecord:
     internal_min: int
     internal_max: int
     description: str = ""
+    fixed_address: str = ""
+    """As a floating address has it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,6 +295,7 @@ def _notes() -> list[Column[Any]]:
     return [
         Column("description", _NAME, nullable=False, server_default=""),
         Column("tags", JSON, nullable=False, server_default="[]"),
+        *stamp_columns(),
     ]
 
 
@@ -274,6 +323,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("device", String(16), nullable=False),
         Column("vni", Integer, nullable=False, server_default="0"),
         Column("mtu", Integer, nullable=False, server_default="0"),
+        Column("up", Boolean, nullable=False, server_default=true()),
         Column("qos_policy_id", _ID, nullable=False, server_default=""),
         Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
@@ -290,8 +340,20 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("ipv6_address_mode", String(16), nullable=False, server_default=""),
         Column("ipv6_ra_mode", String(16), nullable=False, server_default=""),
         Column("dhcp_asked", Boolean, nullable=False, server_default=false()),
+        Column("more_ranges", JSON, nullable=False, server_default="[]"),
+        Column("subnet_pool_id", _ID, nullable=False, server_default=""),
         Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
+    ),
+    SubnetPoolRecord: _named(
+        "subnet_pools",
+        Column("prefixes", JSON, nullable=False),
+        Column("min_prefixlen", Integer, nullable=False),
+        Column("default_prefixlen", Integer, nullable=False),
+        Column("max_prefixlen", Integer, nullable=False),
+        Column("shared", Boolean, nullable=False),
+        Column("is_default", Boolean, nullable=False),
+        Column("default_quota", Integer),
     ),
     PortRecord: Table(
         "ports",
@@ -307,6 +369,9 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("name", _NAME, nullable=False, server_default=""),
         Column("port_security", Boolean, nullable=False, server_default=true()),
         Column("address_pairs", JSON, nullable=False, server_default="[]"),
+        Column("up", Boolean, nullable=False, server_default=true()),
+        Column("device_id", _NAME, nullable=False, server_default=""),
+        Column("device_owner", _NAME, nullable=False, server_default=""),
         Column("qos_policy_id", _ID, nullable=False, server_default=""),
         *_notes(),
     ),
@@ -318,7 +383,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("address", _ADDRESS, nullable=False),
         Column("owner_id", _ID, nullable=False, index=True),
     ),
-    SecurityGroupRecord: _named("security_groups", UniqueConstraint("project", "name")),
+    SecurityGroupRecord: _named("security_groups", Column("display_name", _NAME), UniqueConstraint("project", "name")),
     RuleRecord: Table(
         "security_group_rules",
         METADATA,
@@ -336,6 +401,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("any_network", Boolean, nullable=False, server_default=false()),
         Column("given_protocol", String(16)),
         Column("given_cidr", _ADDRESS),
+        *stamp_columns(),
         Column("description", _NAME, nullable=False, server_default=""),
     ),
     RouterRecord: _named(
@@ -343,6 +409,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("network_id", _ID, nullable=False),
         Column("on_hosts", Boolean, nullable=False, server_default=false()),
         Column("snat", Boolean, nullable=False, server_default=true()),
+        Column("up", Boolean, nullable=False, server_default=true()),
         Column("routes", JSON, nullable=False, server_default="[]"),
         Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
@@ -352,6 +419,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("network_id", _ID, nullable=False),
         Column("port_id", _ID, nullable=False, index=True),
         Column("router_id", _ID, nullable=False),
+        Column("fixed_address", _ADDRESS, nullable=False, server_default=""),
     ),
     PortForwardingRecord: Table(
         "port_forwardings",
@@ -365,6 +433,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("external_max", Integer, nullable=False),
         Column("internal_min", Integer, nullable=False),
         Column("internal_max", Integer, nullable=False),
+        Column("fixed_address", _ADDRESS, nullable=False, server_default=""),
         Column("description", _NAME, nullable=False, server_default=""),
     ),
     NetworkQuotaRecord: Table(
@@ -374,6 +443,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
 NOUNS: Final[Mapping[type[Any], str]] = {
     NetworkRecord: "network",
     SubnetRecord: "subnet",
+    SubnetPoolRecord: "subnet pool",
     PortRecord: "port",
     NetworkQuotaRecord: "network quota",
     AddressRecord: "address",

@@ -10,10 +10,11 @@ from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueCons
 
 from scheduler.metadata import METADATA
 from scheduler.records.networks import Direction
+from scheduler.records.stamps import Stamped, stamp_columns
 
 
 @dataclass(frozen=True, slots=True)
-class QosPolicyRecord:
+class QosPolicyRecord(Stamped):
     """Bandwidth limits under one name, which may be empty and may repeat.
 
     shared       all projects may use it
@@ -51,6 +52,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("is_default", Boolean, nullable=False),
         Column("description", String(255), nullable=False),
         Column("tags", JSON, nullable=False),
+        *stamp_columns(),
     ),
     BandwidthLimitRecord: Table(
         "bandwidth_limits",

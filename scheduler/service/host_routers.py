@@ -1,4 +1,4 @@
-"""What only routers on libvirt hosts can be asked for: interfaces by port, static routes and port forwarding."""
+"""Routers' interfaces by port, and what only routers on libvirt hosts have: static routes and port forwarding."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from typing import ClassVar
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.lifecycle.networking import host_routers, port_forwarding
+from scheduler.lifecycle.networking import host_routers, hosts, port_forwarding
 from scheduler.lifecycle.networking.port_forwarding import Forwarding
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, RouterRecord
+from scheduler.service.networks import card_task, pluggable_server, require_fit
 from scheduler.service.routers import RouterWork, change_floating, change_on_hosts, require_reach
 from scheduler.service.service import Context, InProject
 
@@ -21,7 +22,6 @@ from scheduler.service.service import Context, InProject
 def _router_and_port(connection: Connection, name: str, port: str, project: str) -> tuple[RouterRecord, PortRecord]:
     router = references.owned(connection, RouterRecord, name, project)
     record = references.owned(connection, PortRecord, port, project)
-    host_routers.require_on_hosts(router, "interfaces by port")
     return router, record
 
 
@@ -42,8 +42,21 @@ class AddRouterPort(InProject[RouterWork]):
             host_routers.add_port(transaction.connection, router, port)
             return router
 
-        await require_reach(context, *await context.controller.read(read), outside=False)
-        return await change_on_hosts(context, add, joins=True)
+        found, network = await context.controller.read(read)
+        await require_reach(context, found, network, outside=False)
+        if found.on_hosts:
+            return await change_on_hosts(context, add, joins=True)
+        unfit = await hosts.unfit_hosts(context.controller.tools.pools, [network])
+
+        def add_card(transaction: TransactionContext) -> RouterWork:
+            server = pluggable_server(transaction, found.id, self.project)
+            require_fit(server, unfit)
+            ports.lock(transaction.connection)
+            router, port = _router_and_port(transaction.connection, found.id, self.port, self.project)
+            host_routers.add_port(transaction.connection, router, port)
+            return RouterWork(router, card_task(transaction, "nic-add", server, port.mac).task_id)
+
+        return await context.request(add_card)
 
 
 @dataclass(frozen=True)
@@ -56,6 +69,7 @@ class RemoveRouterPort(InProject[RouterWork]):
     async def perform(self, context: Context) -> RouterWork:
         def remove(transaction: TransactionContext) -> RouterRecord:
             router, port = _router_and_port(transaction.connection, self.name, self.port, self.project)
+            host_routers.require_on_hosts(router, "interfaces that are removed by port")
             host_routers.remove_port(transaction.connection, router, port)
             return router
 

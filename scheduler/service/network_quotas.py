@@ -41,6 +41,17 @@ class ShowNetworkQuota(Request[NetworkQuota]):
 
 
 @dataclass(frozen=True)
+class ListNetworkQuotas(Request[tuple[NetworkQuotaRecord, ...]]):
+    """Of the projects that have a limit."""
+
+    action: ClassVar[str] = "quota.network-list"
+
+    async def perform(self, context: Context) -> tuple[NetworkQuotaRecord, ...]:
+        found = await context.controller.read(lambda c: store.all_of(c, NetworkQuotaRecord))
+        return tuple(each for each in found if each.limits and context.sees("quota", "", each.id))
+
+
+@dataclass(frozen=True)
 class SetNetworkQuota(Request[NetworkQuota]):
     """Set the limits that are named; -1 is no limit. With `check_use`, none may be below what the project has."""
 

@@ -14,7 +14,7 @@ from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.networking import hosts, keeper, overlays, qos, subnets
+from scheduler.lifecycle.networking import admin_state, hosts, keeper, overlays, qos, subnets
 from scheduler.lifecycle.networking.fabric import fabric_status, is_libvirt_only
 from scheduler.lifecycle.networking.notes import Notes, annotate, rename
 from scheduler.lifecycle.networking.status import guests_of, status_of
@@ -58,6 +58,7 @@ class SubnetDetails:
     used_count: int
     free_count: int
     service_address: str = ""
+    external: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +95,7 @@ def _subnet(connection: Connection, network: NetworkRecord, subnet: SubnetRecord
     service = next((each.address for each in used if each.owner_id == subnet.id), "")
     reserved = [read_settings(connection).metadata_address] if version_of(subnet) == 4 else []
     free = free_count(subnet, [*(each.address for each in used), *reserved])
-    return SubnetDetails(subnet, network.name, len(used), free, service)
+    return SubnetDetails(subnet, network.name, len(used), free, service, network.external)
 
 
 def _visible(context: Context, connection: Connection, project: str) -> list[NetworkRecord]:
@@ -131,8 +132,13 @@ class CreateNetwork(InProject[NetworkDetails]):
     usual_on_libvirt: bool = field(default=False, compare=False)
     """As `usual_protection`, but only in a cluster that has only libvirt hosts. Controllers of earlier releases have none,
     so the request's old message means the same without it."""
+    up: bool = True
 
     async def perform(self, context: Context) -> NetworkDetails:
+        return await context.request(await self.prepare(context))
+
+    async def prepare(self, context: Context) -> Callable[[TransactionContext], NetworkDetails]:
+        """Check the request against the pools, and return what records it."""
         wanted, offer = self.wanted, context.controller.self_service
         only_libvirt = is_libvirt_only(context.controller.tools.pools)
         if only_libvirt and not (wanted.pool_network or wanted.device) and wanted.vlan is None:
@@ -143,7 +149,7 @@ class CreateNetwork(InProject[NetworkDetails]):
             context.require_operator("create a shared or external network")
         if self.usual_protection or (self.usual_on_libvirt and only_libvirt):
             wanted = replace(wanted, protection=offer.usual_protection(shared=wanted.shared, external=wanted.external))
-        return await _create(context, self, wanted)
+        return await _prepare(context, self, wanted)
 
 
 @dataclass(frozen=True)
@@ -163,8 +169,13 @@ class CreateProjectNetwork(InProject[NetworkDetails]):
     qos_policy: str = ""
     kind: Literal["", "overlay", "vlan"] = ""
     mtu: int = 0
+    up: bool = True
 
     async def perform(self, context: Context) -> NetworkDetails:
+        return await context.request(await self.prepare(context))
+
+    async def prepare(self, context: Context) -> Callable[[TransactionContext], NetworkDetails]:
+        """Check the request against the pools, and return what records it."""
         if self.shared or self.external:
             context.require_operator("create a shared or external network")
         offer = context.controller.self_service
@@ -172,18 +183,18 @@ class CreateProjectNetwork(InProject[NetworkDetails]):
         protection = usual if self.protected else Protection.NONE
         wanted = NewNetwork(protection=protection, shared=self.shared, external=self.external, mtu=self.mtu)
         if self.kind == "overlay" or (not self.kind and is_libvirt_only(context.controller.tools.pools)):
-            return await _create(context, self, replace(wanted, overlay=True))
+            return await _prepare(context, self, replace(wanted, overlay=True))
         if not offer.vlans:
             raise RequestError(
                 "this cloud has no VLANs for projects: use a shared network, or have project_vlans set in the"
                 " controller's settings"
             )
-        return await _create(context, self, replace(wanted, vlan=offer.vlans[0], device=offer.device), offer.vlans)
+        return await _prepare(context, self, replace(wanted, vlan=offer.vlans[0], device=offer.device), offer.vlans)
 
 
-async def _create(
+async def _prepare(
     context: Context, request: CreateNetwork | CreateProjectNetwork, wanted: NewNetwork, vlans: range | None = None
-) -> NetworkDetails:
+) -> Callable[[TransactionContext], NetworkDetails]:
     """With `vlans`, the tag is chosen from them. Tag and VNI are chosen in the transaction that records them."""
     tools, project = context.controller.tools, request.project
     network_id = tools.new_id()
@@ -213,6 +224,7 @@ async def _create(
         network = replace(subnets.new_network(draft.id, names.get("name", draft.name), project, chosen), **names)
         store.add(connection, network)
         network = qos.with_first_policy(connection, network, request.qos_policy)
+        network = admin_state.switch_network(connection, network, request.up)
         quotas.check(connection, project, "networks")
         host_limits.check(connection, project, "networks")
         for other in others:
@@ -226,7 +238,7 @@ async def _create(
         task = transaction.submit("network-create", network.id, project, **data).id if network.vlan else None
         return NetworkDetails(annotate(connection, network, request.notes), _subnets(connection, network), task_id=task)
 
-    return await context.request(create)
+    return create
 
 
 def _free_tag(vlans: range, networks: list[NetworkRecord]) -> int:
@@ -352,6 +364,7 @@ class UpdateNetwork(InProject[NetworkRecord]):
     qos_policy: str | None = None
     """Empty is none."""
     mtu: int | None = None
+    up: bool | None = None
 
     async def perform(self, context: Context) -> NetworkRecord:
         if self.mtu is not None:
@@ -375,13 +388,16 @@ class UpdateNetwork(InProject[NetworkRecord]):
             subnets.check_network_name(network.name)
             if self.qos_policy not in (None, network.qos_policy_id):
                 network, servers = qos.set_network_policy(connection, network, self.qos_policy or "")
-                limited.update(servers)
+                concerned.update(servers)
+            if self.up not in (None, network.up):
+                network = admin_state.switch_network(connection, network, self.up)
+                concerned.update(each.server_id for each in store.all_of(connection, PortRecord, network_id=network.id))
             return annotate(connection, network, self.notes)
 
-        limited: set[str] = set()
+        concerned: set[str] = set()
         network = await context.request(update)
-        if limited:
-            await keeper.apply_for(context.controller.tools, limited)
+        if concerned:
+            await keeper.apply_for(context.controller.tools, concerned)
         return network
 
 
@@ -407,16 +423,17 @@ class CreateSubnet(InProject[SubnetDetails]):
     any_name: bool = False
 
     async def perform(self, context: Context) -> SubnetDetails:
-        def create(transaction: TransactionContext) -> SubnetDetails:
-            ports.lock(transaction.connection)
-            network = references.owned(transaction.connection, NetworkRecord, self.network, self.project)
-            name = transaction.new_id() if self.any_name else self.name
-            subnet = subnets.create_subnet(transaction, name, network, self.wanted)
-            subnet = rename(transaction.connection, subnet, self.name if self.any_name else None)
-            subnet = annotate(transaction.connection, subnet, self.notes)
-            return _subnet(transaction.connection, network, subnet)
+        return await _change_subnet(context, self.record)
 
-        return await _change_subnet(context, create)
+    def record(self, transaction: TransactionContext) -> SubnetDetails:
+        """The part that belongs in a transaction."""
+        ports.lock(transaction.connection)
+        network = references.owned(transaction.connection, NetworkRecord, self.network, self.project)
+        name = transaction.new_id() if self.any_name else self.name
+        subnet = subnets.create_subnet(transaction, name, network, self.wanted)
+        subnet = rename(transaction.connection, subnet, self.name if self.any_name else None)
+        subnet = annotate(transaction.connection, subnet, self.notes)
+        return _subnet(transaction.connection, network, subnet)
 
 
 async def _change_subnet(context: Context, change: Callable[[TransactionContext], T]) -> T:

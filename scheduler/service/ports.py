@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import ClassVar
 
 from sqlalchemy import Connection
@@ -12,9 +13,9 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
-from scheduler.lifecycle.networking import keeper, port_security, qos, security_groups
+from scheduler.lifecycle.networking import admin_state, keeper, port_security, qos, security_groups
 from scheduler.lifecycle.networking.fabric import fabric_status
-from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text
+from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text, touch
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.networks import ports, xcp_limits
@@ -89,15 +90,19 @@ def _details(
 
 @dataclass(frozen=True)
 class ListPorts(Request[tuple[PortDetails, ...]]):
-    """Those that match what is given; a server's in the order of its cards."""
+    """Those that match what is given; a server's in the order of its cards.
+
+    With `or_device`, `server_id` may also be the `device_id` that a client has given a port.
+    """
 
     action: ClassVar[str] = "port.list"
     project: str = ""
     server_id: str = ""
     id: str = ""
+    or_device: bool = False
 
     async def perform(self, context: Context) -> tuple[PortDetails, ...]:
-        where = {key: value for key, value in vars(self).items() if value}
+        where = {key: value for key in ("project", "server_id", "id") if (value := getattr(self, key))}
         if not all(value.isprintable() for value in where.values()):
             return ()
         pools = context.controller.tools.pools
@@ -105,8 +110,10 @@ class ListPorts(Request[tuple[PortDetails, ...]]):
 
         def read(connection: Connection) -> tuple[PortDetails, ...]:
             ports.lock(connection)
-            visible = context.visible("port", store.all_of(connection, PortRecord, **where))
-            return _details(connection, visible, guests, running)
+            found = store.all_of(connection, PortRecord, **where)
+            if self.or_device and self.server_id:
+                found += store.all_of(connection, PortRecord, **where | {"server_id": "", "device_id": self.server_id})
+            return _details(connection, context.visible("port", found), guests, running)
 
         return await context.controller.read(read)
 
@@ -118,6 +125,8 @@ class CreatePort(InProject[PortRecord]):
     addresses         none: one of each IP version that the network has
     security_groups   None: the default group, if the port is filtered
     protected         whether it has its network's protection; None: yes
+    mac               for the network's owner and the operator; empty: a new one
+    device_id, device_owner   as in `PortRecord`
     """
 
     action: ClassVar[str] = "port.create"
@@ -128,23 +137,35 @@ class CreatePort(InProject[PortRecord]):
     notes: Notes = field(default_factory=Notes)
     address_pairs: tuple[port_security.WantedPair, ...] = ()
     qos_policy: str = ""
+    up: bool = True
+    mac: str = ""
+    device_id: str = ""
+    device_owner: str = ""
 
     async def perform(self, context: Context) -> PortRecord:
-        def create(transaction: TransactionContext) -> PortRecord:
-            connection = transaction.connection
-            ports.lock(connection)
-            network = references.joinable_network(connection, self.network, self.project)
-            names = self.security_groups
-            if names is None:
-                names = () if self.protected is False else ports.default_groups(network)
-            port = ports.add_standalone_port(connection, transaction.new_id(), self.project, network, ())
-            context.check_addresses(connection, network.id, self.project, *(each.address for each in self.addresses))
-            ports.assign(connection, network, port.id, self.addresses)
-            wanted = _Settings(names, self.protected, self.address_pairs, self.qos_policy)
-            port = _configure(context, connection, port, network, wanted)
-            return annotate(connection, changed(connection, port, name=check_text("name", self.name)), self.notes)
+        return await context.request(partial(self.record, context))
 
-        return await context.request(create)
+    def record(self, context: Context, transaction: TransactionContext) -> PortRecord:
+        """The part that belongs in a transaction."""
+        connection = transaction.connection
+        ports.lock(connection)
+        network = references.joinable_network(connection, self.network, self.project)
+        if (
+            self.mac and network.project != self.project
+        ):  # it could be the MAC of a machine that Ringstead does not know
+            context.require_operator("choose a MAC address on another project's network")
+        names = self.security_groups
+        if names is None:
+            names = () if self.protected is False else ports.default_groups(network)
+        port = ports.add_standalone_port(connection, transaction.new_id(), self.project, network, (), self.mac)
+        context.check_addresses(connection, network.id, self.project, *(each.address for each in self.addresses))
+        ports.assign(connection, network, port.id, self.addresses)
+        wanted = _Settings(names, self.protected, self.address_pairs, self.qos_policy)
+        port = admin_state.switch_port(
+            connection, _configure(context, connection, port, network, wanted), network, self.up
+        )
+        port = _with_device(connection, port, self.device_id, self.device_owner)
+        return annotate(connection, changed(connection, port, name=check_text("name", self.name)), self.notes)
 
 
 @dataclass(frozen=True)
@@ -159,6 +180,9 @@ class UpdatePort(InProject[PortRecord]):
     protected: bool | None = None
     address_pairs: tuple[port_security.WantedPair, ...] | None = None
     qos_policy: str | None = None
+    up: bool | None = None
+    device_id: str | None = None
+    device_owner: str | None = None
 
     async def perform(self, context: Context) -> PortRecord:
         def update(transaction: TransactionContext) -> tuple[PortRecord, set[str]]:
@@ -171,6 +195,7 @@ class UpdatePort(InProject[PortRecord]):
                 new = (each.address for each in self.addresses if each.address not in held)
                 context.check_addresses(connection, network.id, self.project, *new)
                 _readdress(connection, port, network, self.addresses)
+                touch(transaction, port)
             wanted = _Settings(self.security_groups, self.protected, self.address_pairs, self.qos_policy)
             if wanted != _Settings():
                 old, port = port, _configure(context, connection, port, network, wanted)
@@ -179,6 +204,11 @@ class UpdatePort(InProject[PortRecord]):
                     left_or_joined if old.address_pairs == port.address_pairs else {*old.group_ids, *port.group_ids}
                 )
                 concerned = {port.server_id} | security_groups.referring_servers(connection, groups)
+            if self.up not in (None, port.up):
+                port = admin_state.switch_port(connection, port, network, self.up)
+                xcp_limits.check_ports(connection, [port])
+                concerned |= {port.server_id} | security_groups.referring_servers(connection, port.group_ids)
+            port = _with_device(connection, port, self.device_id, self.device_owner)
             port = changed(connection, port, name=self.new_name and check_text("name", self.new_name))
             return annotate(connection, port, self.notes), concerned
 
@@ -225,6 +255,19 @@ def _configure(
     port_security.check_consistent(old, new, network)
     xcp_limits.check_ports(connection, [new])
     return new
+
+
+def _with_device(connection: Connection, port: PortRecord, device_id: str | None, owner: str | None) -> PortRecord:
+    if port.server_id and (device_id, owner) != (None, None):
+        raise InUse(f"port {port.name or port.id} is in use, and has that device until it is detached")
+    if owner and owner.startswith("network:"):
+        raise RequestError("device owners that begin with network: are for routers; add the port to a router instead")
+    return changed(
+        connection,
+        port,
+        device_id=device_id and check_text("device id", device_id),
+        device_owner=owner and check_text("device owner", owner),
+    )
 
 
 def _readdress(

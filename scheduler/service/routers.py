@@ -229,6 +229,7 @@ class CreateRouter(InProject[RouterWork]):
     flavor, image, zone    of a VM; an empty flavor or image is the one that the operator has set for routers
     on_hosts               None: on the libvirt hosts, unless the cluster has a pool in which a VM would work
     second_address         on the external network, of the other IP version
+    up                     without it, the router forwards and answers nothing
     """
 
     action: ClassVar[str] = "router.create"
@@ -244,6 +245,7 @@ class CreateRouter(InProject[RouterWork]):
     on_hosts: bool | None = None
     snat: bool = True
     second_address: ports.WantedAddress = field(default_factory=ports.WantedAddress)
+    up: bool = True
 
     async def perform(self, context: Context) -> RouterWork:
         pools, on_hosts = context.controller.tools.pools, self.on_hosts
@@ -280,7 +282,7 @@ class CreateRouter(InProject[RouterWork]):
         for subnet in self.subnets:
             host_routers.add_subnet(transaction, router, subnet)
         _set_snat(context, connection, router, self.snat)
-        return annotate(connection, router, self.notes)
+        return annotate(connection, changed(connection, router, up=self.up), self.notes)
 
     async def _as_vm(self, context: Context) -> RouterWork:
         context.require("server", self.name, self.project)
@@ -309,7 +311,7 @@ class CreateRouter(InProject[RouterWork]):
                 routers.add_subnet(transaction, server, subnet)
             _set_snat(context, connection, router, self.snat)
             _refuse_second(router, self.second_address)
-            return annotate(connection, router, self.notes), task.id
+            return annotate(connection, changed(connection, router, up=self.up), self.notes), task.id
 
         router, task_id = await context.request(create)
         await await_claim(context.controller, task_id, f"router {self.name} is not created")
@@ -347,6 +349,7 @@ class UpdateRouter(InProject[tuple[int, ...]]):
     notes: Notes = field(default_factory=Notes)
     snat: bool | None = None
     routes: tuple[tuple[str, str], ...] | None = None
+    up: bool | None = None
 
     async def perform(self, context: Context) -> tuple[int, ...]:
         gateway, found, networks = self.gateway, await find_router(context, self.name, self.project), []
@@ -374,7 +377,7 @@ class UpdateRouter(InProject[tuple[int, ...]]):
         if self.routes is not None:
             host_routers.set_routes(connection, router, host_routers.parse_routes(self.routes))
         _set_snat(context, connection, router, self.snat)
-        return annotate(connection, router, self.notes)
+        return annotate(connection, changed(connection, router, up=self.up), self.notes)
 
     async def _as_vm(self, context: Context, router_id: str, unfit: dict[str, str]) -> tuple[int, ...]:
         gateway = self.gateway
@@ -401,10 +404,14 @@ class UpdateRouter(InProject[tuple[int, ...]]):
                 begun.append(card_task(transaction, "nic-remove", server, port.mac).task_id)
             ports.lock(connection)
             _set_snat(context, connection, router, self.snat)
-            annotate(connection, store.get(connection, RouterRecord, router.id), self.notes)
+            locked = replace(store.get(connection, RouterRecord, router.id), revision=router.revision)
+            annotate(connection, changed(connection, locked, up=self.up), self.notes)
             return tuple(begun)
 
-        return await context.request(update)
+        task_ids = await context.request(update)
+        if self.up is not None:
+            await keeper.apply_for(context.controller.tools, {router_id})
+        return task_ids
 
 
 @dataclass(frozen=True)
@@ -492,19 +499,28 @@ class RemoveRouterSubnet(InProject[RouterWork]):
 
 @dataclass(frozen=True)
 class DeleteRouter(InProject[RouterWork]):
-    """One without floating addresses, with its ports and its server."""
+    """One without floating addresses, with its ports and its server. With `only_unused`, it must have no inner ports."""
 
     action: ClassVar[str] = "router.delete"
+    only_unused: bool = False
 
     async def perform(self, context: Context) -> RouterWork:
+        def check_unused(connection: Connection, router: RouterRecord) -> None:
+            if self.only_unused and read_own_layout(connection, router.id).inside(router.id):
+                raise InUse(f"router {router.name} still has interfaces; remove them first")
+
         def delete(transaction: TransactionContext) -> RouterWork:
             router = references.owned(transaction.connection, RouterRecord, self.name, self.project)
             if router.on_hosts:
                 ports.lock(transaction.connection)
+                routers.check_no_floating(transaction.connection, router)
+                check_unused(transaction.connection, router)
                 host_routers.delete(transaction.connection, router)
                 return RouterWork(router, None)
             routers.check_no_floating(transaction.connection, router)
-            return RouterWork(router, operations.delete_server(transaction, router.id, self.project)[1].id)
+            task = operations.delete_server(transaction, router.id, self.project)[1]
+            check_unused(transaction.connection, router)  # it takes the networking lock, which comes after the server's
+            return RouterWork(router, task.id)
 
         work = await context.request(delete)
         if work.record.on_hosts:
@@ -537,11 +553,13 @@ async def _floating(context: Context, **where: str) -> tuple[FloatingIpDetails, 
             details = FloatingIpDetails(each, store.get(connection, NetworkRecord, each.network_id).name)
             if router := known.get(each.router_id):
                 leads = ((record, by_id[record.port_id]) for record in forwardings.get(each.id, ()))
-                shown = tuple(ForwardingDetails(one, _owner(connection, port)[0], port.ipv4) for one, port in leads)
+                shown = tuple(
+                    ForwardingDetails(one, _owner(connection, port)[0], port.target_of(one)) for one, port in leads
+                )
                 details = replace(details, router=router.record.name, problem=router.problem, forwardings=shown)
             if router and (port := by_id.get(each.port_id)):
                 server, server_id = _owner(connection, port)
-                details = replace(details, server=server, server_id=server_id, fixed_address=port.ipv4)
+                details = replace(details, server=server, server_id=server_id, fixed_address=port.target_of(each))
             found.append(details)
         return tuple(found)
 

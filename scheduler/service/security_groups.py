@@ -9,9 +9,9 @@ from typing import ClassVar
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.errors import RequestError
+from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking import keeper, security_groups
-from scheduler.lifecycle.networking.notes import Notes, annotate, changed
+from scheduler.lifecycle.networking.notes import Notes, annotate, touch
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.networks import ports, xcp_limits
 from scheduler.records import store
@@ -79,40 +79,51 @@ class CreateSecurityGroup(InProject[SecurityGroupRecord]):
     """A group that allows all egress if the cluster has only libvirt hosts, and else nothing.
 
     If `stateful` is given, it must be what `SecurityGroupDetails` would say.
+    With `any_name`, the name may be long or repeat.
     """
 
     action: ClassVar[str] = "security-group.create"
     notes: Notes = field(default_factory=Notes)
     stateful: bool | None = None
+    any_name: bool = False
 
     async def perform(self, context: Context) -> SecurityGroupRecord:
-        def create(transaction: TransactionContext) -> SecurityGroupRecord:
-            xcp_limits.check_stateful(transaction.connection, self.stateful)
-            group = security_groups.create_group(transaction, self.name, self.project)
-            return annotate(transaction.connection, group, self.notes)
+        return await context.request(self.record)
 
-        return await context.request(create)
+    def record(self, transaction: TransactionContext) -> SecurityGroupRecord:
+        """The part that belongs in a transaction."""
+        xcp_limits.check_stateful(transaction.connection, self.stateful)
+        if not self.any_name:
+            group = security_groups.create_group(transaction, self.name, self.project)
+        elif self.name == ports.DEFAULT_GROUP:
+            raise store.NameTaken("every project has its default security group already")
+        else:
+            group = security_groups.create_group(transaction, transaction.new_id(), self.project)
+            group = security_groups.rename(transaction.connection, group, self.name)
+        return annotate(transaction.connection, group, self.notes)
 
 
 @dataclass(frozen=True)
 class UpdateSecurityGroup(InProject[SecurityGroupRecord]):
-    """Rename or describe a group. The default group keeps its name."""
+    """Rename or describe a group. The default group keeps its name. With `any_name`, the name may be long or repeat."""
 
     action: ClassVar[str] = "security-group.update"
     new_name: str | None = None
     notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
 
     async def perform(self, context: Context) -> SecurityGroupRecord:
         def update(transaction: TransactionContext) -> SecurityGroupRecord:
             connection = transaction.connection
             ports.lock(connection)
             group = references.owned(connection, SecurityGroupRecord, self.name, self.project)
-            if self.new_name is not None and self.new_name != group.name:
-                if ports.DEFAULT_GROUP in (group.name, check_name("security group", self.new_name)):
-                    raise RequestError("the default security group keeps its name, and no other can have it")
-                if store.count_of(connection, SecurityGroupRecord, name=self.new_name, project=self.project):
-                    raise store.NameTaken(f"there is a security group {self.new_name!r} already")
-            return annotate(connection, changed(connection, group, name=self.new_name), self.notes)
+            if self.new_name is not None and self.new_name != displayed(group):
+                group = security_groups.rename(connection, group, self.new_name)
+                if group.display_name is not None and not self.any_name:
+                    raise store.NameTaken(
+                        f"there is a security group {check_name('security group', self.new_name)!r} already"
+                    )
+            return annotate(connection, group, self.notes)
 
         return await context.request(update)
 
@@ -169,12 +180,21 @@ class ShowSecurityGroup(Request[SecurityGroupDetails]):
 
 @dataclass(frozen=True)
 class DeleteSecurityGroup(InProject[SecurityGroupRecord]):
-    """An unused one."""
+    """An unused one. `with_referring_rules` also deletes other groups' rules for its members, of whom there are none."""
 
     action: ClassVar[str] = "security-group.delete"
+    with_referring_rules: bool = False
 
     async def perform(self, context: Context) -> SecurityGroupRecord:
-        return await context.request(lambda t: security_groups.delete_group(t.connection, self.name, self.project))
+        def delete(transaction: TransactionContext) -> SecurityGroupRecord:
+            connection = transaction.connection
+            ports.lock(connection)
+            if self.with_referring_rules:
+                group = references.owned(connection, SecurityGroupRecord, self.name, self.project)
+                security_groups.remove_referring_rules(connection, group)
+            return security_groups.delete_group(connection, self.name, self.project)
+
+        return await context.request(delete)
 
 
 @dataclass(frozen=True)
@@ -213,9 +233,12 @@ class RemoveRule(InProject[RuleDetails]):
     rule: str
 
     async def perform(self, context: Context) -> RuleDetails:
-        [rule] = await _change_rules(
-            context, lambda t: [security_groups.remove_rule(t.connection, self.name, self.project, self.rule)]
-        )
+        def remove(transaction: TransactionContext) -> list[RuleRecord]:
+            removed = security_groups.remove_rule(transaction.connection, self.name, self.project, self.rule)
+            touch(transaction, store.get(transaction.connection, SecurityGroupRecord, removed.group_id))
+            return [removed]
+
+        [rule] = await _change_rules(context, remove)
         return rule
 
 

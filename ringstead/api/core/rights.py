@@ -27,7 +27,7 @@ _SHARED: Final = frozenset(("flavor", "image", "template", "volume-type", "zone"
 _ALWAYS_OWNED: Final = frozenset(
     (
         "backup", "backup-schedule", "floating-ip", "group", "keypair", "network", "port", "router", "security-group",
-        "certificate", "load-balancer", "qos-policy", "server", "subnet", "volume",
+        "certificate", "load-balancer", "qos-policy", "server", "subnet", "subnet-pool", "volume",
     )
 )  # fmt: skip
 """A search for these may leave the project out: the service asks again about each one that it finds."""

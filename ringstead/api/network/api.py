@@ -16,12 +16,15 @@ from ringstead.api.network import (
     quotas,
     routers,
     security_groups,
+    subnet_pools,
     subnets,
 )
+from ringstead.api.network.errors import with_neutron_errors
 from scheduler.service.qos_policies import CanLimitBandwidth
 
 EXTENSIONS: Final = {
     "allowed-address-pairs": "Further addresses that a port may send from",
+    "default-subnetpools": "A default subnet pool for each IP version",
     "external-net": "External networks",
     "filter-validation": "Unknown filters are refused",
     "ip-substring-filtering": "Ports by part of an address",
@@ -34,12 +37,22 @@ EXTENSIONS: Final = {
     "provider": "Flat, VLAN and VXLAN provider networks",
     "quota_details": "Quotas with their use",
     "quotas": "Quotas",
+    "revision-if-match": "Updates and deletions on condition of a revision number",
     "router": "Routers and floating IPs",
     "security-group": "Security groups",
+    "security-groups-normalized-cidr": "Rules show their CIDR without host bits too",
     "sorting": "Sorting",
     "standard-attr-description": "Descriptions",
+    "standard-attr-revisions": "Revision numbers",
     "standard-attr-tag": "Tags",
+    "standard-attr-timestamp": "Times of creation and of the last change",
+    "subnet-external-network": "Subnets of external networks are visible to all projects",
+    "subnet_allocation": "Subnet pools",
 }
+
+_UPDATED: Final = "2026-12-29T00:00:00-00:00"
+"""When the extensions last changed."""
+_RESOURCES: Final = ("network", "subnet", "subnetpool", "port")
 
 routes = Routes()
 
@@ -51,10 +64,29 @@ async def versions(call: Call) -> Json:
     return {"versions": [{"id": "v2.0", "status": "CURRENT", "links": links}]}
 
 
+@routes.get("/v2.0", Rule.READER)
+@routes.get("/v2.0/", Rule.READER)
+async def resources(call: Call) -> Json:
+    """Those of the core API."""
+    return {
+        "resources": [
+            {
+                "name": name,
+                "collection": f"{name}s",
+                "links": [{"rel": "self", "href": f"{call.url}/network/v2.0/{name}s"}],
+            }
+            for name in _RESOURCES
+        ]
+    }
+
+
 async def _extensions(call: Call) -> dict[str, Json]:
     has_libvirt_hosts = await call.ask(CanLimitBandwidth())
     offered = EXTENSIONS | (qos.EXTENSIONS | routers.EXTENSIONS if has_libvirt_hosts else {})
-    return {alias: {"alias": alias, "name": alias, "description": text, "links": []} for alias, text in offered.items()}
+    return {
+        alias: {"alias": alias, "name": alias, "description": text, "updated": _UPDATED, "links": []}
+        for alias, text in offered.items()
+    }
 
 
 @routes.get("/v2.0/extensions", Rule.READER)
@@ -84,10 +116,17 @@ async def list_zones(call: Call) -> Json:
     return {"availability_zones": []}
 
 
-_MODULES: Final = (networks, subnets, ports, security_groups, routers, floating_ips, port_forwardings, qos, quotas)
-API: Final = Api(
-    "network",
-    [routes, security_groups.rule_routes, qos.limit_routes, qos.type_routes, *(each.routes for each in _MODULES)],
-    neutron_body,
-    quota_status=409,
+_MODULES: Final = (
+    networks,
+    subnets,
+    subnet_pools,
+    ports,
+    security_groups,
+    routers,
+    floating_ips,
+    port_forwardings,
+    qos,
+    quotas,
 )
+_TABLES: Final = (routes, security_groups.rule_routes, qos.limit_routes, qos.type_routes, *(m.routes for m in _MODULES))
+API: Final = Api("network", [with_neutron_errors(each) for each in _TABLES], neutron_body, quota_status=409)

@@ -6,16 +6,18 @@ those that the caller can list, so another project's is a 404 on every route.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringstead.api.core.call import Call, Json
+from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.lists import neutron_listing, selected
 from scheduler.lifecycle.networking.notes import Notes, R
+from scheduler.records.stamps import Stamped
 from scheduler.service.service import Request as Operation
 
 NOTES: Final = ("description", "tags")
@@ -49,6 +51,8 @@ class Collection:
         wanted = call.path(self.noun) if item_id is None else item_id
         for item in await self.read(call, wanted):
             if item["id"] == wanted:
+                if call.request.method == "DELETE" and _if_revision(call) not in (None, item.get("revision_number")):
+                    raise ApiError(412, f"{self.title} {wanted} has changed", "RevisionNumberConstraintFailed")
                 return item
         raise ApiError(404, f"{self.title} {wanted} could not be found", f"{self.title}NotFound")
 
@@ -61,9 +65,25 @@ class Collection:
         body = await call.body()
         if self.plural in body:
             raise ApiError(400, f"bulk requests are not supported; send one {self.noun} at a time")
-        if "if-match" in call.request.headers:
-            raise ApiError(400, "If-Match is not supported: resources have no revision numbers")
         return body.part(self.noun)
+
+    async def bodies(self, call: Call) -> tuple[list[Fields], bool]:
+        """The items of a creation, and whether it is a bulk request."""
+        body = await call.body()
+        if self.plural not in body:
+            return [body.part(self.noun)], False
+        # Neutron also takes each item in an envelope of its own.
+        parts = [
+            each.part(self.noun) if self.noun in each else each for each in body.only(self.plural).parts(self.plural)
+        ]
+        if not parts:
+            raise body.wrong(self.plural, "is empty")
+        return parts, True
+
+    async def answers(self, call: Call, item_ids: Sequence[str]) -> Json:
+        """The answer to a bulk request."""
+        found = {item["id"]: item for item in await self.read(call, "")}
+        return {self.plural: [selected(call, found[each]) for each in item_ids if each in found]}
 
     async def change(self, call: Call, *writable: str) -> tuple[Json, Fields]:
         """The item in the path, and the body of its update. Other fields may only repeat what they are."""
@@ -113,7 +133,7 @@ class Collection:
 
     async def _annotate(self, call: Call, item: Json, notes: Notes) -> None:
         assert self.update is not None
-        await call.ask(self.update(*key_of(item), notes=notes))
+        await call.ask(self.update(*key_of(item), notes=replace(notes, if_revision=_if_revision(call))))
 
 
 def scope(call: Call) -> str:
@@ -141,6 +161,19 @@ def notes_of(body: Fields) -> Notes:
     return Notes(given_text(body, "description"), body.texts("tags") if "tags" in body else None)
 
 
+def update_notes(call: Call, body: Fields) -> Notes:
+    """The same for an update, which If-Match can tie to a revision."""
+    return replace(notes_of(body), if_revision=_if_revision(call))
+
+
+def _if_revision(call: Call) -> int | None:
+    if (header := call.request.headers.get("if-match")) is None:
+        return None
+    if (found := re.fullmatch(r'\s*"?revision_number=([0-9]{1,18})"?\s*', header)) is None:
+        raise ApiError(400, "If-Match must be like revision_number=3")
+    return int(found[1])
+
+
 def given_text(body: Fields, name: str) -> str | None:
     """None if it is absent; null is the empty text."""
     return body.text(name, "") if name in body else None
@@ -159,4 +192,15 @@ def common_fields(record: R) -> Json:
         **owned_by(record.project),
         "description": record.description,
         "tags": list(record.tags),
+        **stamps_of(record),
+    }
+
+
+def stamps_of(record: Stamped) -> Json:
+    """The times are null where an earlier release has recorded none."""
+    updated_s = max(record.created_s, record.updated_s)
+    return {
+        "created_at": time_z(record.created_s) if record.created_s else None,
+        "updated_at": time_z(updated_s) if updated_s else None,
+        "revision_number": record.revision,
     }

@@ -17,6 +17,7 @@ from ringstead.api.network.collection import (
     notes_of,
     owner_of,
     scope,
+    update_notes,
 )
 from ringstead.api.network.waiting import in_turn
 from scheduler.service import routers
@@ -88,7 +89,7 @@ async def update_floating_ip(call: Call) -> Json:
     """A null port detaches it."""
     item, body = await FLOATING_IPS.change(call, "port_id", "fixed_ip_address")
     port = given_text(body, "port_id")
-    await in_turn(call, routers.UpdateFloatingIp(*key_of(item), port, _fixed_address(body), notes_of(body)))
+    await in_turn(call, routers.UpdateFloatingIp(*key_of(item), port, _fixed_address(body), update_notes(call, body)))
     return await FLOATING_IPS.answer(call)
 
 

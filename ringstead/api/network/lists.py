@@ -6,9 +6,10 @@ An unknown filter is refused. Ignoring it would give a script that cleans up mor
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from typing import Final
 
-from ringstead.api.core.call import Call, Json
+from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
 
@@ -44,17 +45,29 @@ def _matching(call: Call, items: list[Json], no_filters: tuple[str, ...]) -> lis
     query = call.request.query_params
     names = query.keys() - {*_NO_FILTERS, *no_filters}
     for name in names:
-        if items and name not in items[0] and name not in _TAG_FILTERS:
+        if items and name not in items[0] and name not in (*_TAG_FILTERS, "changed_since"):
             raise ApiError(400, f"this list can't be filtered by {name[:60]!r}")
     for name in names:
         if name in _TAG_FILTERS:
             wanted = {tag for text in query.getlist(name) for tag in text.split(",")}
             items = [item for item in items if _TAG_FILTERS[name](wanted, {*item["tags"]})]
+        elif name == "changed_since":
+            since = _time(query[name])
+            items = [item for item in items if (item.get("updated_at") or "") >= since]
         elif name == "fixed_ips":
             items = _with_address(items, query.getlist(name))
         elif items:  # an empty list accepts any number of names, and each would search the whole query
             items = filtered(call, items, name)
     return items
+
+
+def _time(text: str) -> str:
+    """As items have it, so that texts can be compared."""
+    try:
+        moment = datetime.fromisoformat(text)
+        return time_z(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp())
+    except (ValueError, OverflowError, OSError):
+        raise ApiError(400, "changed_since must be a time such as 2026-01-31T12:00:00Z") from None
 
 
 def _with_address(ports: list[Json], terms: list[str]) -> list[Json]:

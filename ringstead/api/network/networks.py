@@ -19,6 +19,7 @@ from ringstead.api.network.collection import (
     notes_of,
     owner_of,
     scope,
+    update_notes,
 )
 from ringstead.api.network.released import released_status
 from ringstead.api.network.waiting import finish
@@ -26,6 +27,7 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.subnets import NewNetwork
 from scheduler.records.networks import NetworkState, Protection
 from scheduler.service import networks
+from scheduler.service.network_batches import CreateNetworks
 
 TYPE: Final = "provider:network_type"
 PHYSICAL: Final = "provider:physical_network"
@@ -44,14 +46,16 @@ def _network(details: networks.NetworkDetails, admin: bool) -> Json:
     return {
         **common_fields(record),
         "name": displayed(record),
-        "status": _STATUS[record.state],
-        "admin_state_up": True,
+        "status": _STATUS[record.state] if record.up else "DOWN",
+        "admin_state_up": record.up,
         "shared": record.shared,
         EXTERNAL: record.external,
         "subnets": [each.record.id for each in details.subnets],
         "port_security_enabled": record.protection is not Protection.NONE,
         "qos_policy_id": record.qos_policy_id or None,
         "availability_zone_hints": [],
+        "availability_zones": [],
+        **({"is_default": False} if record.external else {}),
         "ringstead:protection": record.protection.value,
         "mtu": record.mtu or None,
         **(provider if admin else {}),
@@ -68,37 +72,48 @@ routes = NETWORKS.routes()
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_network(call: Call) -> Json:
-    """Answered when the pools have it."""
-    body = await NETWORKS.body(call)
-    known = ("name", "shared", EXTERNAL, "port_security_enabled", "qos_policy_id", "mtu", TYPE, PHYSICAL, SEGMENT)
-    body.only(
-        *known,
-        *OWNER,
-        *NOTES,
-        admin_state_up=True,
-        availability_zone_hints=[],
-        is_default=False,
-        vlan_transparent=False,
-    )
+    """One, or several: all or none. Answered when the pools have them."""
+    parts, is_bulk = await NETWORKS.bodies(call)
+    requests = [_new_network(call, each) for each in parts]
+    is_vxlan = any(each.values.get(TYPE) == "vxlan" for each in parts)
+    async with released_status(
+        call, is_vxlan, *(each.text("qos_policy_id", "") or each.integer("mtu", 0) for each in parts)
+    ):
+        made = await _create_together(call, requests) if is_bulk else [await call.ask(requests[0])]
+    for each in made:
+        await finish(call, each.task_id, each.record.project)
+    ids = [each.record.id for each in made]
+    return await (NETWORKS.answers(call, ids) if is_bulk else NETWORKS.answer(call, ids[0]))
+
+
+async def _create_together(
+    call: Call, requests: list[networks.CreateProjectNetwork | networks.CreateNetwork]
+) -> list[networks.NetworkDetails]:
+    """In the order of the requests."""
+    provided = tuple(each for each in requests if isinstance(each, networks.CreateNetwork))
+    allocated = tuple(each for each in requests if isinstance(each, networks.CreateProjectNetwork))
+    made = await call.ask(CreateNetworks(requests[0].project, provided, allocated))
+    first, rest = iter(made[: len(provided)]), iter(made[len(provided) :])
+    return [next(first if isinstance(each, networks.CreateNetwork) else rest) for each in requests]
+
+
+def _new_network(call: Call, body: Fields) -> networks.CreateProjectNetwork | networks.CreateNetwork:
+    known = ("name", "shared", EXTERNAL, "port_security_enabled", "qos_policy_id", "mtu", "admin_state_up")
+    fixed: Json = {"availability_zone_hints": [], "is_default": False, "vlan_transparent": False}
+    body.only(*known, TYPE, PHYSICAL, SEGMENT, *OWNER, *NOTES, **fixed)
     name, project, notes = body.text("name", ""), owner_of(call, body), notes_of(body)
     shared, external = body.flag("shared", False), body.flag(EXTERNAL, False)
     protected, kind = body.flag("port_security_enabled", True), body.choice(TYPE, ("vlan", "flat", "vxlan"), "")
-    policy, mtu = body.text("qos_policy_id", ""), body.integer("mtu", 0)
-    request: networks.CreateProjectNetwork | networks.CreateNetwork
+    policy, mtu, up = body.text("qos_policy_id", ""), body.integer("mtu", 0), body.flag("admin_state_up", True)
     if kind != "flat" and body.values.get(PHYSICAL) is None and body.values.get(SEGMENT) is None:
         request = networks.CreateProjectNetwork(
-            name, project, None, protected, shared, external, notes, any_name=True, qos_policy=policy, mtu=mtu
+            name, project, None, protected, shared, external, notes, any_name=True, qos_policy=policy, mtu=mtu, up=up
         )
-        request = replace(request, kind="overlay" if kind == "vxlan" else "vlan" if kind else "")
-    else:
-        wanted = replace(_provided(body, kind), protection=Protection.NONE, shared=shared, external=external, mtu=mtu)
-        request = networks.CreateNetwork(
-            name, project, wanted, notes=notes, usual_protection=protected, any_name=True, qos_policy=policy
-        )
-    async with released_status(call, policy, mtu, kind == "vxlan"):
-        made = await call.ask(request)
-    await finish(call, made.task_id, project)
-    return await NETWORKS.answer(call, made.record.id)
+        return replace(request, kind="overlay" if kind == "vxlan" else "vlan" if kind else "")
+    wanted = replace(_provided(body, kind), protection=Protection.NONE, shared=shared, external=external, mtu=mtu)
+    return networks.CreateNetwork(
+        name, project, wanted, notes=notes, usual_protection=protected, any_name=True, qos_policy=policy, up=up
+    )
 
 
 def _provided(body: Fields, kind: str) -> NewNetwork:
@@ -116,12 +131,13 @@ def _provided(body: Fields, kind: str) -> NewNetwork:
 @routes.put("/{network}", Rule.MEMBER)
 async def update_network(call: Call) -> Json:
     """Its protection and its VLAN stay."""
-    item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL, "qos_policy_id", "mtu")
+    item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL, "qos_policy_id", "mtu", "admin_state_up")
     shared, external = given_flag(body, "shared"), given_flag(body, EXTERNAL)
     name, policy = given_text(body, "name"), given_text(body, "qos_policy_id")
     mtu = None if body.values.get("mtu") is None else body.integer("mtu")
+    notes, up = update_notes(call, body), given_flag(body, "admin_state_up")
     async with released_status(call, policy, mtu):
-        await call.ask(networks.UpdateNetwork(*key_of(item), name, shared, external, notes_of(body), policy, mtu))
+        await call.ask(networks.UpdateNetwork(*key_of(item), name, shared, external, notes, policy, mtu, up))
     return await NETWORKS.answer(call)
 
 

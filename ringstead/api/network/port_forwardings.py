@@ -50,12 +50,14 @@ async def _wanted(call: Call, old: Json) -> Forwarding:
     ports = (f"{side}_port{suffix}" for side in _SIDES for suffix in ("", "_range"))
     body = await call.body("port_forwarding")
     body.only("protocol", "internal_port_id", "internal_ip_address", "description", *ports, *OWNER)
+    port_id = body.text("internal_port_id", old.get("internal_port_id"))
+    kept = old["internal_ip_address"] if port_id == old.get("internal_port_id") else ""
     return Forwarding(
         body.text("protocol", old.get("protocol", "tcp")).lower(),
         _ports(body, "external", old),
         _ports(body, "internal", old),
-        port=body.text("internal_port_id", old.get("internal_port_id")),
-        fixed_address=body.text("internal_ip_address", ""),
+        port=port_id,
+        fixed_address=body.text("internal_ip_address", kept),
         description=body.text("description", old.get("description", "")),
     )
 

@@ -19,6 +19,7 @@ from ringstead.api.network.collection import (
     notes_of,
     owner_of,
     scope,
+    update_notes,
 )
 from scheduler.records.networks import Direction
 from scheduler.records.qos import BandwidthLimitRecord
@@ -88,7 +89,9 @@ async def update_policy(call: Call) -> Json:
     """Anything but its rules."""
     item, body = await POLICIES.change(call, "name", "shared", "is_default")
     shared, is_default = given_flag(body, "shared"), given_flag(body, "is_default")
-    update = qos.UpdateQosPolicy(*key_of(item), given_text(body, "name"), shared, is_default, notes=notes_of(body))
+    update = qos.UpdateQosPolicy(
+        *key_of(item), given_text(body, "name"), shared, is_default, notes=update_notes(call, body)
+    )
     return {"policy": _policy(await call.ask(update))}
 
 

@@ -7,7 +7,8 @@ from typing import Final
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.service.network_quotas import NetworkQuota, SetNetworkQuota, ShowNetworkQuota
+from ringstead.api.network.collection import owned_by
+from scheduler.service.network_quotas import ListNetworkQuotas, NetworkQuota, SetNetworkQuota, ShowNetworkQuota
 
 _KINDS: Final = {
     "network": "networks",
@@ -17,31 +18,39 @@ _KINDS: Final = {
     "floatingip": "floating_ips",
     "security_group": "security_groups",
     "security_group_rule": "rules",
+    "subnetpool": "subnet_pools",
 }
-_ABSENT: Final = {"rbac_policy": 0, "subnetpool": 0}
-"""Clients expect these, and nobody can create any."""
+_ABSENT: Final = {"rbac_policy": 0}
+"""Clients expect it, and nobody can create any."""
 
-routes = Routes("/v2.0/quotas/{project}")
+routes = Routes("/v2.0/quotas")
 
 
 def _limits(quota: NetworkQuota) -> dict[str, int]:
     return {name: quota.limits.get(kind, -1) for name, kind in _KINDS.items()} | _ABSENT
 
 
-@routes.get("", Rule.READER)
+@routes.get("", Rule.ADMIN)
+async def list_quotas(call: Call) -> Json:
+    """Of the projects that have a limit."""
+    found = await call.ask(ListNetworkQuotas())
+    return {"quotas": [_limits(NetworkQuota(each.limits, {})) | owned_by(each.id) for each in found]}
+
+
+@routes.get("/{project}", Rule.READER)
 async def show_quota(call: Call) -> Json:
     """The limits."""
     return {"quota": _limits(await call.ask(ShowNetworkQuota(call.path("project"))))}
 
 
-@routes.get("/default", Rule.READER)
+@routes.get("/{project}/default", Rule.READER)
 async def show_defaults(call: Call) -> Json:
     """What a reset would leave."""
     return {"quota": _limits(replace(await call.ask(ShowNetworkQuota(call.path("project"))), limits={}))}
 
 
-@routes.get("/details", Rule.READER)
-@routes.get("/details.json", Rule.READER)  # as gophercloud asks
+@routes.get("/{project}/details", Rule.READER)
+@routes.get("/{project}/details.json", Rule.READER)  # as gophercloud asks
 async def show_details(call: Call) -> Json:
     """With what is used."""
     quota = await call.ask(ShowNetworkQuota(call.path("project")))
@@ -51,7 +60,7 @@ async def show_details(call: Call) -> Json:
     }
 
 
-@routes.put("", Rule.ADMIN)
+@routes.put("/{project}", Rule.ADMIN)
 async def set_quota(call: Call) -> Json:
     """Limits that are not named stay."""
     body = (await call.body("quota")).only(*_KINDS, "force", "check_limit", **_ABSENT)
@@ -60,7 +69,7 @@ async def set_quota(call: Call) -> Json:
     return {"quota": _limits(await call.ask(SetNetworkQuota(call.path("project"), limits, check_use)))}
 
 
-@routes.delete("", Rule.ADMIN, 204)
+@routes.delete("/{project}", Rule.ADMIN, 204)
 async def reset_quota(call: Call) -> None:
     """No limits."""
     await call.ask(SetNetworkQuota(call.path("project"), dict.fromkeys(_KINDS.values(), -1)))

@@ -26,6 +26,7 @@ from ringstead.api.network.collection import (
     owned_by,
     owner_of,
     scope,
+    update_notes,
 )
 from ringstead.api.network.ports import INTERFACE, PORTS, has_addresses, wanted_addresses
 from ringstead.api.network.released import released_status
@@ -47,7 +48,6 @@ EXTENSIONS: Final = {
 }
 """Of the routers that libvirt hosts run."""
 _FIXED: Final[Json] = {
-    "admin_state_up": True,
     "distributed": False,
     "availability_zone_hints": [],
 }
@@ -62,7 +62,9 @@ def _router(details: routers.RouterDetails) -> Json:
         "status": "BUILD" if details.starting else "ACTIVE" if details.problem in ("", UNCONFIRMED) else "ERROR",
         GATEWAY: gateway if details.address else None,
         "routes": [{"destination": destination, "nexthop": hop} for destination, hop in record.routes],
+        "admin_state_up": record.up,
         "ha": record.on_hosts,
+        "availability_zones": [],
         "ringstead:problem": details.problem,
         **_FIXED,
     }
@@ -107,7 +109,7 @@ async def _await_boot(call: Call) -> None:
 @routes.post("", Rule.MEMBER, 201)
 async def create_router(call: Call) -> Json:
     """A VM has the image and flavor that the operator has set for routers. Clients send `ha` false by default."""
-    body = (await ROUTERS.body(call)).only("name", "ha", GATEWAY, *OWNER, *NOTES, **_FIXED, routes=[])
+    body = (await ROUTERS.body(call)).only("name", "ha", "admin_state_up", GATEWAY, *OWNER, *NOTES, **_FIXED, routes=[])
     gateway = _gateway(body)
     create = routers.CreateRouter(
         body.text("name", ""),
@@ -122,6 +124,7 @@ async def create_router(call: Call) -> Json:
         on_hosts=given_flag(body, "ha") or None,
         snat=_snat(body) is not False,
         second_address=gateway.second_address,
+        up=body.flag("admin_state_up", True),
     )
     async with released_status(call, create.on_hosts, not create.snat, gateway.addresses[1:]):
         made = await call.ask(create)
@@ -131,10 +134,11 @@ async def create_router(call: Call) -> Json:
 @routes.put("/{router}", Rule.MEMBER)
 async def update_router(call: Call) -> Json:
     """An empty or null gateway is none."""
-    item, body = await ROUTERS.change(call, "name", "routes", GATEWAY)
+    item, body = await ROUTERS.change(call, "name", "routes", "admin_state_up", GATEWAY)
     gateway = _gateway(body) if GATEWAY in body and not _is_present(_gateway(body), item[GATEWAY]) else None
     static = _routes(body) if "routes" in body else None
-    update = routers.UpdateRouter(*key_of(item), given_text(body, "name"), gateway, notes_of(body), _snat(body), static)
+    name, notes, up = given_text(body, "name"), update_notes(call, body), given_flag(body, "admin_state_up")
+    update = routers.UpdateRouter(*key_of(item), name, gateway, notes, _snat(body), static, up)
     if gateway is not None:
         await _await_boot(call)
     async with released_status(call, static, update.snat is False, gateway and gateway.addresses[1:]):
@@ -146,8 +150,8 @@ async def update_router(call: Call) -> Json:
 
 @routes.delete("/{router}", Rule.MEMBER, 204)
 async def delete_router(call: Call) -> None:
-    """With its server and its interfaces."""
-    work = await call.ask(routers.DeleteRouter(*key_of(await ROUTERS.find(call))))
+    """One without interfaces, with its server and its gateway."""
+    work = await in_turn(call, routers.DeleteRouter(*key_of(await ROUTERS.find(call)), only_unused=True))
     await finish(call, work.task_id, work.record.project)
 
 
@@ -158,7 +162,10 @@ async def add_interface(call: Call) -> Json:
     if port_id := body.text("port_id", ""):
         body.only("port_id")
         async with released_status(call, port_id):
-            await call.ask(host_routers.AddRouterPort(*key_of(router), (await PORTS.find(call, port_id))["id"]))
+            port = await PORTS.find(call, port_id)
+            await _await_boot(call)
+            added = await in_turn(call, host_routers.AddRouterPort(*key_of(router), port["id"]))
+        await finish(call, added.task_id, added.record.project)
         return await _interface(call, router, "", port_id)
     subnet = await SUBNETS.find(call, body.text("subnet_id"))
     await _await_boot(call)
@@ -206,5 +213,12 @@ async def _interface(call: Call, router: Json, subnet_id: str, port_id: str) -> 
             found = [each["subnet_id"] for each in port["fixed_ips"]]
             if subnet_id in ("", *found):
                 where = {"network_id": port["network_id"], "subnet_id": subnet_id or found[0], "subnet_ids": found}
-                return {"id": router["id"], **owned_by(router["project_id"]), "port_id": port["id"], **where}
-    raise ApiError(404, f"router {router['id']} has no interface on {subnet_id or port_id}", "RouterInterfaceNotFound")
+                return {
+                    "id": router["id"],
+                    **owned_by(router["project_id"]),
+                    "port_id": port["id"],
+                    **where,
+                    "tags": router["tags"],
+                }
+    kind = "RouterInterfaceNotFound" if port_id else "RouterInterfaceNotFoundForSubnet"
+    raise ApiError(404, f"router {router['id']} has no interface on {subnet_id or port_id}", kind)

@@ -21,8 +21,11 @@ from ringstead.api.network.collection import (
     owned_by,
     owner_of,
     scope,
+    stamps_of,
+    update_notes,
 )
 from scheduler.drivers.network_plan import ANY
+from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule, is_icmp
@@ -30,20 +33,20 @@ from scheduler.records.networks import Direction, RuleRecord
 from scheduler.records.store import NameTaken
 from scheduler.service import security_groups as groups
 from scheduler.service.errors import ServiceError
+from scheduler.service.network_batches import AddRulesToGroups, CreateSecurityGroups
 
 _VERSIONS: Final = {"ipv4": 4, "ipv6": 6}
 
 
 def _rule(record: RuleRecord, project: str) -> Json:
     protocol = record.given_protocol or record.protocol
-    if (record.protocol, record.ip_version) == ("icmp", 6):  # Neutron converts the other spellings
-        protocol = "58" if protocol.isdigit() else "ipv6-icmp"
     first, last = (record.port_min, record.port_max) if record.port_min else (record.icmp_type, record.icmp_code)
     return {
         "id": record.id,
         **owned_by(project),
         "description": record.description,
         "tags": [],
+        **stamps_of(record),
         "security_group_id": record.group_id,
         "direction": record.direction.value,
         "ethertype": f"IPv{record.ip_version}",
@@ -61,6 +64,7 @@ def _group(details: groups.SecurityGroupDetails) -> Json:
     rules = [_rule(each.record, details.record.project) for each in details.rules]
     return {
         **common_fields(details.record),
+        "name": displayed(details.record),
         "stateful": details.stateful,
         "shared": False,
         "security_group_rules": rules,
@@ -88,37 +92,52 @@ routes, rule_routes = GROUPS.routes(), RULES.routes()
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_group(call: Call) -> Json:
-    """With the cluster's default rules."""
-    body = (await GROUPS.body(call)).only("name", "stateful", *OWNER, *NOTES, shared=False)
-    name, stateful = body.text("name"), given_flag(body, "stateful")
-    group = await call.ask(groups.CreateSecurityGroup(name, owner_of(call, body), notes_of(body), stateful))
-    return await GROUPS.answer(call, group.id)
+    """One, or several: all or none. Each has the cluster's default rules."""
+    parts, is_bulk = await GROUPS.bodies(call)
+    requests = tuple(_new_group(call, each) for each in parts)
+    if not is_bulk:
+        return await GROUPS.answer(call, (await call.ask(requests[0])).id)
+    made = await call.ask(CreateSecurityGroups(requests[0].project, requests))
+    return await GROUPS.answers(call, [each.id for each in made])
+
+
+def _new_group(call: Call, body: Fields) -> groups.CreateSecurityGroup:
+    body.only("name", "stateful", *OWNER, *NOTES, shared=False)
+    name, stateful = body.text("name", ""), given_flag(body, "stateful")
+    if name == DEFAULT_GROUP:
+        raise ApiError(409, "every project has its default security group already", "SecurityGroupDefaultAlreadyExists")
+    return groups.CreateSecurityGroup(name, owner_of(call, body), notes_of(body), stateful, any_name=True)
 
 
 @routes.put("/{security_group}", Rule.MEMBER)
 async def update_group(call: Call) -> Json:
     """Name and description."""
     item, body = await GROUPS.change(call, "name")
-    await call.ask(groups.UpdateSecurityGroup(*key_of(item), given_text(body, "name"), notes_of(body)))
+    await call.ask(
+        groups.UpdateSecurityGroup(*key_of(item), given_text(body, "name"), update_notes(call, body), any_name=True)
+    )
     return await GROUPS.answer(call)
 
 
 @routes.delete("/{security_group}", Rule.MEMBER, 204)
 async def delete_group(call: Call) -> None:
-    """An unused one."""
-    await call.ask(groups.DeleteSecurityGroup(*key_of(await GROUPS.find(call))))
+    """An unused one, with the rules of other groups that refer to it."""
+    await call.ask(groups.DeleteSecurityGroup(*key_of(await GROUPS.find(call)), with_referring_rules=True))
 
 
 @rule_routes.post("", Rule.MEMBER, 201)
 async def create_rules(call: Call) -> Json:
-    """One rule, or several of one group as Ansible sends them: all or none. Answered when the hosts enforce them."""
-    body = await call.body()
-    bulk = body.parts("security_group_rules")
-    parts = bulk or [body.part("security_group_rule")]
-    group_id, project = key_of(await GROUPS.find(call, parts[0].text("security_group_id")))
-    wanted = tuple(_new_rule(each, group_id, project) for each in parts)
+    """One, or several: all or none. Answered when the hosts enforce them."""
+    parts, bulk = await RULES.bodies(call)
+    group_ids = [each.text("security_group_id") for each in parts]
+    projects = {key: (await GROUPS.find(call, key))["project_id"] for key in dict.fromkeys(group_ids)}
+    wanted = [(key, _new_rule(each, projects[key])) for key, each in zip(group_ids, parts, strict=True)]
+    requests = tuple(
+        groups.AddRules(key, project, tuple(rule for of, rule in wanted if of == key))
+        for key, project in projects.items()
+    )
     try:
-        rules = [_rule(each, project) for each in await call.ask(groups.AddRules(group_id, project, wanted))]
+        added = await call.ask(requests[0] if len(requests) == 1 else AddRulesToGroups(requests[0].project, requests))
     except ServiceError as error:
         # Clients take a 409 to mean that the rule exists, and go on.
         if isinstance(error.__cause__, Unenforceable):
@@ -126,10 +145,12 @@ async def create_rules(call: Call) -> Json:
         if isinstance(error.__cause__, NameTaken):
             raise ApiError(409, str(error), "SecurityGroupRuleExists") from error
         raise
+    by_group = {key: iter([each for each in added if each.group_id == key]) for key in projects}
+    rules = [_rule(next(by_group[key]), projects[key]) for key in group_ids]
     return {"security_group_rules": rules} if bulk else {"security_group_rule": rules[0]}
 
 
-def _new_rule(body: Fields, group_id: str, project: str) -> NewRule:
+def _new_rule(body: Fields, project: str) -> NewRule:
     known = (
         "direction",
         "ethertype",
@@ -140,8 +161,6 @@ def _new_rule(body: Fields, group_id: str, project: str) -> NewRule:
         "remote_group_id",
     )
     body.only(*known, "description", "security_group_id", **owned_by(project))
-    if body.text("security_group_id") != group_id:
-        raise body.wrong("security_group_id", "must be the same for all rules of a request")
     if (version := _VERSIONS.get(body.text("ethertype", "IPv4").lower())) is None:
         raise body.wrong("ethertype", "must be IPv4 or IPv6")
     given = body.values.get("protocol")
@@ -155,12 +174,34 @@ def _new_rule(body: Fields, group_id: str, project: str) -> NewRule:
         ip_version=version,
         host_bits=True,
     )
-    first, last = body.integer("port_range_min", ANY), body.integer("port_range_max", ANY)
     if is_icmp(protocol):
-        return replace(rule, icmp_type=first, icmp_code=last)
+        kind, code = _bounds(body, "ICMP type", "ICMP code", 255)
+        if kind == ANY != code:
+            raise ApiError(
+                400, "ICMP type (port-range-min) is missing, and a code needs its type", "SecurityGroupMissingIcmpType"
+            )
+        return replace(rule, icmp_type=kind, icmp_code=code)
+    first, last = _bounds(body, "port", "port", 65535)
     if first == last == ANY:
         return rule
-    return replace(rule, ports=(body.integer("port_range_min"), body.integer("port_range_max")))
+    if not 0 <= first <= last:
+        missing = "port_range_min" if first == ANY else "port_range_max"
+        why = f"{missing} is required" if ANY in (first, last) else f"{first}-{last} is not a range"
+        raise ApiError(400, f"port_range_min must be <= port_range_max: {why}", "SecurityGroupInvalidPortRange")
+    return replace(rule, ports=(first, last))
+
+
+def _bounds(body: Fields, first_noun: str, last_noun: str, maximum: int) -> tuple[int, int]:
+    """The two fields of the port range; ANY for one that is absent. Clients look for Neutron's words in a refusal."""
+
+    def bound(name: str, noun: str) -> int:
+        try:
+            return body.integer(name, ANY, maximum=maximum)
+        except ApiError as error:
+            kind = "SecurityGroupInvalidPortValue" if noun == "port" else "SecurityGroupInvalidIcmpValue"
+            raise ApiError(400, f"Invalid value for {noun} {str(body.values[name])[:20]}: {error}", kind) from None
+
+    return bound("port_range_min", first_noun), bound("port_range_max", last_noun)
 
 
 @rule_routes.delete("/{security_group_rule}", Rule.MEMBER, 204)

@@ -1,7 +1,8 @@
-"""Subnets. The records have one allocation range, which may hold the gateway; Neutron shows the parts around it."""
+"""Subnets. An allocation range of the records may hold the gateway; Neutron shows the parts around it."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Final
 
@@ -18,25 +19,29 @@ from ringstead.api.network.collection import (
     notes_of,
     owned_by,
     scope,
+    update_notes,
 )
-from ringstead.api.network.networks import NETWORKS
+from ringstead.api.network.networks import EXTERNAL, NETWORKS
 from ringstead.api.network.released import released_status
+from ringstead.api.network.subnet_pools import SUBNET_POOLS
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.subnets import NewSubnet, SubnetChange
 from scheduler.networks.addresses import parse_cidr, version_of
 from scheduler.records.networks import SubnetRecord
 from scheduler.service import networks
+from scheduler.service.network_batches import CreateSubnets
 
 _WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp", "host_routes")
 _MODES: Final = ("ipv6_address_mode", "ipv6_ra_mode")
+_FROM_POOL: Final = ("subnetpool_id", "use_default_subnetpool", "prefixlen")
 _FIXED: Final[Json] = {
     "service_types": [],
-    "subnetpool_id": None,
     "dns_publish_fixed_ip": False,
 }
 
 
-def _subnet(record: SubnetRecord) -> Json:
+def _subnet(details: networks.SubnetDetails) -> Json:
+    record = details.record
     return {
         **common_fields(record),
         "name": displayed(record),
@@ -50,22 +55,23 @@ def _subnet(record: SubnetRecord) -> Json:
         "host_routes": [{"destination": to, "nexthop": by} for to, by in record.routes],
         "ipv6_address_mode": record.ipv6_address_mode or None,
         "ipv6_ra_mode": record.ipv6_ra_mode or None,
+        "subnetpool_id": record.subnet_pool_id or None,
+        EXTERNAL: details.external,
         **_FIXED,
     }
 
 
 def _pools(record: SubnetRecord) -> list[Json]:
-    start, end = ip_address(record.range_start), ip_address(record.range_end)
-    gateway = ip_address(record.gateway or 0)
-    parts = [(start, gateway - 1), (gateway + 1, end)] if int(start) <= int(gateway) <= int(end) else [(start, end)]
+    gateway, parts = ip_address(record.gateway or 0), []
+    for start, end in (map(ip_address, each) for each in record.ranges):
+        parts += (
+            [(start, gateway - 1), (gateway + 1, end)] if int(start) <= int(gateway) <= int(end) else [(start, end)]
+        )
     return [{"start": str(first), "end": str(last)} for first, last in parts if int(first) <= int(last)]
 
 
-def _range(body: Fields) -> tuple[str, str]:
-    pools = body.parts("allocation_pools")
-    if len(pools) != 1:
-        raise body.wrong("allocation_pools", "must be exactly one range")
-    return pools[0].text("start"), pools[0].text("end")
+def _ranges(body: Fields) -> list[tuple[str, str]]:
+    return [(each.text("start"), each.text("end")) for each in body.parts("allocation_pools")]
 
 
 def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
@@ -73,7 +79,7 @@ def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_subnet(each.record) for each in await call.ask(networks.ListSubnets(scope(call)))]
+    return [_subnet(each) for each in await call.ask(networks.ListSubnets(scope(call)))]
 
 
 SUBNETS: Final = Collection("subnet", "Subnet", _read, networks.UpdateSubnet)
@@ -82,46 +88,66 @@ routes = SUBNETS.routes()
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_subnet(call: Call) -> Json:
-    """It belongs to its network's project."""
-    body = await SUBNETS.body(call)
+    """One, or several: all or none. Each belongs to its network's project."""
+    parts, is_bulk = await SUBNETS.bodies(call)
+    requests = tuple([await _new_subnet(call, each) for each in parts])
+    async with released_status(call, *(each.wanted.ipv6_address_mode or each.wanted.ipv6_ra_mode for each in requests)):
+        if not is_bulk:
+            return await SUBNETS.answer(call, (await call.ask(requests[0])).record.id)
+        made = await call.ask(CreateSubnets(requests[0].project, requests))
+    return await SUBNETS.answers(call, [each.record.id for each in made])
+
+
+async def _new_subnet(call: Call, body: Fields) -> networks.CreateSubnet:
     network_id, project = key_of(await NETWORKS.find(call, body.text("network_id")))
-    body.only("network_id", "cidr", "ip_version", *_WRITABLE, *_MODES, *NOTES, **_FIXED, **owned_by(project))
-    block = parse_cidr(body.text("cidr"))
-    if body.integer("ip_version", block.version) != block.version:
-        raise body.wrong("ip_version", f"must be {block.version} for {block}")
-    start, end = _range(body) if body.parts("allocation_pools") else ("", "")
-    dns, dhcp = body.texts("dns_nameservers"), body.flag("enable_dhcp", True)
-    address_mode, ra_mode = (body.text(each, "") for each in _MODES)
+    known = ("network_id", "cidr", "ip_version", *_FROM_POOL, *_WRITABLE, *_MODES, *NOTES)
+    body.only(*known, **_FIXED, **owned_by(project))
+    pool_id, by_default = body.text("subnetpool_id", ""), body.flag("use_default_subnetpool", False)
+    cidr = body.text("cidr", "" if pool_id or by_default else None)
+    if cidr or not (pool_id or by_default):
+        version = parse_cidr(cidr).version
+    elif pool_id:
+        version = (await SUBNET_POOLS.find(call, pool_id))["ip_version"]
+    else:
+        version = 6 if body.integer("ip_version", 4) == 6 else 4
+    if body.integer("ip_version", version) != version:
+        raise body.wrong("ip_version", f"must be {version} for {cidr or 'this subnet pool'}")
+    first, *more = _ranges(body) or [("", "")]
     wanted = NewSubnet(
-        str(block),
+        cidr,
         given_text(body, "gateway_ip"),
-        start,
-        end,
-        dns,
-        dhcp,
+        *first,
+        dns=body.texts("dns_nameservers"),
+        dhcp_asked=body.flag("enable_dhcp", True),
         routes=_routes(body),
-        ipv6_address_mode=address_mode,
-        ipv6_ra_mode=ra_mode,
+        ipv6_address_mode=body.text("ipv6_address_mode", ""),
+        ipv6_ra_mode=body.text("ipv6_ra_mode", ""),
+        any_next_hop=True,
+        more_ranges=tuple(more),
+        subnet_pool=pool_id,
+        default_pool=version if by_default else 0,
+        prefix_length=body.integer("prefixlen", 0, minimum=1, maximum=128),
     )
-    create = networks.CreateSubnet(body.text("name", ""), project, network_id, wanted, notes_of(body), any_name=True)
-    async with released_status(call, address_mode, ra_mode):
-        made = await call.ask(create)
-    return {"subnet": _subnet(made.record)}
+    return networks.CreateSubnet(body.text("name", ""), project, network_id, wanted, notes_of(body), any_name=True)
 
 
 @routes.put("/{subnet}", Rule.MEMBER)
 async def update_subnet(call: Call) -> Json:
     """A null gateway is none."""
     item, body = await SUBNETS.change(call, *_WRITABLE)
-    same_range = body.values.get("allocation_pools") in (None, item["allocation_pools"])
-    start, end = (None, None) if same_range else _range(body)
-    dns = body.texts("dns_nameservers") if "dns_nameservers" in body else None
-    new_routes = _routes(body) if "host_routes" in body else None
     change = SubnetChange(
-        given_text(body, "gateway_ip"), start, end, dns, given_flag(body, "enable_dhcp"), routes=new_routes
+        given_text(body, "gateway_ip"),
+        dns=body.texts("dns_nameservers") if "dns_nameservers" in body else None,
+        dhcp_asked=given_flag(body, "enable_dhcp"),
+        routes=_routes(body) if "host_routes" in body else None,
+        any_next_hop=True,
     )
-    update = networks.UpdateSubnet(*key_of(item), given_text(body, "name"), change, notes_of(body))
-    return {"subnet": _subnet(await call.ask(update))}
+    if body.values.get("allocation_pools") not in (None, item["allocation_pools"]):
+        if not (ranges := _ranges(body)):
+            raise body.wrong("allocation_pools", "needs at least one range")
+        change = replace(change, range_start=ranges[0][0], range_end=ranges[0][1], more_ranges=tuple(ranges[1:]))
+    await call.ask(networks.UpdateSubnet(*key_of(item), given_text(body, "name"), change, update_notes(call, body)))
+    return await SUBNETS.answer(call)
 
 
 @routes.delete("/{subnet}", Rule.MEMBER, 204)

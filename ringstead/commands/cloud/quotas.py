@@ -35,6 +35,7 @@ from ringstead.settings.sizes import short_size_text
 @click.option("--security-groups", type=int, help="Number of security groups.")
 @click.option("--rules", type=int, help="Number of rules in all security groups.")
 @click.option("--load-balancers", type=int, help="Number of load balancers.")
+@click.option("--subnet-pools", type=int, help="Number of subnet pools.")
 @cloud_command
 def quota(
     project: str,

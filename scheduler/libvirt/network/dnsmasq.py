@@ -73,7 +73,7 @@ def network_files(local: LocalNetwork) -> dict[str, str]:
     """What dnsmasq reads again on SIGHUP, by file name."""
     network, metadata = local.network, metadata_address(local)
     return {
-        "leases": _text(_lease(port) for port in local.ports if port.addresses),
+        "leases": _text(_lease(network, port) for port in local.ports if port.addresses),
         "options": _text(line for subnet in served_subnets(network) for line in _options(network, subnet, metadata)),
         "names": _text(_name(network, port, address) for port in network.ports for address in port.addresses),
     }
@@ -103,9 +103,15 @@ def _tag(subnet: Subnet) -> str:
     return f"subnet-{int(ip_address(subnet.service_address)):x}"
 
 
-def _lease(port: Port) -> str:
+def _lease(network: Network, port: Port) -> str:
+    """DHCP gives a MAC one IPv4 address. A guest gets its port's further ones from the config drive."""
+    ipv4 = [each for each in port.addresses if version_of(each) == 4]
+    if len(ipv4) > 1:
+        served = [ip_network(each.cidr, strict=False) for each in served_subnets(network)]
+        ipv4.sort(key=lambda each: all(ip_address(each) not in block for block in served))
+    addresses = [each for each in port.addresses if each not in ipv4[1:]]
     name = "" if _LEASE_KEYWORD.fullmatch(port.hostname) else port.hostname
-    return ",".join([port.mac, *map(_written, port.addresses), *filter(None, [name])])
+    return ",".join([port.mac, *map(_written, addresses), *filter(None, [name])])
 
 
 def _name(network: Network, port: Port, address: str) -> str:

@@ -10,13 +10,12 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from scheduler.drivers.network_plan import SERVICE_MAC as SERVICE_MAC
 from scheduler.drivers.network_plan import Cluster, Group, Metadata, Network, Plan, Port
 
 BRIDGE: Final = "bridge0"
 UPLINK: Final = "rs-uplink"
 """Linux 6.1 refuses to make it if the host has a device of this name, and `uplink` is a common one."""
-SERVICE_MAC: Final = "02:52:53:00:00:01"
-"""BRIDGE has it on every host, so a guest's ARP entry for the service address survives a migration."""
 
 
 def port_device(mac: str) -> str:

@@ -214,13 +214,15 @@ def _add_port(desk: TransactionContext, server: ServerRecord, card: SavedCard, *
             with connection.begin_nested():
                 # An address that is made from the MAC (SLAAC) can be had only once the port has the old MAC.
                 chosen = [each for each in card.addresses if ":" not in each or each != autoconfigured(each, card.mac)]
-                wanted = NewCard(card.network, tuple(chosen))
+                wanted = NewCard(card.network, tuple({":" in each: each for each in chosen}.values()))
                 (port,) = ports.add_cards(connection, desk.new_id, server, [wanted], card.groups)
                 store.change(connection, PortRecord, port.id, mac=card.mac)
                 ports.release_addresses(connection, port.id)
-                ports.allocate(
-                    connection, store.get(connection, NetworkRecord, port.network_id), port.id, card.addresses
-                )
+                network = store.get(connection, NetworkRecord, port.network_id)
+                for address in card.addresses:
+                    ports.assign(connection, network, port.id, [ports.WantedAddress(address=address)])
+                held = {6 if ":" in each else 4 for each in card.addresses}
+                ports.allocate(connection, network, port.id, versions=sorted({4, 6} - held))
             return ""
         except (AddressTaken, RequestError) as error:
             notice = f"the server has a new address on network {card.network}: {error}"

@@ -17,7 +17,7 @@ from sqlalchemy import Connection
 from scheduler.drivers.network_plan import DHCP6_PREFIX_MIN
 from scheduler.errors import RequestError
 from scheduler.networks import ports
-from scheduler.networks.addresses import Block, host_address, parse_cidr
+from scheduler.networks.addresses import Block, host_address, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.xcp_limits import pool_kinds
 from scheduler.records import store
@@ -80,8 +80,10 @@ def check_ipv6_modes(block: Block, address_mode: str, ra_mode: str) -> None:
         raise RequestError(f"{modes.pop()} needs a /64, and {block} is none")
 
 
-def checked_routes(block: Block, routes: Sequence[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
-    """In their canonical text. RequestError."""
+def checked_routes(
+    block: Block, routes: Sequence[tuple[str, str]], *, any_next_hop: bool = False
+) -> tuple[tuple[str, str], ...]:
+    """In their canonical text. With `any_next_hop`, a next hop may be outside the block, as in Neutron. RequestError."""
     if len(routes) > ROUTES_MAX:
         raise RequestError(f"a subnet has at most {ROUTES_MAX} routes")
     found: dict[str, str] = {}
@@ -91,5 +93,8 @@ def checked_routes(block: Block, routes: Sequence[tuple[str, str]]) -> tuple[tup
             raise RequestError(f"the route to {destination} is not for IPv{block.version}, as {block} is")
         if destination == block or str(destination) in found:
             raise RequestError(f"guests would have two routes to {destination}; leave one out")
-        found[str(destination)] = str(host_address(next_hop, block))
+        hop = parse_address(next_hop) if any_next_hop else host_address(next_hop, block)
+        if hop.version != block.version:
+            raise RequestError(f"the next hop {hop} is not for IPv{block.version}, as {block} is")
+        found[str(destination)] = str(hop)
     return tuple(found.items())

@@ -20,11 +20,13 @@ from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import routers
+from scheduler.lifecycle.networking.errors import InterfacesOverlap
 from scheduler.lifecycle.networking.notes import changed
+from scheduler.lifecycle.networking.routers import add_port as add_port
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
 from scheduler.networks import host_limits, ports, quotas
 from scheduler.networks.addresses import host_address, parse_address, parse_cidr
-from scheduler.networks.errors import AddressTaken, PortInUse
+from scheduler.networks.errors import AddressTaken
 from scheduler.networks.layout import FixedIp, Port, read_own_layout
 from scheduler.records import store
 from scheduler.records.networks import (
@@ -69,16 +71,9 @@ def delete(connection: Connection, router: RouterRecord) -> None:
     ports.release_server(connection, router.id)
 
 
-def _take_port(connection: Connection, router: RouterRecord, port: PortRecord) -> None:
-    """As in Neutron, the port is the router's from now on, and is deleted when it leaves the router."""
-    position = max((each.position + 1 for each in ports.ports_of(connection, router.id)), default=0)
-    values = {"standalone": False, "group_ids": (), "address_pairs": (), "qos_policy_id": ""}
-    store.change(connection, PortRecord, port.id, server_id=router.id, position=position, **values)
-
-
 def _new_port(transaction: TransactionContext, router: RouterRecord, network: NetworkRecord) -> PortRecord:
     port = ports.add_standalone_port(transaction.connection, transaction.new_id(), router.project, network, ())
-    _take_port(transaction.connection, router, port)
+    routers.take_port(transaction.connection, router, port)
     return port
 
 
@@ -108,39 +103,17 @@ def set_gateway(
     store.change(connection, RouterRecord, router.id, network_id=network.id if network else "", snat=True)
 
 
-def _inner_network(connection: Connection, router: RouterRecord, network_id: str) -> NetworkRecord:
-    network = store.get(connection, NetworkRecord, network_id)
-    if network.external:
-        raise RequestError(f"network {network.name} is external: make it the router's external gateway instead")
-    if network.project != router.project:
-        raise RequestError(f"network {network.name} is another project's, and only that project's routers can join it")
-    return network
-
-
 def add_subnet(transaction: TransactionContext, router: RouterRecord, name: str) -> None:
     """Give the router a port with the subnet's gateway address. RequestError, InUse."""
     connection = transaction.connection
     subnet = references.find_subnet(connection, name, router.project)
     if not subnet.gateway:
         raise RequestError(f"subnet {subnet.name} has no gateway address: give it one, or connect the router by a port")
-    port = _new_port(transaction, router, _inner_network(connection, router, subnet.network_id))
+    port = _new_port(transaction, router, routers.inner_network(connection, router, subnet.network_id))
     try:
         ports.take(connection, subnet, subnet.gateway, port.id)
     except AddressTaken:
         raise InUse(f"subnet {subnet.name} has a router already") from None
-
-
-def add_port(connection: Connection, router: RouterRecord, port: PortRecord) -> None:
-    """Give the router a port that has no server, with the addresses that it has. RequestError, PortInUse, InUse."""
-    called = f"port {port.name or port.id}"
-    _inner_network(connection, router, port.network_id)
-    if port.server_id:
-        raise PortInUse(f"{called} is in server or router {port.server_id}; detach it first")
-    if not store.count_of(connection, AddressRecord, owner_id=port.id):
-        raise RequestError(f"{called} has no address, and a router needs one")
-    if any(store.count_of(connection, kind, port_id=port.id) for kind in (FloatingIpRecord, PortForwardingRecord)):
-        raise InUse(f"a floating address leads to {called}; detach it first")
-    _take_port(connection, router, port)
 
 
 def remove_subnet(connection: Connection, router: RouterRecord, name: str) -> None:
@@ -204,18 +177,18 @@ def check(connection: Connection, router_id: str) -> None:
     blocks = [(ip_network(each.cidr), each) for each in subnets]
     for (block, one), (other_block, other) in combinations(blocks, 2):
         if one.id == other.id:
-            raise InUse(f"router {router.name} is on subnet {one.name} already")
+            raise InterfacesOverlap(f"router {router.name} is on subnet {one.name} already")
         if block.overlaps(other_block):
-            raise InUse(f"subnet {other.name} overlaps {one.name} ({one.cidr}), which the router has already")
+            raise InterfacesOverlap(
+                f"subnet {other.name} overlaps {one.name} ({one.cidr}), which the router has already"
+            )
     own = [each for port in layout.all_ports() for each in port.fixed]
     for destination, hop in router.routes:
         if (near := _next_to(own, hop)) is None or near.address == hop:
             raise InUse(f"the route to {destination} through {hop} needs that subnet; remove the route first")
         routed = ip_network(destination)
         for block, subnet in blocks:
-            if routed == block or (
-                subnet in external and routed.overlaps(block) and routed.prefixlen > block.prefixlen
-            ):
+            if subnet in external and routed.overlaps(block) and routed.prefixlen >= block.prefixlen:
                 raise RequestError(f"the route to {destination} collides with subnet {subnet.name} ({subnet.cidr})")
     _check_floating(connection, router, inside, outside)
 
@@ -224,10 +197,14 @@ def _check_floating(connection: Connection, router: RouterRecord, inside: Sequen
     reached = {each.subnet.id for port in inside for each in port.fixed}
     for floating in store.all_of(connection, FloatingIpRecord, router_id=router.id):
         forwardings = store.all_of(connection, PortForwardingRecord, floating_id=floating.id)
+        ends = {(each.port_id, each.fixed_address) for each in forwardings} or {
+            (floating.port_id, floating.fixed_address)
+        }
         targets = (
-            address
-            for port_id in {each.port_id for each in forwardings} or {floating.port_id}
-            for address in store.all_of(connection, AddressRecord, owner_id=port_id)
+            each
+            for port_id, fixed in ends
+            for each in store.all_of(connection, AddressRecord, owner_id=port_id)
+            if fixed in ("", each.address)
         )
         if not (outside and outside.ipv4) or any("." in t.address and t.subnet_id not in reached for t in targets):
             raise InUse(f"floating address {floating.name} needs this route; detach it first")

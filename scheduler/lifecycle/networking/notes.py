@@ -10,6 +10,8 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.networking.errors import RevisionChanged
+from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records import store
 from scheduler.records.networks import (
     FloatingIpRecord,
@@ -17,6 +19,7 @@ from scheduler.records.networks import (
     PortRecord,
     RouterRecord,
     SecurityGroupRecord,
+    SubnetPoolRecord,
     SubnetRecord,
 )
 from scheduler.records.qos import QosPolicyRecord
@@ -26,18 +29,30 @@ TAGS_MAX: Final = 50
 
 N = TypeVar("N", NetworkRecord, SubnetRecord)
 R = TypeVar(
-    "R", NetworkRecord, SubnetRecord, PortRecord, SecurityGroupRecord, RouterRecord, FloatingIpRecord, QosPolicyRecord
+    "R",
+    NetworkRecord,
+    SubnetRecord,
+    PortRecord,
+    SecurityGroupRecord,
+    RouterRecord,
+    FloatingIpRecord,
+    QosPolicyRecord,
+    SubnetPoolRecord,
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Notes:
-    """A change of description and tags. None stays as it is; `tags` replaces all before any is added or removed."""
+    """A change of description and tags. None stays as it is; `tags` replaces all before any is added or removed.
+
+    With `if_revision`, the request that has these notes is carried out only if the record still has that revision.
+    """
 
     description: str | None = None
     tags: tuple[str, ...] | None = None
     add_tags: tuple[str, ...] = ()
     remove_tags: tuple[str, ...] = ()
+    if_revision: int | None = None
 
 
 def check_text(noun: str, text: str) -> str:
@@ -55,7 +70,9 @@ def check_tags(tags: Collection[str]) -> tuple[str, ...]:
 
 
 def annotate(connection: Connection, record: R, notes: Notes) -> R:
-    """Store the change; the caller holds the lock. RequestError."""
+    """Store the change. The caller holds the lock, and read the record before it changed it. RequestError."""
+    if notes.if_revision not in (None, record.revision):
+        raise RevisionChanged(f"the revision number is {record.revision}, not {notes.if_revision}; read it again")
     tags = {*(record.tags if notes.tags is None else notes.tags), *notes.add_tags} - {*notes.remove_tags}
     description = record.description if notes.description is None else check_text("description", notes.description)
     return changed(connection, record, description=description, tags=check_tags(tags))
@@ -68,6 +85,11 @@ def rename(connection: Connection, record: N, name: str | None) -> N:
     names = names_for(connection, type(record), record.id, name, project=record.project)
     store.change(connection, type(record), record.id, **names)
     return replace(record, **names)
+
+
+def touch(transaction: TransactionContext, record: R) -> None:
+    """Count a change of what belongs to the record but is stored elsewhere, such as a group's rules."""
+    store.change(transaction.connection, type(record), record.id, updated_s=transaction.now_s)
 
 
 def changed(connection: Connection, record: R, **values: Any) -> R:

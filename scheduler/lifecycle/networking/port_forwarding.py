@@ -66,7 +66,9 @@ def add(
     if floating.port_id:
         raise InUse(f"floating address {floating.name} is attached with all its ports; detach it first")
     others = [each for address, each in layout.forwardings if address.id == floating.id]
-    port, router = routers.route_to(layout, floating, owner, candidates, wanted.fixed_address, stay=bool(others))
+    port, fixed, router = routers.route_to_address(
+        layout, floating, owner, candidates, wanted.fixed_address, stay=bool(others)
+    )
     require_on_hosts(router, "port forwarding")
     for other in others:
         if (
@@ -79,7 +81,15 @@ def add(
     _check_room(layout, router, floating.project, external[1] - external[0] + 1)
     description = check_text("description", wanted.description)
     record = PortForwardingRecord(
-        forwarding_id, floating.project, floating.id, port.record.id, wanted.protocol, *external, *internal, description
+        forwarding_id,
+        floating.project,
+        floating.id,
+        port.record.id,
+        wanted.protocol,
+        *external,
+        *internal,
+        description,
+        fixed,
     )
     store.add(connection, record)
     routers.assign_router(connection, floating, router, "")

@@ -5,7 +5,6 @@ The rules are Neutron's. Security groups and address pairs need port security.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import ip_interface
@@ -13,12 +12,12 @@ from typing import Final
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.operations import InUse
+from scheduler.networks.addresses import parse_mac
 from scheduler.networks.errors import Unenforceable
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection
 
 PAIRS_MAX: Final = 100
 """For one port. Neutron allows 10."""
-_UNICAST_MAC: Final = re.compile(r"(?!00(:00){5})[0-9a-f][02468ace](:[0-9a-f]{2}){5}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,17 +32,10 @@ def parse_pairs(port: PortRecord, wanted: Sequence[WantedPair]) -> tuple[tuple[s
     """As a record has them. An address stays an address, because clients compare what they read. RequestError."""
     if len(wanted) > PAIRS_MAX:
         raise RequestError(f"a port has at most {PAIRS_MAX} allowed address pairs; use a CIDR")
-    pairs = tuple((_mac(each.mac or port.mac), _addresses(each.address.strip())) for each in wanted)
+    pairs = tuple((parse_mac(each.mac or port.mac), _addresses(each.address.strip())) for each in wanted)
     if len({(mac, ip_interface(block).network) for mac, block in pairs}) < len(pairs):
         raise RequestError("an allowed address pair is given twice")
     return pairs
-
-
-def _mac(text: str) -> str:
-    mac = text.lower().replace("-", ":")
-    if not _UNICAST_MAC.fullmatch(mac):
-        raise RequestError(f"{text[:60]!r} is not a unicast MAC address; write it like 02:00:00:00:00:05")
-    return mac
 
 
 def _addresses(text: str) -> str:

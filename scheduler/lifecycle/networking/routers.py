@@ -17,10 +17,11 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.networking.errors import InterfacesOverlap, NoRouter
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import ports, quotas
+from scheduler.networks import ports, quotas, xcp_limits
 from scheduler.networks.addresses import parse_address, version_of
-from scheduler.networks.errors import AddressTaken
+from scheduler.networks.errors import AddressTaken, PortInUse
 from scheduler.networks.layout import Layout, Port, read_layout
 from scheduler.records import store
 from scheduler.records.networks import (
@@ -104,9 +105,11 @@ def check_no_floating(connection: Connection, router: RouterRecord) -> None:
 def _check_apart(subnet: SubnetRecord, own: Sequence[Port]) -> None:
     for other in (port.fixed[0].subnet for port in own):
         if other.network_id == subnet.network_id:
-            raise InUse(f"the router is on that network already, with subnet {other.name}")
+            raise InterfacesOverlap(f"the router is on that network already, with subnet {other.name}")
         if ip_network(other.cidr).overlaps(ip_network(subnet.cidr)):
-            raise InUse(f"subnet {subnet.name} overlaps {other.name} ({other.cidr}), which the router has already")
+            raise InterfacesOverlap(
+                f"subnet {subnet.name} overlaps {other.name} ({other.cidr}), which the router has already"
+            )
 
 
 def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str) -> PortRecord:
@@ -128,6 +131,47 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str)
     return port
 
 
+def inner_network(connection: Connection, router: RouterRecord, network_id: str) -> NetworkRecord:
+    """A network that the router may have an unfiltered port on. RequestError."""
+    network = store.get(connection, NetworkRecord, network_id)
+    if network.external:
+        raise RequestError(f"network {network.name} is external: make it the router's external gateway instead")
+    if network.project != router.project:
+        raise RequestError(f"network {network.name} is another project's, and only that project's routers can join it")
+    return network
+
+
+def take_port(connection: Connection, router: RouterRecord, port: PortRecord) -> None:
+    """As in Neutron, the port is the router's from now on, and is deleted when it leaves the router."""
+    position = max((each.position + 1 for each in ports.ports_of(connection, router.id)), default=0)
+    values = {"standalone": False, "group_ids": (), "address_pairs": (), "qos_policy_id": "", "device_owner": ""}
+    store.change(connection, PortRecord, port.id, server_id=router.id, position=position, **values)
+
+
+def add_port(connection: Connection, router: RouterRecord, port: PortRecord) -> None:
+    """Give a router of either kind a port that has no server, with its addresses. RequestError, PortInUse, InUse."""
+    called, addresses = f"port {port.name or port.id}", store.all_of(connection, AddressRecord, owner_id=port.id)
+    inner_network(connection, router, port.network_id)
+    if user := port.server_id or port.device_id:
+        raise PortInUse(f"{called} is in server or router {user}; detach it first")
+    if not addresses:
+        raise RequestError(f"{called} has no address, and a router needs one")
+    if any(store.count_of(connection, kind, port_id=port.id) for kind in (FloatingIpRecord, PortForwardingRecord)):
+        raise InUse(f"a floating address leads to {called}; detach it first")
+    if not router.on_hosts:
+        own, subnet = (
+            read_layout(connection).ports.get(router.id, ()),
+            store.get(connection, SubnetRecord, addresses[0].subnet_id),
+        )
+        if len(addresses) > 1 or version_of(subnet) != 4:
+            raise RequestError(f"router {router.name} is a VM, and takes only ports with a single IPv4 address")
+        if len(own) >= ports.CARDS_MAX:
+            raise RequestError(f"a server has at most {ports.CARDS_MAX} network cards")
+        _check_apart(subnet, own)
+        xcp_limits.check_ports(connection, [replace(port, server_id=router.id)])
+    take_port(connection, router, port)
+
+
 def removable_port(connection: Connection, router: RouterRecord, subnet_name: str) -> PortRecord:
     """The router's port on a subnet, if no floating address needs it. RequestError, InUse."""
     layout = read_layout(connection)
@@ -136,8 +180,10 @@ def removable_port(connection: Connection, router: RouterRecord, subnet_name: st
     if port is None:
         raise RequestError(f"router {router.name} is not the gateway of subnet {subnet.name}")
     for other in layout.all_ports():
-        if any(each.router_id == router.id for each in other.floating) and other.fixed[0].subnet == subnet:
-            raise InUse(f"floating address {other.floating[0].name} needs this route; detach it first")
+        there = {each.address for each in other.fixed if each.subnet == subnet}
+        for floating in other.floating:
+            if floating.router_id == router.id and other.target_of(floating) in there:
+                raise InUse(f"floating address {floating.name} needs this route; detach it first")
     return port.record
 
 
@@ -163,7 +209,9 @@ def attach_floating(
     if server.id in layout.routers:
         raise RequestError(f"{server.name} is a router; attach the address to a server behind it")
     owner = f"server {server.name}"
-    _attach(transaction, floating, owner, *route_to(layout, floating, owner, layout.ports.get(server.id, ()), fixed))
+    _attach(
+        transaction, floating, owner, *route_to_address(layout, floating, owner, layout.ports.get(server.id, ()), fixed)
+    )
 
 
 def attach_to_port(transaction: TransactionContext, floating: FloatingIpRecord, name: str, fixed: str) -> None:
@@ -172,21 +220,27 @@ def attach_to_port(transaction: TransactionContext, floating: FloatingIpRecord, 
     record = references.owned(transaction.connection, PortRecord, name, floating.project)
     owner = f"port {record.name or record.id}"
     own = [port for port in layout.all_ports() if port.record.id == record.id]
-    _attach(transaction, floating, owner, *route_to(layout, floating, owner, own, fixed))
+    _attach(transaction, floating, owner, *route_to_address(layout, floating, owner, own, fixed))
 
 
 def _attach(
-    transaction: TransactionContext, floating: FloatingIpRecord, owner: str, port: Port, router: RouterRecord
+    transaction: TransactionContext,
+    floating: FloatingIpRecord,
+    owner: str,
+    port: Port,
+    fixed: str,
+    router: RouterRecord,
 ) -> None:
     connection = transaction.connection
     task = tasks.open_task(connection, router.id)
     if task is not None and task.kind in ("nic-add", "nic-remove", "delete"):  # the route may be about to go
         transaction.not_busy("router", router.name, router.id)
-    if port.floating and port.floating[0].id != floating.id:
-        raise InUse(f"{owner} has floating address {port.floating[0].name} there; detach it first")
+    if others := [each for each in port.floating if each.id != floating.id and port.target_of(each) == fixed]:
+        raise InUse(f"{owner} has floating address {others[0].name} there; detach it first")
     if store.count_of(connection, PortForwardingRecord, floating_id=floating.id):
         raise InUse(f"floating address {floating.name} has port forwardings; remove them first")
     assign_router(connection, floating, router, port.record.id)
+    store.change(connection, FloatingIpRecord, floating.id, fixed_address=fixed)
 
 
 def assign_router(connection: Connection, floating: FloatingIpRecord, router: RouterRecord, port_id: str) -> None:
@@ -206,7 +260,21 @@ def route_to(
     *,
     stay: bool = False,
 ) -> tuple[Port, RouterRecord]:
-    """The first candidate that a router connects to the address's network, and that router. RequestError.
+    """As `route_to_address`, without the address."""
+    port, _, router = route_to_address(layout, floating, owner, candidates, fixed, stay=stay)
+    return port, router
+
+
+def route_to_address(
+    layout: Layout,
+    floating: FloatingIpRecord,
+    owner: str,
+    candidates: Sequence[Port],
+    fixed: str,
+    *,
+    stay: bool = False,
+) -> tuple[Port, str, RouterRecord]:
+    """The first candidate and address that a router connects to the floating network, and that router. RequestError.
 
     A subnet's gateway comes before other routers on it. With `stay`, only the router that has the address counts.
     """
@@ -223,16 +291,14 @@ def route_to(
     ]
     interfaces.sort(key=lambda pair: pair[0].address == pair[0].subnet.gateway)
     routers = {each.subnet.id: router for each, router in interfaces}
-    own = [port for port in candidates if port.ipv4 and fixed in ("", port.ipv4)]
+    own = [(port, ip) for port in candidates for ip in port.fixed if "." in ip.address and fixed in ("", ip.address)]
     if fixed and not own:
         raise RequestError(f"{owner} does not have the IPv4 address {fixed}")
     if candidates and not own:
         raise RequestError(f"{owner} has no IPv4 address, and floating addresses need one")
-    for port in own:
-        if port.fixed[0].subnet.id in routers:
-            return port, routers[port.fixed[0].subnet.id]
+    for port, ip in own:
+        if ip.subnet.id in routers:
+            return port, ip.address, routers[ip.subnet.id]
     if stay:
         raise RequestError(f"{owner} is not behind the router that forwards the other ports of {floating.name}")
-    raise RequestError(
-        f"no router connects {owner} to the network of {floating.name}; `ringstead router create` makes one"
-    )
+    raise NoRouter(f"no router connects {owner} to the network of {floating.name}; `ringstead router create` makes one")

@@ -8,6 +8,7 @@ may be the one that made two others compatible.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -15,7 +16,8 @@ from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.errors import RequestError
-from scheduler.lifecycle.networking.notes import check_text
+from scheduler.lifecycle.display_names import displayed, names_for
+from scheduler.lifecycle.networking.notes import check_text, touch
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
 from scheduler.networks import host_limits, quotas, xcp_limits
 from scheduler.networks.errors import Unenforceable
@@ -44,6 +46,27 @@ def create_group(transaction: TransactionContext, name: str, project: str) -> Se
     if xcp_limits.pool_kinds(connection).is_libvirt_only:
         _add_rules(transaction, group, default_rules(group.id if name == DEFAULT_GROUP else ""))
     return group
+
+
+def rename(connection: Connection, group: SecurityGroupRecord, name: str) -> SecurityGroupRecord:
+    """To any name, as in `scheduler.lifecycle.display_names`. The caller holds the lock. RequestError."""
+    if name == displayed(group):
+        return group
+    if DEFAULT_GROUP in (group.name, name):
+        raise RequestError("the default security group keeps its name, and no other can have it")
+    names = names_for(connection, SecurityGroupRecord, group.id, name, project=group.project)
+    with suppress(RequestError):  # a name that earlier releases took stays the one that commands use
+        if not store.count_of(connection, SecurityGroupRecord, name=check_name("group", name), project=group.project):
+            names = {"name": name, "display_name": None}
+    store.change(connection, SecurityGroupRecord, group.id, **names)
+    return replace(group, **names)
+
+
+def remove_referring_rules(connection: Connection, group: SecurityGroupRecord) -> None:
+    """Those of other groups that name this one as their remote end. Unenforceable."""
+    for rule in store.all_of(connection, RuleRecord, remote_group_id=group.id):
+        if rule.group_id != group.id:
+            remove_rule(connection, rule.group_id, group.project, rule.id)
 
 
 def delete_group(connection: Connection, name: str, project: str) -> SecurityGroupRecord:
@@ -89,6 +112,7 @@ def add_rules(transaction: TransactionContext, name: str, project: str, wanted: 
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)
     rules = _add_rules(transaction, group, wanted)
+    touch(transaction, group)
     for group_ids, whose in _bound_combinations(connection, group).items():
         if reason := xcp_limits.groups_obstacle(connection, group_ids):
             raise Unenforceable(whose + reason)
@@ -141,7 +165,7 @@ def change_groups(connection: Connection, server: ServerRecord, add: Sequence[st
     if add and not ports and not all(each.record.port_security for each in layout.all_ports()):
         raise RequestError(f"security groups need port security, which is off for server {server.name}")
     added = checked_groups(connection, server.project, add, [port.network for port in ports])
-    removed = [references.owned(connection, SecurityGroupRecord, name, server.project) for name in remove]
+    removed = [references.find_security_group(connection, name, server.project) for name in remove]
     for group in removed:
         if all(group not in port.groups for port in ports):
             raise RequestError(f"server {server.name} is not in security group {group.name}")

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from scheduler.drivers.networking import CardFacts, GuestDisk, GuestFacts, networking_of
+from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.pools import Pools
 from scheduler.networks.layout import Layout, Port
 from scheduler.records.networks import Protection
@@ -85,5 +86,5 @@ def _card(layout: Layout, port: Port, seen: CardFacts | None) -> CardStatus:
         addresses=tuple(each.with_prefix for each in port.fixed),
         floating=tuple(each.name for each in port.floating),
         protection=layout.protection(port).value,
-        security_groups=tuple(group.name for group in port.groups),
+        security_groups=tuple(displayed(group) for group in port.groups),
     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import asdict, dataclass, replace
 from ipaddress import ip_network
+from itertools import pairwise
 from typing import Any, Final
 
 from sqlalchemy import Connection
@@ -16,7 +17,8 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.drivers.network_plan import VNI_MAX
 from scheduler.errors import RequestError
-from scheduler.lifecycle.networking import dhcp
+from scheduler.lifecycle.networking import dhcp, subnet_pools
+from scheduler.lifecycle.networking.errors import GatewayInUse, RangesOverlap, SubnetsOverlap
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
 from scheduler.networks import host_limits, quotas
@@ -43,6 +45,7 @@ IPV6_MTU_MIN: Final = 1280
 MTU_MAX: Final = 9000
 DNS_SERVERS_MAX: Final = 3
 """What a guest's resolver uses."""
+RANGES_MAX: Final = 32
 _SPECIAL: Final = tuple(
     map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"))
 )
@@ -74,6 +77,10 @@ class NewSubnet:
     dhcp_asked      None: on an overlay, and nowhere else
     dhcp_required   refuse the subnet where hosts cannot serve the DHCP that is asked for
     routes          destination and next hop of each route that guests get
+    any_next_hop    a next hop may be outside the subnet
+    more_ranges     the first and last address of each further allocation range
+    subnet_pool     the id of the pool that has `cidr`. With an empty `cidr`, the pool chooses a block of `prefix_length`
+    default_pool    instead, the cloud's default pool for this IP version; 0 is none
     """
 
     cidr: str
@@ -86,6 +93,11 @@ class NewSubnet:
     routes: tuple[tuple[str, str], ...] = ()
     ipv6_address_mode: str = ""
     ipv6_ra_mode: str = ""
+    any_next_hop: bool = False
+    more_ranges: tuple[tuple[str, str], ...] = ()
+    subnet_pool: str = ""
+    default_pool: int = 0
+    prefix_length: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +111,8 @@ class SubnetChange:
     dhcp_asked: bool | None = None
     dhcp_required: bool = False
     routes: tuple[tuple[str, str], ...] | None = None
+    any_next_hop: bool = False
+    more_ranges: tuple[tuple[str, str], ...] | None = None
 
 
 def check_network_name(name: str) -> None:
@@ -215,7 +229,8 @@ def create_subnet(
 ) -> SubnetRecord:
     """Add a subnet; the caller holds the lock. RequestError, InUse, NameTaken, Unenforceable."""
     check_name("subnet", name)
-    block = _checked_block(transaction.connection, network, wanted.cidr)
+    cidr, pool_id = _drawn(transaction.connection, network, wanted)
+    block = _checked_block(transaction.connection, network, cidr)
     if wanted.dhcp_asked is None:
         has_modes = bool(wanted.ipv6_address_mode or wanted.ipv6_ra_mode)
         wanted = replace(wanted, dhcp_asked=has_modes or dhcp.is_usual(transaction.connection, network, block))
@@ -229,6 +244,7 @@ def create_subnet(
         **_checked_values(block, wanted),
         ipv6_address_mode=wanted.ipv6_address_mode,
         ipv6_ra_mode=wanted.ipv6_ra_mode,
+        subnet_pool_id=pool_id,
     )
     store.add(transaction.connection, subnet)
     dhcp.set_service_address(transaction.connection, subnet, required=wanted.dhcp_required)
@@ -237,14 +253,34 @@ def create_subnet(
     return subnet
 
 
+def _drawn(connection: Connection, network: NetworkRecord, wanted: NewSubnet) -> tuple[str, str]:
+    """The CIDR, and the id of its subnet pool if it has one."""
+    if wanted.subnet_pool and wanted.default_pool:
+        raise RequestError("name a subnet pool or ask for the default one, not both")
+    if not (wanted.subnet_pool or wanted.default_pool):
+        if wanted.prefix_length:
+            raise RequestError("a prefix length needs a subnet pool; name one, or give a CIDR")
+        return wanted.cidr, ""
+    if wanted.default_pool:
+        pool = subnet_pools.default_pool(connection, wanted.default_pool)
+    else:
+        pool = references.find_subnet_pool(connection, wanted.subnet_pool, network.project)
+    return str(subnet_pools.draw(connection, pool, network, wanted.cidr, wanted.prefix_length)), pool.id
+
+
 def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetChange) -> SubnetRecord:
     """Guests that their config drive configured keep their DNS servers and routes. RequestError, InUse, Unenforceable."""
     merged = {key: getattr(subnet, key) if value is None else value for key, value in asdict(change).items()}
+    merged["any_next_hop"] |= change.routes is None
     values = _checked_values(ip_network(subnet.cidr), NewSubnet(subnet.cidr, **merged))
     is_in_use = dhcp.is_in_use(connection, subnet)
-    if values["gateway"] != subnet.gateway and is_in_use:
-        raise InUse(f"subnet {subnet.name} is in use, and its guests would not learn of another gateway")
     was_served = bool(store.count_of(connection, AddressRecord, owner_id=subnet.id))
+    if values["gateway"] != subnet.gateway and is_in_use:
+        if not (was_served and values["dhcp_asked"]):
+            raise GatewayInUse(f"subnet {subnet.name} is in use, and its guests would not learn of another gateway")
+        for address in filter(None, (subnet.gateway, values["gateway"])):
+            if store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=address):
+                raise GatewayInUse(f"{address} is in use in subnet {subnet.name}, so its gateway cannot change")
     subnet = changed(connection, subnet, **values)
     if not is_in_use:  # the service address makes way for the gateway, and follows the range
         release_addresses(connection, subnet.id)
@@ -256,23 +292,34 @@ def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetCh
 def _checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
     first, last = host_range(block)
     gateway = str(first) if wanted.gateway is None else wanted.gateway and str(host_address(wanted.gateway, block))
-    start, end = (
-        host_address(wanted.range_start or str(first), block),
-        host_address(wanted.range_end or str(last), block),
+    (start, end), *more = _checked_ranges(
+        block, [(wanted.range_start or str(first), wanted.range_end or str(last)), *wanted.more_ranges]
     )
-    if int(start) > int(end):
-        raise RequestError(f"the range {start}-{end} ends before it starts")
     if len(wanted.dns) > DNS_SERVERS_MAX:
         raise RequestError(f"a subnet has at most {DNS_SERVERS_MAX} DNS servers")
     dns = tuple(str(parse_address(each)) for each in wanted.dns)
     return {
         "gateway": gateway,
-        "range_start": str(start),
-        "range_end": str(end),
+        "range_start": start,
+        "range_end": end,
+        "more_ranges": tuple(more),
         "dns": dns,
         "dhcp_asked": bool(wanted.dhcp_asked),
-        "routes": dhcp.checked_routes(block, wanted.routes),
+        "routes": dhcp.checked_routes(block, wanted.routes, any_next_hop=wanted.any_next_hop),
     }
+
+
+def _checked_ranges(block: Block, written: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    if len(written) > RANGES_MAX:
+        raise RequestError(f"a subnet has at most {RANGES_MAX} allocation ranges")
+    ranges = [(host_address(start, block), host_address(end, block)) for start, end in written]
+    for start, end in ranges:
+        if int(start) > int(end):
+            raise RequestError(f"the range {start}-{end} ends before it starts")
+    for (_, end), (start, _) in pairwise(sorted(ranges, key=lambda each: int(each[0]))):
+        if int(start) <= int(end):
+            raise RangesOverlap(f"{start} is in two allocation ranges; keep them apart")
+    return [(str(start), str(end)) for start, end in ranges]
 
 
 def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) -> Block:
@@ -290,7 +337,7 @@ def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) ->
         raise Unenforceable(f"network {network.name} has security groups, and XCP-ng cannot enforce them on IPv6")
     for other in store.all_of(connection, SubnetRecord, network_id=network.id):
         if block.overlaps(ip_network(other.cidr)):
-            raise InUse(f"{block} overlaps subnet {other.name} ({other.cidr}); choose another block")
+            raise SubnetsOverlap(f"{block} overlaps subnet {other.name} ({other.cidr}); choose another block")
     return block
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from ipaddress import ip_address, ip_network
 from typing import Any, Final
 
 from scheduler.drivers import network_plan as plan
@@ -22,7 +23,8 @@ def _choice(words: str | tuple[str, ...]) -> Any:
 def routes_of(subnet: SubnetRecord) -> tuple[plan.Route, ...]:
     """Those that the subnet's servers have."""
     default = {"::/0" if ":" in subnet.cidr else "0.0.0.0/0": subnet.gateway} if subnet.gateway else {}
-    return tuple(plan.Route(*each) for each in (default | dict(subnet.routes)).items())
+    reachable = {to: hop for to, hop in subnet.routes if ip_address(hop) in ip_network(subnet.cidr)}
+    return tuple(plan.Route(*each) for each in (default | reachable).items())
 
 
 def listener_of(listener: ListenerRecord, certificates: tuple[str, ...] = ()) -> plan.Listener:

@@ -75,7 +75,11 @@ def _port(records: PlanRecords, port: layout.Port, names: Mapping[str, str]) -> 
         filtered=False,
         hostname=names.get(record.server_id, ""),
     )
-    if record.server_id in records.layout.routers:
+    router = records.layout.routers.get(record.server_id)
+    if not (record.up and port.network.up and (router is None or router.up)):
+        # A host of an earlier release does not know `up`. It drops all IP packets of a filtered port without groups.
+        return replace(bare, anti_spoofing=True, filtered=True, up=False)
+    if router is not None:
         return bare
     if record.server_id in records.balancers:
         return replace(protected(bare, record, port.network, {}), filtered=bool(record.group_ids))

@@ -24,7 +24,7 @@ def router_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterab
     forwarded = grouped(layout.forwardings, lambda pair: pair[0].router_id)
 
     def part(record: RouterRecord) -> Router:
-        whole = [Translation(floating.name, port.ipv4) for floating, port in attached.get(record.id, ())]
+        whole = [Translation(floating.name, port.target_of(floating)) for floating, port in attached.get(record.id, ())]
         ranges = [_forward(floating.name, ports[each.port_id], each) for floating, each in forwarded.get(record.id, ())]
         return _router(records, record, whole + ranges)
 
@@ -35,7 +35,7 @@ def router_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterab
 def _forward(floating: str, port: Port, record: PortForwardingRecord) -> Translation:
     return Translation(
         floating,
-        port.ipv4,
+        port.target_of(record),
         "tcp" if record.protocol == "tcp" else "udp",
         record.external_min,
         record.internal_min,
@@ -63,6 +63,8 @@ def _router(records: PlanRecords, record: RouterRecord, translations: Sequence[T
     gateways = (each.subnet.gateway for each in (outside.fixed if outside else ()))
     # A static default route replaces the one through the external network's gateway.
     routes = {_DEFAULT_ROUTES[version_of(each)]: each for each in gateways if each} | dict(record.routes)
+    for each in (each for port in layout.inside(record.id) for each in port.fixed):
+        routes.pop(each.subnet.cidr, None)  # it reaches its own subnets directly
     return Router(
         record.id,
         _interface(outside) if outside else None,

@@ -52,6 +52,7 @@ class _Walk:
         if (hop := self._route(macs, packet.destination)) is None:
             raise Ended(subject, f"it has no route to {packet.destination}: {self._why_no_route(macs, packet)}")
         (network, sender), packet = self.ports[hop.mac], replace(packet, source=hop.own)
+        self._require_up(sender)
         self._say(subject, f"sends from {hop.own} on network {self._name(network.id)}{_via(hop, packet)}")
         self.steps += groups.judge(self.scene, network, sender, "egress", packet)
         (network, receiver), arrived = self._carry(hop, packet, is_answer=False)
@@ -98,7 +99,7 @@ class _Walk:
     def _ask_service(self, macs: Sequence[str], packet: Packet) -> None:
         """Raises Ended if the packet is for the DNS or metadata service of one of these ports."""
         for network, port in map(self.ports.__getitem__, macs):
-            for subnet in (each for each in network.subnets if each.service_address):
+            for subnet in (each for each in network.subnets if each.service_address and port.up):
                 is_metadata = packet.destination == self.plan.cluster.metadata_address and packet.version == 4
                 is_own = any(is_in(each, subnet.cidr) for each in port.addresses)
                 if is_own and (is_metadata or packet.destination == subnet.service_address):
@@ -147,8 +148,14 @@ class _Walk:
             raise Ended(subject, f"no router has the address {address}; `ringstead router add-subnet` connects one")
         if port is None:
             raise Ended(subject, f"no port has the address {address}")
+        self._require_up(self.ports[hop.mac][1])
         self._require_running(port)
+        self._require_up(port)
         return port
+
+    def _require_up(self, port: Port) -> None:
+        if not port.up:
+            raise Ended(self._subject(port), "it is switched off (admin_state_up), or its port or network is")
 
     def _require_running(self, port: Port) -> None:
         subject, owner_id, status = self._subject(port), port.owner_id, self.scene.status

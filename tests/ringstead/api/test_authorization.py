@@ -45,7 +45,17 @@ BODIES = {
     r"/{floatingip}$": {"floatingip": {"port_id": None}},
     **{
         rf"/{{{noun}}}$": {noun: RENAME}
-        for noun in ("server", "volume", "snapshot", "network", "subnet", "port", "security_group", "router")
+        for noun in (
+            "server",
+            "volume",
+            "snapshot",
+            "network",
+            "subnet",
+            "subnetpool",
+            "port",
+            "security_group",
+            "router",
+        )
     },
 }
 """Bodies that would do harm. Without one, a request is refused before its body is looked at."""
@@ -77,6 +87,7 @@ async def furnish(api, member):
     named, labels = {"name": SECRET}, {"metadata": {"key": SECRET}}
     await create("network", f"{NETWORK}/networks", **named)
     await create("subnet", f"{NETWORK}/subnets", network_id=ids["network"], cidr="10.1.0.0/24", **named)
+    await create("subnetpool", f"{NETWORK}/subnetpools", prefixes=["10.9.0.0/16"], **named)
     await create("port", f"{NETWORK}/ports", network_id=ids["network"], **named)
     await create("security_group", f"{NETWORK}/security-groups", **named)
     rule = {"security_group_id": ids["security_group"], "direction": "ingress"}

@@ -118,7 +118,7 @@ async def test_bad_routes_and_modes_are_refused(api):
     network = await post(neutron, NETWORKS, name="lan")
     many = [{**ROUTE, "destination": f"172.16.{number}.0/24"} for number in range(21)]
     for fields, words in (
-        ({"host_routes": [{**ROUTE, "nexthop": "10.9.0.1"}]}, "not a host address"),
+        ({"host_routes": [{**ROUTE, "nexthop": "fd00::1"}]}, "not for IPv4"),
         ({"host_routes": [{**ROUTE, "destination": "fd00::/8"}]}, "not for IPv4"),
         ({"host_routes": [{**ROUTE, "destination": "1.0.0.0/8\ndhcp-script=x"}]}, "not a CIDR"),
         ({"host_routes": [ROUTE, ROUTE]}, "two routes"),

@@ -137,7 +137,7 @@ async def test_a_router_gets_its_cards_in_any_order(api: ServedApi, alice: Neutr
         for each in (subnet, second):
             nursery.start_soon(alice.send, "PUT", f"routers/{router}/add_router_interface", 200, {"subnet_id": each})
     assert len(find(api.cloud, "r")[2]) == 2
-    await alice.create("floatingip", 400, floating_network_id=public, port_id=port)
+    await alice.create("floatingip", 404, floating_network_id=public, port_id=port)
     assert await alice.send("GET", "floatingips") == {"floatingips": []}
 
     await alice.update("router", router, name="edge", external_gateway_info={"network_id": public})
@@ -149,6 +149,9 @@ async def test_a_router_gets_its_cards_in_any_order(api: ServedApi, alice: Neutr
 
     await alice.send("DELETE", f"floatingips/{floating['id']}", 204)
     assert (await alice.update("router", router, external_gateway_info=None))["external_gateway_info"] is None
+    await alice.send("DELETE", f"routers/{router}", 409)
+    for each in (subnet, second):
+        await alice.send("PUT", f"routers/{router}/remove_router_interface", 200, {"subnet_id": each})
     await alice.send("DELETE", f"routers/{router}", 204)
     assert (api.cloud.rows("VM", "edge"), await alice.send("GET", "ports?fields=id")) == ([], {"ports": [{"id": port}]})
 
@@ -207,8 +210,7 @@ async def test_fields_that_release_0_2_lacked_are_refused_with_its_status(api: S
     await alice.create("subnet", 400, network_id=network, cidr="fd00::/64", ipv6_ra_mode="slaac")
     await alice.create("port", 409, network_id=public, port_security_enabled=False)
     await alice.update("port", port["id"], 400, port_security_enabled=False)
-    for port_id in (port["id"], "none"):
-        await alice.send("PUT", f"routers/{router['id']}/add_router_interface", 400, {"port_id": port_id})
+    await alice.send("PUT", f"routers/{router['id']}/add_router_interface", 400, {"port_id": "none"})
     await alice.update("network", network, mtu=None)
     group = (await alice.create("security_group", name="web"))["id"]
     await alice.create("security_group_rule", security_group_id=group, direction="ingress", protocol=False)

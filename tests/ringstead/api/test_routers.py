@@ -104,7 +104,8 @@ async def test_a_router_reaches_the_hosts_without_a_server(api, hosts):
     assert await api.cloud.ask(servers.ListServers()) == ()
     assert "detach it first" in message(await neutron.send("DELETE", f"routers/{router}", 409))
     await neutron.send("DELETE", f"ports/{port['id']}", 204)
-    await neutron.send("DELETE", f"routers/{router}", 204)
+    assert (await neutron.send("DELETE", f"routers/{router}", 409))["NeutronError"]["type"] == "RouterInUse"
+    await api.cloud.ask(routers.DeleteRouter(router, "demo"))
     assert (hosts[0].plan.routers, await api.cloud.ask(ports.ListPorts())) == ({}, ())
 
 
@@ -173,7 +174,7 @@ async def test_static_routes_need_a_next_hop_on_the_routers_subnets(api, hosts):
         ("172.17.0.0/24", "10.1.0.255", "not a host address"),
         ("172.16.0.0/24", "10.1.0.8", "keep one"),
         ("fd77::/64", "10.1.0.9", "different IP versions"),
-        ("10.1.0.0/24", "10.1.0.9", "collides"),
+        ("203.0.113.0/24", "10.1.0.9", "collides"),
         ("203.0.113.64/26", "10.1.0.9", "collides"),
         ("172.17.0.0/24; flush ruleset", "10.1.0.9", "not a CIDR"),
     ):
@@ -194,7 +195,7 @@ async def test_a_second_router_joins_a_subnet_by_a_port(api, hosts):
     assert "has a router already" in message(await connect(neutron, second, status=409, subnet_id=subnet))
     assert (await connect(neutron, second, port_id=port["id"]))["subnet_id"] == subnet
     assert hosts[0].plan.routers[second].inside[0].mac == port["mac_address"]
-    assert "on subnet" in message(await connect(neutron, second, status=409, port_id=spare["id"]))
+    assert "on subnet" in message(await connect(neutron, second, status=400, port_id=spare["id"]))
     assert "detach it first" in message(await connect(neutron, first, status=409, port_id=port["id"]))
     floating = await neutron.create("floatingip", floating_network_id=api.public, port_id=client["id"])
     assert floating["router_id"] == first
@@ -204,7 +205,7 @@ async def test_a_second_router_joins_a_subnet_by_a_port(api, hosts):
     foreign = await neutron.create("port", network_id=(await api.cloud.ask(shared)).record.id)
     assert "another project's" in message(await connect(neutron, second, status=400, port_id=foreign["id"]))
     _, overlapping = await neutron.lan("203.0.113.0/25")
-    assert "overlaps" in message(await connect(neutron, second, status=409, subnet_id=overlapping))
+    assert "overlaps" in message(await connect(neutron, second, status=400, subnet_id=overlapping))
     for name, reason in {"public0": "make it the router's external gateway", "shared": "another project's"}.items():
         [visible] = (await neutron.send("GET", f"subnets?name={name}", 200))["subnets"]
         assert reason in message(await connect(neutron, second, status=400, subnet_id=visible["id"]))

@@ -148,7 +148,7 @@ async def test_rules_are_validated_as_in_neutron(alice):
         assert says in (await alice.create(RULE, 400, **usual | fields))["message"]
     await alice.create(RULE, **usual, protocol="TCP")
     await alice.create(RULE, 409, **usual, protocol=6, **ports(1, 65535), remote_ip_prefix="0.0.0.0/0")
-    assert (await alice.create(RULE, **usual, protocol="icmp", ethertype="IPv6"))["protocol"] == "ipv6-icmp"
+    assert (await alice.create(RULE, **usual, protocol="icmp", ethertype="IPv6"))["protocol"] == "icmp"
     await alice.create(RULE, 409, **usual, protocol=58, ethertype="IPv6")
     many = [{**usual, "protocol": "udp", **ports(number, number)} for number in range(1, 997)]
     await alice.send("POST", "security-group-rules", 201, {"security_group_rules": many})

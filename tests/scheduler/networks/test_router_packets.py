@@ -165,3 +165,17 @@ def test_the_largest_configuration_works(lab: Lab) -> None:
     assert 2 < len(router_config.guest_data(plan)) < 20
     assert lab.configure(plan) == ""
     assert lab.seen_as("outside", "203.0.113.6", "app") == MACHINES["outside"]
+
+
+def test_a_router_that_is_down_forwards_nothing(lab: Lab) -> None:
+    """In no direction, until it is up again."""
+    assert lab.configure(replace(PLAN, up=False)) == ""
+    for source, address, target in (
+        ("app", FAR, "outside"),
+        ("outside", FLOATING, "web"),
+        ("web", MACHINES["db"], "db"),
+    ):
+        with pytest.raises(TimeoutError):
+            lab.connect(source, address, target, SILENCE_S)
+    assert lab.configure(PLAN) == ""
+    assert lab.seen_as("app", FAR, "outside") == OWN

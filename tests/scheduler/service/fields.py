@@ -24,6 +24,7 @@ REFERENCES = {
     "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove"
     " ListSecurityGroups.id",
     "qos-policy": "qos_policy",
+    "subnet-pool": "subnet_pool",
     "rule": "rule",
     "forwarding": "forwarding",
     "certificate": "certificate sni_certificates",
@@ -46,6 +47,7 @@ PLAIN = """
     flavor host pool sr type zone
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
     access_ipv4 access_ipv6 reservation_id password for_project
+    more_ranges prefixes device_id device_owner
     routes ChangeRoutes.added ChangeRoutes.removed
     tag root_tag
     member_project member_status ImportImage.url

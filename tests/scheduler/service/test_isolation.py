@@ -17,6 +17,7 @@ from scheduler.drivers.networking import networking_of
 from scheduler.first_boot.keys import generate
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.networking.security_groups import NewRule
+from scheduler.lifecycle.networking.subnet_pools import PoolSettings
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import DefaultNetwork, NewServer
 from scheduler.lifecycle.self_service import SelfService
@@ -42,6 +43,7 @@ from scheduler.records.networks import (
     RouterRecord,
     RuleRecord,
     SecurityGroupRecord,
+    SubnetPoolRecord,
     SubnetRecord,
 )
 from scheduler.records.qos import QosPolicyRecord
@@ -65,6 +67,7 @@ from scheduler.service import (
     projects,
     routers,
     servers,
+    subnet_pools,
     templates,
     volumes,
 )
@@ -106,6 +109,7 @@ KINDS = {
     "image": ImageRecord,
     "network": NetworkRecord,
     "subnet": SubnetRecord,
+    "subnet-pool": SubnetPoolRecord,
     "port": PortRecord,
     "qos-policy": QosPolicyRecord,
     "security-group": SecurityGroupRecord,
@@ -121,6 +125,7 @@ KINDS = {
 FILLED: dict[str, dict[str, Any]] = {
     "AddRule": {"wanted.protocol": "any"},
     "AddRules": {"wanted.protocol": "any"},
+    "AddRulesToGroups": {"wanted.wanted.protocol": "any"},
     "CreateBackup.id": {"server": "bob-server"},
     "CreateBalancer": {"vip.subnet": "bob-subnet"},
     "CreateFloatingIp": {"name": "", "network": "public"},
@@ -187,6 +192,7 @@ async def furnish(site: Site, project: str, tag: int) -> None:
     listener = NewListener(80, new_pool=NewPool(members=(NewMember(server=name["server"]),)))
     for request in (
         networks.CreateSubnet(name["subnet"], project, name["network"], NewSubnet(f"10.{tag}.0.0/24")),
+        subnet_pools.CreateSubnetPool(name["subnet-pool"], project, PoolSettings(("10.99.0.0/16",))),
         ports.CreatePort(name["port"], project, name["network"]),
         groups.CreateSecurityGroup(name["security-group"], project),
         groups.AddRule(name["security-group"], project, NewRule(ports=(22, 22))),

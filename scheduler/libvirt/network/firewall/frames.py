@@ -5,7 +5,7 @@ conntrack sees it. What lies behind the IP header is checked as the frame is for
 Ports are elements of sets, so a frame's cost does not depend on their number.
 
 Invariants:
-- A device that the table does not know sends and receives nothing.
+- A device that the table does not know sends and receives nothing. That is how a port is down.
 - A filtered port exchanges only ARP, and IP packets that carry the marks for its security groups.
 - The service addresses hear a port only from its own MAC and fixed addresses, guarded or not, and answer only to that port.
   The metadata service relies on it.
@@ -14,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from ipaddress import IPv6Address, collapse_addresses, ip_address, ip_network
 from typing import Any, Final
 
@@ -37,6 +38,7 @@ _DHCP_PORTS: Final = {4: 67, 6: 547}
 
 def frames_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table:
     """`numbers` is from `number_policies`."""
+    local = replace(local, ports=tuple(port for port in local.ports if port.up))
     guarded = [port for port in local.ports if port.anti_spoofing]
     marks = {_device(port): numbers[policy_of(port)] for port in local.ports if port.filtered}
     senders = {_device(port): f"{marks.get(_device(port), 0) << SENDER_SHIFT:#x}" for port in local.ports}

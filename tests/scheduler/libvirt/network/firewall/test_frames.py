@@ -184,3 +184,21 @@ def test_the_service_stays_on_its_host(hosts: NetworkHosts):
         hosts[0].run_in("network", "lan", "bash", "-c", "echo > /dev/udp/10.0.0.9/9")
         delivered(a, b, {})
         assert not any(ip_address("10.0.0.9").packed in frame for frame in waiting_frames(sniffing))
+
+
+def test_a_port_that_is_down_carries_no_frame(hosts: NetworkHosts):
+    """In neither direction, even without any protection, and it carries them again once it is up."""
+    out = {
+        "IPv4": ethernet(A, B, udp("10.0.0.2", 1, "10.0.0.3", 2)),
+        "ARP": ethernet(A, BROADCAST, arp(A, "10.0.0.2", "10.0.0.9")),
+    }
+    back = {
+        "IPv4": ethernet(B, A, udp("10.0.0.3", 3, "10.0.0.2", 4)),
+        "ARP": ethernet(B, BROADCAST, arp(B, "10.0.0.3", "10.0.0.9")),
+    }
+    for up in (False, True):
+        lan = overlay("lan", port("a", "10.0.0.2", anti_spoofing=False, up=up), port("b", "10.0.0.3"))
+        hosts.apply(hosts.plan(lan))
+        if not up:
+            a, b = hosts[0].guest(lan, "a"), hosts[0].guest(lan, "b")
+        assert (delivered(a, b, out), delivered(b, a, back)) == ((set(out), set(back)) if up else (set(), set()))

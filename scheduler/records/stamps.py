@@ -1,0 +1,34 @@
+"""When a networking record was made and last changed, and how often it has changed. They are only shown to clients.
+
+The table keeps `updated_s` and `revision`, so no code that changes a row can forget them.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field
+from typing import Any
+
+from sqlalchemy import BigInteger, Column, Float, text
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stamped:
+    """Records that differ only in these fields are equal.
+
+    created_s   0 in a row of an earlier release
+    updated_s   0 until it is changed
+    """
+
+    created_s: float = field(default_factory=time.time, compare=False, repr=False)
+    updated_s: float = field(default=0.0, compare=False, repr=False)
+    revision: int = field(default=0, compare=False, repr=False)
+
+
+def stamp_columns() -> list[Column[Any]]:
+    """For the table of a `Stamped` record."""
+    return [
+        Column("created_s", Float, nullable=False, server_default="0"),
+        Column("updated_s", Float, nullable=False, server_default="0", onupdate=time.time),
+        Column("revision", BigInteger, nullable=False, server_default="0", onupdate=text("revision + 1")),
+    ]
