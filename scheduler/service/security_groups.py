@@ -41,7 +41,7 @@ class SecurityGroupDetails:
 
 def _rule(connection: Connection, rule: RuleRecord, stateful: bool) -> RuleDetails:
     remote = store.find(connection, SecurityGroupRecord, rule.remote_group_id) if rule.remote_group_id else None
-    return RuleDetails(rule, "" if remote is None else remote.name, stateful)
+    return RuleDetails(rule, "" if remote is None else displayed(remote), stateful)
 
 
 def _details(connection: Connection, group: SecurityGroupRecord, with_servers: bool = True) -> SecurityGroupDetails:

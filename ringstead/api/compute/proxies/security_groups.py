@@ -17,6 +17,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import page
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.drivers.network_plan import ANY
+from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.notes import Notes
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule
@@ -56,7 +57,7 @@ def _view(group: groups.SecurityGroupDetails) -> Json:
     record = group.record
     return {
         "id": record.id,
-        "name": record.name,
+        "name": displayed(record),
         "description": record.description,
         "tenant_id": record.project,
         "rules": [_rule(rule, record.project) for rule in group.rules if rule.record.direction is Direction.INGRESS],
