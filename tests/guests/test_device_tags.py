@@ -56,7 +56,7 @@ async def test_a_guest_finds_what_its_drive_names(hosts: TestHosts, tmp_path: Pa
 
         async def check_guest() -> None:
             with trio.fail_after(3 * TIMEOUT_S):
-                while READY not in await cloud.ask(ShowConsoleLog("web", "demo")):
+                while READY.decode() not in await cloud.ask(ShowConsoleLog("web", "demo")):
                     await trio.sleep(0.5)
             meta, server = json.loads(await ssh(READ_DRIVE)), await cloud.server("web")
             nic, disk = meta["devices"]
