@@ -1,6 +1,6 @@
 """What the Compute API costs: creating servers, listing them, and mixed reads.
 
-    python -m bench.openstack [--servers 1000] [--builds N] [--pools 3] [--folder DIR]
+    python -m bench.openstack [--servers 1000] [--builds N] [--rounds 5] [--against COMMIT | --growth 10000]
 
 A cluster of `ringstead up` with simulated pools that answer at once. Each server is made from an image, with an address on a
 managed network and a config drive, and counts when it is ACTIVE. CPU time is that of the controller's whole process, which
@@ -8,6 +8,10 @@ serves the API, so it includes the background work.
 
 `--builds` shortens a run: only so many servers are built, and the others are copies of their records. Lists read the same
 rows, but there is less background work, because the copies have no VMs.
+
+`--against` runs a second cluster from another commit or checkout. The two take turns in each round, and a ratio is the
+median of the rounds' ratios. `--growth` adds copies up to that many servers and measures again. Both exit with 1 if a
+target is missed.
 """
 
 from __future__ import annotations
@@ -16,16 +20,16 @@ import argparse
 import http.client
 import itertools
 import json
+import os
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-import uuid
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from dataclasses import replace
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -36,21 +40,35 @@ from bench.load import WrongAnswerError
 from bench.measure import say
 from bench.systems.base import await_lines, wait_s
 from bench.systems.ringstead import Ringstead
+from bench.systems.usage import usage_of
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.config import ControllerConfig
 from ringstead.settings.config_file import load
 from scheduler.database import open_engine
-from scheduler.networks.ports import NewCard, add_cards
-from scheduler.records import store
 from scheduler.records.schema import sqlite_url
-from scheduler.records.types import ServerRecord
 
 COMPUTE = "/compute/v2.1"
 CLIENTS = 16
-LISTS = 25
-READS = 500
+LISTS = 5
+READS = 100
+"""In each round, as LISTS. Commit 3757f56 drops connections once it has had 1,024 within 75 s."""
+
+CREATE = "create a server, ms of CPU"
+CALLS = "create a server, XenAPI calls"
+ALL_CHANGED = "list with details, all changed, ms of CPU"
+ONE_CHANGED = "list with details, one changed, ms of CPU"
+NONE_CHANGED = "list with details, none changed, ms of CPU"
+MIXED = "mixed read, ms of CPU"
+MEMORY = "controller's memory, MB"
+TARGETS = {ALL_CHANGED: 1 / 5, MIXED: 1 / 3, CREATE: 1 / 3}
+"""Shares of what commit 3757f56 takes."""
+GROWTH_NOISE = 1.25
+"""Growth counts as linear up to this factor above the growth of the number of servers."""
+
+Figures = dict[str, list[float]]
+"""By case, one for each round."""
 
 
 class Cloud:
@@ -61,15 +79,24 @@ class Cloud:
         supervisor = control_path(system.data / "run", "supervisor")
         ask(supervisor, "wait", timeout_s=60.0, within_s=55.0)
         services = ask(supervisor, "status", timeout_s=60.0)["services"]
-        self._pid = next(each["pid"] for each in services if each["kind"] == "controller")
+        self.pid: int = next(each["pid"] for each in services if each["kind"] == "controller")
         self._data = system.data
         self._address = api_url(DataDirectory(system.data)).removeprefix("http://")
         self._headers = {"X-Auth-Token": system.swift.token, "OpenStack-API-Version": "compute latest"}
+        self.environment = {"PYTHONPATH": str(system.checkout), "PYTHONSAFEPATH": "1"}
+        """Makes a process run the cluster's version."""
+        config = load(ControllerConfig, DataDirectory(system.data).config_file("controller"))
+        self.database = config.data_dir / "controller.db"
+        self.simulator = ""
+        """Its host and port."""
+        self.built: list[str] = []
+        """The paths of the servers that have VMs."""
+        self.figures: Figures = defaultdict(list)
 
     def command(self, *words: str) -> str:
         """What `ringstead WORDS` prints."""
         command = [sys.executable, "-m", "ringstead", *words, "--data", str(self._data)]
-        return subprocess.check_output(command, text=True)
+        return subprocess.check_output(command, text=True, env=os.environ | self.environment)
 
     def ask(self, operation: str, **arguments: Any) -> Any:
         """At the controller's socket, as the commands do."""
@@ -94,35 +121,44 @@ class Cloud:
     @contextmanager
     def records(self) -> Iterator[Connection]:
         """A transaction in the controller's database."""
-        config = load(ControllerConfig, DataDirectory(self._data).config_file("controller"))
-        engine = open_engine(sqlite_url(config.data_dir / "controller.db"))
+        engine = open_engine(sqlite_url(self.database))
         with engine.begin() as connection:
             yield connection
         engine.dispose()
 
     def cpu_s(self) -> float:
         """Of the controller, by the clock that `clock_getcpuclockid` gives: /proc counts only hundredths."""
-        return time.clock_gettime(~self._pid << 3 | 2)
+        return time.clock_gettime(~self.pid << 3 | 2)
+
+    def call_count(self) -> int:
+        """XenAPI calls that the pools have served so far."""
+        with closing(http.client.HTTPConnection(self.simulator, timeout=300)) as connection:
+            connection.request("GET", "/_sim/calls")
+            return int(sum(json.load(connection.getresponse()).values()))
 
     @contextmanager
-    def measuring(self, what: str, count: int) -> Iterator[None]:
-        """Print rate and CPU time of a block that does something `count` times."""
-        began_s, before_s = time.monotonic(), self.cpu_s()
+    def measuring(self, case: str, count: int = 1) -> Iterator[None]:
+        """Note the CPU time of a block that does something `count` times."""
+        before_s = self.cpu_s()
         yield
-        rate, each_s = count / (time.monotonic() - began_s), (self.cpu_s() - before_s) / count
-        say(f"{what}: {each_s * 1000:.1f} ms of CPU each, {1 / each_s:.0f}/s on one core; {rate:.1f}/s by the clock")
+        self.figures[case].append((self.cpu_s() - before_s) * 1000 / count)
 
 
 def prepare(system: Ringstead, pools: int) -> Cloud:
-    """Replace the small pools of `up` by large ones."""
+    """Replace the small pools of `up` by large ones. They are simulated by this version, which counts calls."""
     options = f"--port 0 --pools {pools} --hosts 4 --cpus 128 --memory-gib 512 --latency 0"
-    system.spawn([sys.executable, "-m", "ringstead", "xensim", *options.split()], "xensim", {})
+    system.spawn(
+        [sys.executable, "-m", "ringstead", "xensim", *options.split()],
+        "xensim",
+        {"PYTHONPATH": str(Ringstead.checkout)},
+    )
     await_lines(system.folder / "up.log", "Ringstead is up", 1)
     cloud = Cloud(system)
     await_lines(system.data / "logs" / "controller.log", "pools are added", 1)
     for pool in cloud.ask("pool.list")["pools"]:
         cloud.ask("pool.remove", name=pool["name"])
     urls = await_lines(system.folder / "xensim.log", r"http://[\d.:]+", 4 * pools)
+    cloud.simulator = urls[0].removeprefix("http://")
     for zone, url in enumerate(urls[::4], 1):
         cloud.ask("pool.add", name=f"large{zone}", url=url, zone=f"z{zone}", user="root", password="root")
     (system.folder / "image.raw").write_bytes(b"an operating system".ljust(1 << 20, b"."))
@@ -132,60 +168,109 @@ def prepare(system: Ringstead, pools: int) -> Cloud:
     return cloud
 
 
-def create(cloud: Cloud, count: int) -> list[str]:
-    """Returns the paths of the servers."""
+def create(cloud: Cloud, count: int) -> None:
+    """Build servers, and wait until all are ACTIVE."""
     wanted = {"flavorRef": "bench", "imageRef": "bench", "networks": [{"uuid": "bench"}]}
-    bodies = [{"server": {"name": f"web-{number}", **wanted}} for number in range(count)]
-    say(f"creating {count} servers")
-    with cloud.measuring("create a server", count), ThreadPoolExecutor(CLIENTS) as clients:
-        made = []
-        for answer in clients.map(cloud.call, itertools.repeat(f"{COMPUTE}/servers"), bodies):
-            made.append(answer)
-            if len(made) % 100 == 0:
-                say(f"{len(made)} are placed")
+    bodies = [{"server": {"name": f"web-{len(cloud.built) + number}", **wanted}} for number in range(count)]
+    calls_before = cloud.call_count()
+    with cloud.measuring(CREATE, count), ThreadPoolExecutor(CLIENTS) as clients:
+        made = list(clients.map(cloud.call, itertools.repeat(f"{COMPUTE}/servers"), bodies))
         while cloud.call(f"{COMPUTE}/servers?status=BUILD")["servers"]:
             wait_s(0.5)
+    cloud.figures[CALLS].append((cloud.call_count() - calls_before) / count)
     if failed := cloud.call(f"{COMPUTE}/servers/detail?status=ERROR")["servers"]:
         raise WrongAnswerError(f"{len(failed)} builds failed: {failed[0]['fault']}")
-    return [f"{COMPUTE}/servers/{each['server']['id']}" for each in made]
+    cloud.built += [f"{COMPUTE}/servers/{each['server']['id']}" for each in made]
 
 
-def add_copies(cloud: Cloud, count: int) -> None:
-    """Records of servers without VMs, each with a port and an address; in short transactions."""
-    for first in range(0, count, 100):
-        with cloud.records() as connection:
-            model = store.named(connection, ServerRecord, "web-0")
-            for number in range(first, min(first + 100, count)):
-                copy = replace(model, id=str(uuid.uuid4()), name=f"copy-{number}", created_s=time.time())
-                store.add(connection, copy)
-                add_cards(connection, lambda: str(uuid.uuid4()), copy, [NewCard("bench")], ())
+def add_copies(cloud: Cloud, total: int) -> None:
+    """Add records of servers without VMs until there are `total`, with the code of the cluster's own version."""
+    command = [sys.executable, str(Path(__file__).with_name("openstack_copies.py")), str(cloud.database), str(total)]
+    subprocess.run(command, env=os.environ | cloud.environment, check=True)
 
 
-def read(cloud: Cloud, servers: list[str]) -> None:
+def read(cloud: Cloud) -> None:
     """Lists after all, none and one of the servers have changed, and what clients poll."""
-
-    def list_ms(changed: list[str]) -> float:
-        for server in changed:
-            cloud.call(f"{server}/metadata", {"metadata": {"at": str(time.time())}})
-        before_s = cloud.cpu_s()
-        cloud.send(f"{COMPUTE}/servers/detail")
-        return (cloud.cpu_s() - before_s) * 1000
-
+    details = f"{COMPUTE}/servers/detail"
     with cloud.records() as connection:
-        records = store.all_of(connection, ServerRecord)
-        for record in records:
-            store.change(connection, ServerRecord, record.id, description="changed")
-    say(f"list of {len(records)} with details, all changed: {list_ms([]):.1f} ms of CPU")
-    say(f"list with details, none changed: median {statistics.median(list_ms([]) for _ in range(LISTS)):.1f} ms of CPU")
-    times = [list_ms([server]) for server in servers[:LISTS]]
-    say(
-        f"list with details, one changed: median {statistics.median(times):.1f}, mean {statistics.mean(times):.1f} ms of CPU"
-    )
+        connection.exec_driver_sql("UPDATE servers SET description = 'change ' || revision, revision = revision + 1")
+    with cloud.measuring(ALL_CHANGED):
+        cloud.send(details)
+    with cloud.measuring(NONE_CHANGED, LISTS):
+        for _ in range(LISTS):
+            cloud.send(details)
+    cloud.call(f"{cloud.built[0]}/metadata", {"metadata": {"at": str(time.time())}})
+    with cloud.measuring(ONE_CHANGED):
+        cloud.send(details)
     others = [f"{COMPUTE}/{path}" for path in ("servers/detail?limit=20", "flavors/detail", "limits", "os-keypairs")]
     others.append("/volume/v3/volumes/detail")
-    pairs = zip(itertools.cycle(servers), itertools.cycle(others))
-    with cloud.measuring("mixed reads", READS), ThreadPoolExecutor(4) as clients:
+    pairs = zip(itertools.cycle(cloud.built), itertools.cycle(others))
+    with cloud.measuring(MIXED, READS), ThreadPoolExecutor(4) as clients:
         list(clients.map(cloud.call, itertools.islice(itertools.chain.from_iterable(pairs), READS)))
+    cloud.figures[MEMORY].append(usage_of([cloud.pid]).private_bytes / 1e6)
+
+
+def in_turns(clouds: Sequence[Cloud], rounds: int, work: Callable[[Cloud], None]) -> None:
+    """Each round begins with another cluster."""
+    for number in range(rounds):
+        for cloud in clouds[:: -1 if number % 2 else 1]:
+            work(cloud)
+
+
+def measure(clouds: Sequence[Cloud], servers: int, builds: int, rounds: int) -> None:
+    """Fill the clusters' figures. The first build copies the image and loads code, and does not count."""
+    say(f"building {builds} servers")
+    in_turns(clouds, 1, lambda cloud: create(cloud, 1))
+    for cloud in clouds:
+        cloud.figures.clear()
+    in_turns(clouds, rounds, lambda cloud: create(cloud, max(1, builds // rounds)))
+    in_turns(clouds, 1, lambda cloud: add_copies(cloud, servers))
+    say(f"reading {servers} servers")
+    in_turns(clouds, rounds, read)
+
+
+def compare(ours: Figures, theirs: Figures, limits: dict[str, float]) -> bool:
+    """Print both and their ratios; whether all ratios are within their limits."""
+    missed = []
+    for case, values in ours.items():
+        ratios = [one / other for one, other in zip(values, theirs[case], strict=True)]
+        ratio = statistics.median(ratios)
+        line = f"{case}: {statistics.median(values):.1f} beside {statistics.median(theirs[case]):.1f}"
+        line += f", {ratio:.2f} times ({min(ratios):.2f} to {max(ratios):.2f})"
+        if case in limits:
+            missed.append(ratio > limits[case])
+            line += f"; target {limits[case]:.2f}: {'MISSED' if missed[-1] else 'reached'}"
+        say(line)
+    return not any(missed)
+
+
+def grow(cloud: Cloud, servers: int, total: int, builds: int, rounds: int) -> bool:
+    """Measure again with `total` servers; whether nothing grew faster than their number."""
+    before, cloud.figures = cloud.figures, defaultdict(list)
+    say(f"copying up to {total} servers")
+    add_copies(cloud, total)
+    in_turns([cloud], rounds, read)
+    in_turns([cloud], rounds, lambda each: create(each, max(1, builds // rounds)))
+    say(f"{total} servers beside {servers}; creates beside those in an empty cloud")
+    return compare(cloud.figures, before, dict.fromkeys(before, GROWTH_NOISE * total / servers))
+
+
+def checkout_of(version: str, folder: Path) -> Path:
+    """A folder with that version's source: itself, or the commit unpacked."""
+    if Path(version).is_dir():
+        return Path(version).resolve()
+    folder.mkdir()
+    archive = subprocess.check_output(["git", "-C", str(Ringstead.checkout), "archive", version])
+    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive, check=True)
+    return folder
+
+
+def start(stack: ExitStack, folder: Path, checkout: Path, pools: int) -> Cloud:
+    """A cluster that runs until the stack is closed."""
+    folder.mkdir()
+    system = Ringstead(folder, "--devices-per-zone", "1", "--workers", "1", "--xen", "--api")
+    system.checkout = checkout
+    return prepare(stack.enter_context(system), pools)
 
 
 def main() -> int:
@@ -195,17 +280,29 @@ def main() -> int:
     )
     parser.add_argument("--servers", type=int, default=1000)
     parser.add_argument("--builds", type=int, help="how many of them are really built (default: all)")
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--pools", type=int, default=3, help="of four hosts each")
     parser.add_argument("--folder", type=Path, help="where the data goes")
+    second = parser.add_mutually_exclusive_group()
+    second.add_argument("--against", metavar="COMMIT", help="another version: a commit, or a folder with its source")
+    second.add_argument("--growth", type=int, metavar="SERVERS", help="measure again with so many servers")
     arguments = parser.parse_args()
+    builds = min(arguments.builds or arguments.servers, arguments.servers)
     unwind_on_signals()
-    with tempfile.TemporaryDirectory(prefix="ringstead-openstack-", dir=arguments.folder) as folder:
-        system = Ringstead(Path(folder), "--devices-per-zone", "1", "--workers", "1", "--xen", "--api")
-        with system:
-            cloud = prepare(system, arguments.pools)
-            built = create(cloud, min(arguments.builds or arguments.servers, arguments.servers))
-            add_copies(cloud, arguments.servers - len(built))
-            read(cloud, built)
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringstead-", dir=arguments.folder)))
+        checkouts = {"ours": Ringstead.checkout}
+        if arguments.against:
+            checkouts["other"] = checkout_of(arguments.against, folder / "source")
+        clouds = [start(stack, folder / name, checkout, arguments.pools) for name, checkout in checkouts.items()]
+        measure(clouds, arguments.servers, builds, arguments.rounds)
+        if arguments.against:
+            say(f"this version beside {arguments.against}")
+            return 0 if compare(clouds[0].figures, clouds[1].figures, TARGETS) else 1
+        if arguments.growth:
+            return 0 if grow(clouds[0], arguments.servers, arguments.growth, builds, arguments.rounds) else 1
+        for case, values in clouds[0].figures.items():
+            say(f"{case}: {statistics.median(values):.1f} ({min(values):.1f} to {max(values):.1f})")
     return 0
 
 

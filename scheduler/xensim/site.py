@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -28,6 +29,8 @@ class Site:
         self.pools = tuple(pools)
         self.hung: set[str] = set()
         """References of hosts that take connections and never answer."""
+        self.calls: Counter[str] = Counter()
+        """How often each method was called over the network."""
         for pool in pools:
             for host in pool.database.all("host", sorted(pool.dead)):
                 self._notice_death(pool, host)

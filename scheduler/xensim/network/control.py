@@ -50,6 +50,8 @@ def _route(site: Site, method: str, parts: list[str], wish: dict[str, Any]) -> A
     match method, parts:
         case "GET", []:
             return describe(site)
+        case "GET", ["calls"]:
+            return dict(site.calls)
         case "GET", ["faults"]:
             return _faults(site)
         case "POST", ["faults"]:

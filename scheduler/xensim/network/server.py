@@ -170,6 +170,7 @@ class Server:
     async def call(self, pool: Pool, host: Row, call: MethodCall, exchange: Exchange) -> Any:
         """Serve one call, to its end. Raises the Failure that it ends in."""
         name = call.method.removeprefix("Async.")
+        self.site.calls[name] += 1
         ordered = await self._fault(pool, exchange, name, call.arguments)
         if pool.latencies.call_s > 0:
             await trio.sleep(pool.latencies.call_s * pool.latencies.factor)
