@@ -13,6 +13,8 @@ from typing import Any, TypeAlias
 Record: TypeAlias = Mapping[str, Any]
 """An object as XenAPI sends it."""
 WHOLE = re.compile(r"-?[0-9]{1,19}")
+_MAPS = (dict, Mapping)
+"""Checking for `dict` first avoids the slow check of an abstract class."""
 
 
 def text(record: Record | None, name: str) -> str:
@@ -38,7 +40,7 @@ def refs(record: Record | None, name: str) -> list[str]:
 def mapping(record: Record | None, name: str) -> dict[str, str]:
     """A map from text to text."""
     value = record.get(name) if record is not None else None
-    return {str(key): str(item) for key, item in value.items()} if isinstance(value, Mapping) else {}
+    return {str(key): str(item) for key, item in value.items()} if isinstance(value, _MAPS) else {}
 
 
 def is_hvm(vm: Record) -> bool:

@@ -30,6 +30,8 @@ SECTOR_BYTES: Final = 512
 PARTITION_BYTES: Final = 1 << 20
 DRIVE_BYTES: Final = 4 << 20
 """The partition table's MiB and two partitions, rounded up to the 2 MiB in which storage repositories allocate."""
+_ZEROS: Final = memoryview(bytes(PARTITION_BYTES))
+"""Fills the gaps, so that the drive's memory is written once."""
 _TABLE_AT: Final = 446
 _LINUX_PARTITION: Final = 0x83
 _USE_LBA: Final = b"\xfe\xff\xff"
@@ -59,17 +61,18 @@ class ConfigDrive:
 
 def config_drive(guest: Guest) -> ConfigDrive:
     """The drive for a guest."""
-    disk = bytearray(DRIVE_BYTES)
+    table = bytearray(SECTOR_BYTES)
+    parts: list[bytes | bytearray | memoryview] = [table, _ZEROS[SECTOR_BYTES:]]
     openstack = openstack_files(guest)
     latest = {path: data for path, data in openstack.items() if path.startswith("openstack/latest/")}
     for index, image in enumerate((_iso("cidata", nocloud_files(guest) | latest), _iso("config-2", openstack))):
         assert len(image) <= PARTITION_BYTES, "the limits on keys, metadata and user data keep it smaller"
         start = (index + 1) * PARTITION_BYTES
-        disk[start : start + len(image)] = image
+        parts += image, _ZEROS[len(image) :]
         entry = (_USE_LBA, _LINUX_PARTITION, _USE_LBA, start // SECTOR_BYTES, PARTITION_BYTES // SECTOR_BYTES)
-        struct.pack_into("<x3sB3sII", disk, _TABLE_AT + 16 * index, *entry)
-    disk[SECTOR_BYTES - 2 : SECTOR_BYTES] = b"\x55\xaa"
-    return ConfigDrive(bytes(disk))
+        struct.pack_into("<x3sB3sII", table, _TABLE_AT + 16 * index, *entry)
+    table[-2:] = b"\x55\xaa"
+    return ConfigDrive(b"".join([*parts, _ZEROS]))
 
 
 def _iso(label: str, files: Mapping[str, bytes]) -> bytes:

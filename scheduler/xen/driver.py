@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 
 import trio
 
@@ -104,6 +105,7 @@ class XenPool:
         self.access: AccessVerbs = Access(self._session, self._follower)
         self._free_at = -math.inf
         self._free_of = -1
+        self._last_contents: tuple[object, str, PoolInventory] | None = None
 
     def __repr__(self) -> str:
         return f"XenPool({self.name!r})"
@@ -148,7 +150,14 @@ class XenPool:
             )
             for ref, host in picture.table("host").items()
         )
-        return inventory(picture, self._context.cluster, hosts)
+        return replace(self._contents(picture), hosts=hosts)
+
+    def _contents(self, picture: Picture) -> PoolInventory:
+        """The inventory without hosts, computed once for each token. A picture that is read anew has new tables."""
+        pools, last = picture.table("pool"), self._last_contents
+        if last is None or last[0] is not pools or last[1] != picture.token:
+            last = self._last_contents = pools, picture.token, inventory(picture, self._context.cluster, ())
+        return last[2]
 
     async def _ask_memory(self, picture: Picture, fresh: bool) -> None:
         changes = self._follower.changes

@@ -3,14 +3,17 @@
 Problem: `xmlrpc.client` runs Python code for every tag and every piece of text. A build brings tens of thousands of them as
 events.
 
-Idea: ElementTree builds the tree in C, and one function call for each value converts it. Anything unusual, errors included,
-is left to `xmlrpc.client`.
+Idea: xapi writes no white space between tags and no tag around strings. Replacing its few sequences of tags turns such an
+answer into JSON, which is read in C. For any other answer ElementTree builds the tree, and one function call for each value
+converts it. Anything unusual, errors included, is left to `xmlrpc.client`.
 
 Invariant: a document with a declaration (`<!`) is not read here, so no entity is ever expanded.
 """
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 from xml.etree.ElementTree import Element, ParseError, fromstring
@@ -24,6 +27,29 @@ _SCALARS: Final[Mapping[str, Callable[[str], object]]] = {
     "i4": int,
     "dateTime.iso8601": lambda text: DateTime(text.strip()),
 }
+_ENVELOPE: Final = re.compile(
+    r"""(?:<\?xml version=["']1\.0["']\?>)?\s*<methodResponse><params><param>(.*)</param></params></methodResponse>\s*""",
+    re.DOTALL,
+)
+_NUMBER_OR_TIME: Final = re.compile(r"<value><(double|int|i4|dateTime\.iso8601)>([^<&\\]*)</\1></value>")
+_OTHER_REFERENCE: Final = re.compile(r"&(?!(?:lt|gt|amp|quot|apos);)")
+_TAGS: Final = (
+    ("<value><boolean>0</boolean></value>", "false"),
+    ("<value><boolean>1</boolean></value>", "true"),
+    ("</member><member><name>", ',"'),
+    ("</name>", '":'),
+    ("<value><struct><member><name>", '{"'),
+    ("</member></struct></value>", "}"),
+    ("<value><struct></struct></value>", "{}"),
+    ("<value><struct/></value>", "{}"),
+    ("<value><array><data/></array></value>", "[]"),
+    ("<value><array><data>", "["),
+    ("</data></array></value>", "]"),
+    ("<value>", '"'),
+    ("</value>", '"'),
+)
+"""Text holds no `<`, so these match only markup. The order matters."""
+_ENTITIES: Final = (("&lt;", "<"), ("&gt;", ">"), ("&quot;", '\\"'), ("&apos;", "'"), ("&amp;", "&"))
 
 
 def usual_answer(body: bytes) -> tuple[Any] | None:
@@ -31,10 +57,36 @@ def usual_answer(body: bytes) -> tuple[Any] | None:
     if b"<!" in body or b"\x00" in body:  # in UTF-16 a declaration would look otherwise
         return None
     try:
-        (value,) = fromstring(body.decode()).findall("params/param/value")
+        text = body.decode()
+        if compact := _compact_answer(text):
+            return compact
+        (value,) = fromstring(text).findall("params/param/value")
         return (_value(value),)
     except (ParseError, ValueError, LookupError, RecursionError):
         return None
+
+
+def _compact_answer(text: str) -> tuple[Any] | None:
+    """An answer as xapi writes it, or None."""
+    envelope = _ENVELOPE.fullmatch(text)
+    if envelope is None or "\r" in text or _OTHER_REFERENCE.search(text):
+        return None
+    scalars: dict[str, object] = {}
+
+    def numbered(match: re.Match[str]) -> str:
+        """JSON has no times, so each gets a number that the decoder looks up."""
+        scalars[number := str(len(scalars))] = _SCALARS[match[1]](match[2])
+        return number
+
+    text = envelope[1].replace("\\", "\\\\").replace('"', '\\"').replace("</value><value>", "</value>,<value>")
+    text = _NUMBER_OR_TIME.sub(numbered, text)
+    for tags, replacement in _TAGS:
+        text = text.replace(tags, replacement)
+    if "<" in text:
+        return None
+    for entity, character in _ENTITIES if "&" in text else ():
+        text = text.replace(entity, character)
+    return (json.loads(text, parse_int=scalars.__getitem__, strict=False),)
 
 
 def _value(value: Element) -> Any:

@@ -22,23 +22,32 @@ import socket
 import ssl
 import time
 import xmlrpc.client
+from functools import cached_property
 from typing import Any
 
+import trio
 from defusedxml.xmlrpc import DefusedExpatParser
 
 from scheduler.xen.api.answers import usual_answer
 from scheduler.xen.api.errors import CertificateRefused, NoAnswer, PoolUnreachable
+from scheduler.xen.api.exchange import TooLong, exchange
 from scheduler.xen.api.settings import Address, PoolSettings
 from scheduler.xen.api.trust import Trust, unchecked_context
 
 ANSWER_BYTES_MAX = 256 << 20
 """A pool of 5,000 VMs answers its first `event.from` with some 60 MB; beyond this it is no answer but a fault."""
 READ_BYTES = 256 << 10
+PARSED_IN_PLACE_BYTES_MAX = 256 << 10
+"""Longer answers are parsed in a thread, so that timers and other pools do not wait."""
+_HEADERS = {"Content-Type": "text/xml", "User-Agent": "ringstead", "Accept-Encoding": "identity"}
 
 
 class NotXenApi(Exception):
     """What came back is not XML-RPC as XenAPI speaks it. Internal: the session makes an error of it that says where
     and when."""
+
+
+_BROKEN = (NotXenApi, TooLong, OSError, http.client.HTTPException, ValueError)
 
 
 def trust(settings: PoolSettings) -> ssl.SSLContext:
@@ -72,6 +81,14 @@ class HostConnection(http.client.HTTPConnection):
         self._aborted = False
         self._line: socket.socket | None = None
         """The socket, also while an answer is read that ends the connection: `sock` is None then."""
+
+    @cached_property
+    def post_head(self) -> bytes:
+        """The head of an XML-RPC call, with `%d` for the length of its body."""
+        host = f"[{self.host.partition('%')[0]}]" if ":" in self.host else self.host.encode("idna").decode()
+        headers = {"Host": f"{host.replace('%', '%%')}:{self.port}", **_HEADERS, "Content-Length": "%d"}
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        return f"POST / HTTP/1.1\r\n{lines}\r\n".encode()
 
     def extend(self, deadline: float) -> None:
         """A new deadline, for the next exchange."""
@@ -207,32 +224,54 @@ class RpcTransport(xmlrpc.client.Transport):
         back, NotXenApi.
         """
         connection = self._connected()
-        where = f"pool {self._settings.name}: {self._address}"
-        headers = {"Content-Type": "text/xml", "User-Agent": "ringstead", "Accept-Encoding": "identity"}
         try:
-            connection.request("POST", handler, request_body, headers)
+            connection.request("POST", handler, request_body, _HEADERS)
             response = connection.getresponse()
             body = connection.read_answer(response, ANSWER_BYTES_MAX)
-        except NotXenApi:
-            self.close()
-            raise
-        except TimeoutError:
-            self.close()
-            raise NoAnswer(f"{where} did not answer in time") from None
-        except http.client.RemoteDisconnected:
-            self.close()
-            raise NoAnswer(f"{where} closed the connection without an answer") from None
-        except (http.client.BadStatusLine, http.client.LineTooLong, http.client.UnknownProtocol) as error:
-            self.close()
-            raise NotXenApi(f"no HTTP but {str(error)[:80]!r}") from None
-        except (OSError, http.client.HTTPException, ValueError) as error:
-            self.close()
-            raise NoAnswer(f"{where} broke off: {error!r:.200}") from None
-        if response.will_close:
-            self.close()
-        if response.status != 200:
-            raise NotXenApi(f"HTTP status {response.status} {str(response.reason)[:80]}")
+        except _BROKEN as error:
+            raise self._broken(error) from None
+        self._check(response.status, str(response.reason), will_close=response.will_close)
         return self._parsed(body)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a verified connection waits for the next call."""
+        return self._held is not None and self._held.is_idle()
+
+    async def request_in_place(self, request_body: bytes) -> Any:
+        """`request` without a thread, while `is_open`. The caller limits its time, and aborts after cancelling."""
+        assert self._held is not None
+        request = self._held.post_head % len(request_body) + request_body
+        try:
+            answer = await exchange(self._held.sock, request, ANSWER_BYTES_MAX)
+        except _BROKEN as error:
+            raise self._broken(error) from None
+        self._check(answer.status, answer.reason.decode("latin-1"), will_close=not answer.keeps_connection)
+        body = b"".join(answer.pieces)
+        if len(body) > PARSED_IN_PLACE_BYTES_MAX:
+            return await trio.to_thread.run_sync(self._parsed, body, abandon_on_cancel=True)
+        return self._parsed(body)
+
+    def _broken(self, error: Exception) -> Exception:
+        """Close the connection, and say what its failure means."""
+        self.close()
+        where = f"pool {self._settings.name}: {self._address}"
+        match error:
+            case NotXenApi() | TooLong():
+                return NotXenApi(str(error))
+            case TimeoutError():
+                return NoAnswer(f"{where} did not answer in time")
+            case http.client.RemoteDisconnected():
+                return NoAnswer(f"{where} closed the connection without an answer")
+            case http.client.BadStatusLine() | http.client.LineTooLong() | http.client.UnknownProtocol():
+                return NotXenApi(f"no HTTP but {str(error)[:80]!r}")
+        return NoAnswer(f"{where} broke off: {error!r:.200}")
+
+    def _check(self, status: int, reason: str, *, will_close: bool) -> None:
+        if will_close:
+            self.close()
+        if status != 200:
+            raise NotXenApi(f"HTTP status {status} {reason[:80]}")
 
     def _connected(self) -> HostConnection:
         if self._held is not None and not self._held.is_idle():

@@ -47,7 +47,7 @@ def read_updates(body: bytes) -> Updates:
         raise ValueError(f"no XML: {error}") from None
     step_s, end_s = int(root.findtext("meta/step", "")), int(root.findtext("meta/end", ""))
     legend = [(entry.text or "").split(":", 3) for entry in root.iterfind("meta/legend/entry")]
-    rows = [[float(value.text or "") for value in row.iterfind("v")] for row in root.iterfind("data/row")]
+    rows = [[float(value.text or "") for value in row.findall("v")] for row in root.iterfind("data/row")]
     if step_s <= 0 or any(len(row) != len(legend) for row in rows):
         raise ValueError("the rows do not fit the legend")
     if not rows:

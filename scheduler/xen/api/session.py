@@ -2,7 +2,7 @@
 
 XenAPI's binding blocks and is not thread-safe, so each call borrows one of a handful of workers: a binding object
 with its own connection and its own login, used by one thread at a time. The pool has its own limit of threads: a pool
-that hangs holds up nobody else's.
+that hangs holds up nobody else's. A worker that is logged in and connected needs no thread (`exchange`).
 
 Who is master changes. A host that is not answers a login with HOST_IS_SLAVE and the master's address; a master that
 stepped down answers with SESSION_INVALID first, since sessions live in its memory; a dead one does not answer, and
@@ -26,6 +26,7 @@ import re
 import ssl
 import threading
 import time
+import xmlrpc.client
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeAlias
 
@@ -159,6 +160,27 @@ class Worker:
         raise NoAnswer(message)
 
     @property
+    def is_ready(self) -> bool:
+        """Whether it can call without connecting or logging in."""
+        is_at_master = self._session is not None and self._address == self._whereabouts.first()
+        return is_at_master and self._transport is not None and self._transport.is_open
+
+    async def call_in_place(self, method: str, args: Sequence[Any]) -> Any:
+        """`call` from trio, while `is_ready`. After SessionLost or WrongMaster the call was not done."""
+        assert self._transport is not None
+        body = xmlrpc.client.dumps((self.handle()[1], *args), method).encode()
+        try:
+            answers = await self._transport.request_in_place(body)
+            return self._value(answers[0] if len(answers) == 1 else answers, method)
+        except NotXenApi as error:
+            raise self._nonsense(False, method, str(error)) from None
+        except (SessionLost, WrongMaster) as error:
+            self.forget()
+            if isinstance(error, WrongMaster):
+                self._learn(error)
+            raise
+
+    @property
     def is_logged_in(self) -> bool:
         """Whether it has a session, and so probably an open connection."""
         return self._session is not None
@@ -286,6 +308,9 @@ class Worker:
             answer = getattr(session, method)(*full)
         except NotXenApi as error:
             raise self._nonsense(login, method, str(error)) from None
+        return self._value(answer, method, login=login)
+
+    def _value(self, answer: object, method: str, *, login: bool = False) -> Any:
         if not isinstance(answer, dict):
             raise self._nonsense(login, method, f"an answer of type {type(answer).__name__}")
         if answer.get("Status") == "Success" and "Value" in answer:
@@ -351,7 +376,7 @@ class PoolSession:
     async def long_poll(self, worker: Worker | None, method: str, *args: Value, timeout_s: float) -> tuple[Worker, Any]:
         """A call outside of the slots, with a worker of its own that is handed back for the next one: events."""
         plain = tuple(on_the_wire(arg) for arg in args)
-        return await self._in_thread(self._current(worker), method, plain, timeout_s, self._events_limit)
+        return await self._attempt(self._current(worker), method, plain, timeout_s, self._events_limit)
 
     async def login(self) -> tuple[Address, str]:
         """Where the master is, and a session there, for raw HTTP. The session is a secret."""
@@ -397,7 +422,7 @@ class PoolSession:
         afterwards."""
         deadline = trio.current_time() + timeout_s
         try:
-            return await self._in_thread(worker, method, args, timeout_s, limit)
+            return await self._attempt(worker, method, args, timeout_s, limit)
         except CertificateRefused:
             # Nothing was sent. After the master's renewal, connections that were verified before it still work.
             left_s = deadline - trio.current_time()
@@ -408,22 +433,27 @@ class PoolSession:
             left_s = deadline - trio.current_time()
             if not is_read(method) or left_s <= 0:
                 raise
-            return await self._in_thread(self._worker(), method, args, left_s, limit)
+            return await self._attempt(self._worker(), method, args, left_s, limit)
 
-    async def _in_thread(
+    async def _attempt(
         self, worker: Worker, method: str, args: tuple[Any, ...], timeout_s: float, limit: trio.CapacityLimiter
     ) -> tuple[Worker, Any]:
         deadline = time.monotonic() + timeout_s
         answered = False
         try:
-            with trio.fail_after(timeout_s + GRACE_S):
+            with trio.move_on_after(timeout_s) as timeout:
+                if worker.is_ready:
+                    with contextlib.suppress(SessionLost, WrongMaster):
+                        result = await worker.call_in_place(method, args)
+                        answered = True
+                        return worker, result
+                timeout.deadline += GRACE_S
                 result = await trio.to_thread.run_sync(
                     worker.call, method, args, deadline, abandon_on_cancel=True, limiter=limit
                 )
-            answered = True
-            return worker, result
-        except trio.TooSlowError:
-            raise NoAnswer(f"pool {self.settings.name}: {method} took longer than {timeout_s:.0f} s") from None
+                answered = True
+                return worker, result
+            raise NoAnswer(f"pool {self.settings.name}: {method} took longer than {timeout_s:.0f} s")
         except (NoAnswer, NotAXenPool):
             raise
         except Exception:

@@ -1,8 +1,9 @@
 """Calls that take long, as tasks: begin, watch, cancel, clear away.
 
 XenAPI runs any message as `Async.<message>` and gives a task. Watching is polling, at first often, then once a
-second; an event that the picture of the pool receives for the task wakes the watcher earlier. (An `event.from` for
-each task was left: it would hold a worker for each.)
+second; an event that the picture of the pool receives for the task wakes the watcher earlier. A task that has ended never
+changes again, so one that the picture shows as ended is not asked for, and most tasks need no poll at all. (An
+`event.from` for each task was left: it would hold a worker for each.)
 
 The task is the memory of whether the call was done, so losing it is `NoAnswer`: the pool was restarted, or has a new
 master, and only a look at the objects tells. A poll without an answer is not that: the watcher asks again until the
@@ -16,7 +17,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 import trio
@@ -42,6 +43,14 @@ async def sleep(_task: str, seconds: float) -> None:
     await trio.sleep(seconds)
 
 
+Ended = Callable[[str, float], Awaitable[Mapping[str, Any] | None]]
+"""A task's record if events show within so many seconds that it has ended."""
+
+
+async def unknown(_task: str, _seconds: float) -> None:
+    """Without events, only a poll can tell."""
+
+
 def nothing(_done: float) -> None:
     """Progress that nobody looks at."""
 
@@ -55,9 +64,10 @@ def plain_result(text: str) -> str:
 class Tasks:
     """Runs messages as tasks on one pool."""
 
-    def __init__(self, session: PoolSession, wait: Wait = sleep) -> None:
+    def __init__(self, session: PoolSession, wait: Wait = sleep, ended: Ended = unknown) -> None:
         self._session = session
         self._wait = wait
+        self._ended = ended
 
     async def run(
         self,
@@ -110,9 +120,10 @@ class Tasks:
     async def _watch(self, task: str, method: str, progress: Progress) -> str:
         interval_s, shown = FIRST_POLL_S, 0.0
         away_since: float | None = None
+        record = await self._ended(task, FIRST_POLL_S)
         while True:
             try:
-                record = await self._session.call("task.get_record", task)
+                record = record or await self._session.call("task.get_record", task)
                 away_since = None
             except Gone:
                 raise NoAnswer(
@@ -134,9 +145,10 @@ class Tasks:
                 shown = done
                 progress(done)
             await self._wait(task, interval_s)
+            record = await self._ended(task, 0.0)
             interval_s = min(interval_s * 1.5, SLOWEST_POLL_S)
 
-    def _failed(self, record: dict[str, Any], method: str) -> HypervisorError:
+    def _failed(self, record: Mapping[str, Any], method: str) -> HypervisorError:
         pool = self._session.settings.name
         info = record.get("error_info")
         if isinstance(info, list) and info:

@@ -37,7 +37,7 @@ class Context:
         self.session = session
         self.follower = follower
         self.cluster = cluster
-        self.tasks = Tasks(session, follower.wait_for_task)
+        self.tasks = Tasks(session, follower.wait_for_task, follower.ended_task)
         self.call = session.call
         self.task = self.tasks.run
 
@@ -183,6 +183,10 @@ class Context:
         for key, value in wanted.items():
             if key not in config:
                 await self._add_tag(class_name, ref, key, value)
+
+    async def drop_tag(self, class_name: str, ref: str, key: str) -> None:
+        """Remove a tag that is expected to be there, without looking first."""
+        await self._remove_tag(class_name, ref, key)
 
     async def sign(self, class_name: str, ref: str, marks: dict[str, str] | None = None) -> None:
         """Write the tags with the object's own UUID: from now on they are true of it, and of no copy."""

@@ -159,6 +159,18 @@ class Follower:
             while self.picture.record("task", task) is known:
                 await self._news.wait()
 
+    async def ended_task(self, task: str, seconds: float) -> Record | None:
+        """A task's record, if the picture shows within so many seconds that it has ended. Waits only while events come."""
+        deadline = trio.current_time() + seconds
+        while True:
+            record = self.picture.record("task", task)
+            if record is not None and record.get("status") in ("success", "failure", "cancelled"):
+                return record
+            if not self.is_current or trio.current_time() >= deadline:
+                return None
+            with trio.move_on_at(deadline):
+                await self._news.wait()
+
     def is_live(self, host_ref: str, host: Record) -> bool:
         """Whether a host answers its probes and counts as live at the master."""
         return self._is_live_for_master(host) and self._silences.get(host_ref, 0) < SILENCES

@@ -108,7 +108,7 @@ class Building:
                 f"the unfinished server {spec.server_id}", lambda: self._servers.remove(spec.server_id, spec.build)
             )
             if template is None:
-                made = await self._new(spec)
+                made = await self._new(spec, host_ref)
             else:
                 made = await self._from_template(picture, spec, template, srs[spec.root.disk_id], progress)
             await self._shape(made, spec, host_ref)
@@ -138,12 +138,12 @@ class Building:
             )
         return named[0]
 
-    async def _new(self, spec: ServerSpec) -> str:
+    async def _new(self, spec: ServerSpec, host_ref: str) -> str:
         """A VM that no template was there for."""
         cluster = self._context.cluster
         named = replace(spec, name=tags.birth_name(cluster, spec.server_id, spec.build))
         try:
-            vm = str(await self._context.call("VM.create", vm_record(named, {})))
+            vm = str(await self._context.call("VM.create", vm_record(named, {}) | {"affinity": host_ref}))
         except NoAnswer:
             vm = self._begun(await self._context.now(), spec)
         own = mapping({"own": await self._context.call("VM.get_other_config", vm)}, "own")
@@ -215,7 +215,8 @@ class Building:
 
     async def _shape(self, vm: str, spec: ServerSpec, host_ref: str) -> None:
         await self._context.call("VM.set_name_label", vm, vm_label(spec.name))
-        await self._context.call("VM.set_affinity", vm, host_ref)
+        if spec.template:
+            await self._context.call("VM.set_affinity", vm, host_ref)
         await set_hardware(self._context, vm, spec.hardware)
         if spec.template or spec.hardware.platform:  # otherwise it was created at its size
             await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
@@ -295,4 +296,4 @@ class Building:
             raise Superseded(f"pool {context.name}: another build of server {spec.server_id} took over")
         for _, vbd in list(vbds_of(picture, vms[0][1])):
             await self._disks.unmark(text(vbd, "VDI"))
-        await context.put_tags("VM", vms[0][0], {}, drop=(tags.UNFINISHED,))
+        await context.drop_tag("VM", vms[0][0], tags.UNFINISHED)

@@ -122,7 +122,7 @@ class Disks:
 
     async def unmark(self, ref: str) -> None:
         """The disk is whole."""
-        await self._context.put_tags("VDI", ref, {}, drop=(tags.UNFINISHED,))
+        await self._context.drop_tag("VDI", ref, tags.UNFINISHED)
 
     async def _create(
         self, spec: DiskSpec, size_bytes: int, sr: str, other_config: dict[str, str], created: list[str]

@@ -93,7 +93,8 @@ async def set_hardware(context: Context, ref: str, wanted: Hardware) -> None:
         platform["secureboot"] = "true" if wanted.firmware is Firmware.SECURE_BOOT else "false"
         boot = {**mapping(vm, "HVM_boot_params"), "firmware": "bios" if bios else "uefi"}
         await context.call("VM.set_HVM_boot_params", ref, boot)
-    await context.call("VM.set_platform", ref, platform)
+    if platform != mapping(vm, "platform"):
+        await context.call("VM.set_platform", ref, platform)
     if wanted.nvram is not None and wanted.nvram != mapping(vm, "NVRAM"):
         await context.call("VM.set_NVRAM", ref, dict(wanted.nvram))
     if wanted.has_vendor_device is not None and wanted.has_vendor_device != vm.get("has_vendor_device"):
