@@ -17,19 +17,22 @@ committed or not, and never forgotten half-way.
 from __future__ import annotations
 
 import json
+import sqlite3
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from functools import partial
+from pathlib import Path
 from sqlite3 import SQLITE_BUSY, OperationalError
 from sqlite3 import Connection as SqliteConnection
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import orjson
 import trio
-from sqlalchemy import Connection, Engine, create_engine, event, make_url
+from sqlalchemy import Connection, Engine, PoolProxiedConnection, create_engine, event, make_url
 
 from scheduler.postgresql import open_postgresql
+from scheduler.serial_thread import SerialThread
 
 T = TypeVar("T")
 
@@ -41,6 +44,8 @@ LOCK_LOOK_S = 0.01
 
 THREADS_MAX: Final = 8
 """Transactions of one `Database` at the same time."""
+RESULTS_MAX: Final = 1024
+"""Results of cached reads that are kept until the next commit."""
 _ONE_CONNECTION: Final = {"pool_size": 1, "max_overflow": 0, "pool_timeout": None}
 
 
@@ -82,11 +87,13 @@ def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA foreign_keys = ON")
 
-    @event.listens_for(engine, "begin")
-    def begin(connection: Connection) -> None:
-        connection.exec_driver_sql("BEGIN IMMEDIATE")
-
+    # A listener for "begin" would do the same, but any listener slows every statement down.
+    engine.dialect.do_begin = _begin_writing  # type: ignore[method-assign]
     return engine
+
+
+def _begin_writing(dbapi_connection: PoolProxiedConnection) -> None:
+    dbapi_connection.cursor().execute("BEGIN IMMEDIATE")
 
 
 def _parse_json(text: str) -> Any:
@@ -110,6 +117,32 @@ def _use_write_ahead_log(connection: SqliteConnection) -> None:
         threading.Event().wait(LOCK_LOOK_S)
 
 
+class _CommitWatch:
+    """Notices commits to a SQLite file through a connection of its own, which only reads. With a write-ahead log that is a
+    look into shared memory, so it needs no thread."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._uri = f"{Path(engine.url.database or ':memory:').absolute().as_uri()}?mode=rw"
+        self._connection: SqliteConnection | None = None
+        self._opened_count = 0
+        event.listen(engine, "engine_disposed", self._close)
+
+    def version(self) -> tuple[int, int] | None:
+        """Changes with every commit; None if SQLite cannot tell without waiting."""
+        try:
+            if self._connection is None:
+                self._connection = sqlite3.connect(self._uri, uri=True, timeout=0, check_same_thread=False)
+                self._opened_count += 1
+            return self._opened_count, self._connection.execute("PRAGMA data_version").fetchall()[0][0]
+        except sqlite3.Error:
+            return None
+
+    def _close(self, _engine: Engine) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+
 class Database:
     """Transactions on one engine. `in_threads` False runs them in place: with each a single step of the schedule, a test
     repeats a history of two controllers from its seed."""
@@ -117,25 +150,45 @@ class Database:
     def __init__(self, engine: Engine, *, in_threads: bool = True) -> None:
         self.engine = engine
         self._limiter = trio.CapacityLimiter(THREADS_MAX) if in_threads else None
+        is_sqlite = engine.dialect.name == "sqlite"
+        self._serial = SerialThread() if in_threads and is_sqlite else None
+        self._commits = _CommitWatch(engine) if is_sqlite else None
+        self._results: dict[Hashable, object] = {}
+        self._results_version: object = None
 
     async def transact(self, work: Callable[[Connection], T]) -> T:
         """Run `work` in one transaction, committed when it returns, rolled back when it raises."""
-        return await self.block(partial(self._transact, work))
+        return await self.block_briefly(partial(self._transact, work))
 
-    async def read_cached(self, read: Callable[[Connection], T]) -> T:
-        """`transact` for a module's function that only reads, and whose result nobody modifies. With SQLite, its last result
-        is returned while nothing has been written, by this connection or any other."""
+    async def read_cached(self, read: Callable[..., T], *arguments: Hashable) -> T:
+        """`transact` for `read(connection, *arguments)`: a function that only reads, depends on nothing else, and whose
+        result nobody modifies. With SQLite, its last result is returned while nothing has been committed, by anybody."""
+        return await self._cached((read, arguments), partial(self._transact, lambda c: read(c, *arguments)))
 
-        def work(connection: Connection) -> T:
-            if connection.dialect.name != "sqlite":
-                return read(connection)
-            writes = sqlite_write_counts(connection)
-            known: tuple[object, T] | None = connection.info.get(read)
-            if known is None or known[0] != writes:
-                known = connection.info[read] = writes, read(connection)
-            return known[1]
+    async def block_cached(self, read: Callable[..., T], *arguments: Hashable) -> T:
+        """`read_cached` for `read(*arguments)`, which begins its own transaction in this database."""
+        return await self._cached((read, arguments), partial(read, *arguments))
 
-        return await self.transact(work)
+    async def _cached(self, key: Hashable, read: Callable[[], T]) -> T:
+        # The version is taken before the read, so a result is never older than the version that it is kept under.
+        version = self._commits.version() if self._commits else None
+        if version is None or version != self._results_version or len(self._results) >= RESULTS_MAX:
+            self._results, self._results_version = {}, version
+        results = self._results
+
+        def read_once() -> T:
+            if key not in results:
+                results[key] = read()
+            return cast("T", results[key])
+
+        if key not in results:
+            return await self.block_briefly(read_once)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return read_once()
+
+    async def block_briefly(self, work: Callable[[], T]) -> T:
+        """`block` for work that is one transaction and waits for nothing else."""
+        return await (self._serial.run(work) if self._serial else self.block(work))
 
     async def block(self, work: Callable[[], T]) -> T:
         """Run something that blocks on a database of its own accord, such as a commit of claims."""

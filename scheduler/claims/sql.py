@@ -91,6 +91,8 @@ class SqlClaims:
         self._default_quota = default_quota
         self._queue: deque[_Waiting] = deque()
         self._turn = threading.Lock()
+        self.engine = engine
+        """Where the claims are stored."""
 
     # --------------------------------------------------------------------------------------------------------- changes
 

@@ -193,6 +193,8 @@ class TrackedClaims:
     def __init__(self, claims: Claims, told: Callable[[Change], None]) -> None:
         self._claims = claims
         self._told = told
+        self.engine: object = getattr(claims, "engine", None)
+        """Where the claims are stored; None if they are in memory."""
 
     def commit(self, batch: Batch, *, guard: Guard | None = None) -> Change:
         """As `Claims`."""

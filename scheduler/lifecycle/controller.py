@@ -14,7 +14,7 @@ finds its pool "not seen yet" would only wait.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
@@ -271,6 +271,10 @@ class Controller:
     async def read(self, work: Callable[[Connection], T]) -> T:
         """Look something up."""
         return await self.tools.database.transact(work)
+
+    async def records(self, kind: type[T], project: str = "") -> Sequence[T]:
+        """All of a kind, or those of a project. For lists that clients poll: see `Database.read_cached`."""
+        return await self.tools.database.read_cached(store.of_project, kind, project)
 
     async def await_task(self, task_id: int, within_s: float) -> TaskRecord:
         """The task, once it has ended or the time is over. NoSuchRecord."""

@@ -10,15 +10,16 @@ Rejected: a cache that writers invalidate. Other controllers write too. Here not
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import orjson
 from sqlalchemy import Connection, Select, Text, bindparam, cast, select
 
-from scheduler.database import sqlite_write_counts
+from scheduler.database import Database
 from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.drivers.traits import Traits
 from scheduler.placement.resources import zone_name
@@ -71,36 +72,67 @@ class ServerSummary:
     hostname: str = ""
 
 
+class Listing(NamedTuple):
+    """Servers, and the projects that they belong to."""
+
+    servers: tuple[ServerSummary, ...]
+    projects: frozenset[str]
+
+
+@dataclass(frozen=True, eq=False)
+class _Seen:
+    """What summaries need of the pools' inventories. Compared by identity, as a key of cached reads."""
+
+    addresses: Mapping[str, Row]
+    hosts: Mapping[str, Traits]
+
+    @classmethod
+    def of(cls, pools: Sequence[PoolInventory]) -> _Seen:
+        return cls(
+            {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses},
+            {host.uuid: pool.traits.on(host.hypervisor) for pool in pools for host in pool.hosts},
+        )
+
+
 class Summaries:
     """The summaries of one controller. Threads may share it: an entry is only used if its rows are equal."""
 
     def __init__(self) -> None:
         self._last: dict[str, dict[str, tuple[Row, ServerSummary]]] = {}
         """By the project that was listed, then by server id."""
+        self._pools: Sequence[PoolInventory] = ()
+        self._seen = _Seen.of(())
+
+    async def current(
+        self, database: Database, pools: Sequence[PoolInventory], project: str, server_id: str
+    ) -> Listing:
+        """`read` in a transaction of its own. It is not repeated until the database or the pools' reports change."""
+        if len(pools) != len(self._pools) or not all(map(operator.is_, pools, self._pools)):
+            self._pools, seen = pools, _Seen.of(pools)
+            if (seen.addresses, seen.hosts) != (self._seen.addresses, self._seen.hosts):
+                self._seen = seen
+        return await database.read_cached(self._listing, self._seen, project, server_id)
 
     def read(
         self, connection: Connection, pools: Sequence[PoolInventory], project: str, server_id: str
     ) -> list[ServerSummary]:
         """Newest first, without routers. An empty `project` or `server_id` means any."""
+        return list(self._listing(connection, _Seen.of(pools), project, server_id).servers)
+
+    def _listing(self, connection: Connection, seen: _Seen, project: str, server_id: str) -> Listing:
         where = {name: value for name, value in (("project", project), ("id", server_id)) if value}
-        reported = {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses}
-        hosts = {host.uuid: (pool.traits, host.hypervisor) for pool in pools for host in pool.hosts}
-        if server_id or connection.dialect.name != "sqlite":
-            return self._read(connection, reported, hosts, where)
-        state, known = (sqlite_write_counts(connection), project, reported, hosts), connection.info.get(self)
-        if known is None or known[0] != state:
-            known = connection.info[self] = state, self._read(connection, reported, hosts, where)
-        return list(known[1])
+        found = self._read(connection, seen.addresses, seen.hosts, where)
+        return Listing(tuple(found), frozenset(each.record.project for each in found))
 
     def _read(
-        self, connection: Connection, reported: Mapping[str, Row], hosts: Mapping[str, Row], where: dict[str, str]
+        self, connection: Connection, reported: Mapping[str, Row], hosts: Mapping[str, Traits], where: dict[str, str]
     ) -> list[ServerSummary]:
         project = where.get("project", "")
         servers, *related = (_rows(connection, query, where) for query in _queries(*where))
         cards, volumes, tasks = (_by_server(rows) for rows in related)
         groups = _group_names(connection, related[0])
         last, found, changed = self._last.get(project, {}), {}, {}
-        usual = next(iter(hosts.values()), (Traits(), ""))
+        usual = next(iter(hosts.values()), Traits())
         for row in servers:
             key = row[0]
             its_cards = cards.get(key, ())
@@ -188,7 +220,7 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
 
 
 def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
-    row, cards, groups, reported, volumes, tasks, (traits, hypervisor) = rows
+    row, cards, groups, reported, volumes, tasks, traits = rows
     *_, own_zone, region, zone, host, flavor_id, key_pairs, hostname = row
     _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
     allocated = _allocated(cards)
@@ -206,7 +238,7 @@ def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
         volumes={volume_id: bool(deleted) for _, _, volume_id, deleted in sorted(volumes)},
         work=action or kind,
         progress=progress,
-        traits=traits.on(hypervisor),
+        traits=traits,
         hostname=hostname or "",
     )
 

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final
 
 import trio
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, bindparam, select
 
 from scheduler.drivers.capabilities import MarkVerbs, mark_verbs
 from scheduler.drivers.hypervisor import HypervisorError
@@ -36,6 +36,7 @@ from scheduler.records.types import ServerRecord, TaskData, TaskRecord, TaskStat
 NONCES_KEPT: Final = 16
 """Beside those that a pool still shows. A stage that is retried for days must not grow its task."""
 LAST_MARK_S_MAX: Final = 5.0
+_TASKS_BY_NUMBER: Final = select(TASKS).where(TASKS.c.id.in_(bindparam("numbers", expanding=True)))
 _CHANGE_NO_POOL: Final = frozenset(
     (
         "claim_server", "claim_target", "claim_size", "claim_volume", "claim_volume_target", "trim_claim",
@@ -91,8 +92,8 @@ def _of_closed_tasks(marks: Collection[Mark], connection: Connection) -> set[Mar
 
 def _writers(connection: Connection, marks: Collection[Mark]) -> dict[int, TaskRecord]:
     """The database's tasks of the marks' numbers."""
-    rows = connection.execute(select(TASKS).where(TASKS.c.id.in_(sorted({mark.task_id for mark in marks}))))
-    return {row.id: store.from_row(TaskRecord, row) for row in rows}
+    rows = connection.execute(_TASKS_BY_NUMBER, {"numbers": sorted({mark.task_id for mark in marks})})
+    return {row.id: store.from_row(TaskRecord, row) for row in rows.all()}
 
 
 class TaskGuard:

@@ -153,7 +153,7 @@ class Job:
 
     async def holds(self, owner: str) -> tuple[Claim | None, Claim | None]:
         """What an owner holds, and what it moves to."""
-        claims = await self.tools.database.block(lambda: self.tools.claims.of(owner))
+        claims = await self.tools.database.block_briefly(lambda: self.tools.claims.of(owner))
         held = next((claim for claim in claims if claim.role is Role.HELD), None)
         return held, next((claim for claim in claims if claim.role is Role.TARGET), None)
 

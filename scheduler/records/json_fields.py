@@ -58,13 +58,14 @@ class JsonFields(Mapping[str, Any]):
             return stored
         value, plain = object.__new__(cls), dict(stored.stored if isinstance(stored, JsonFields) else stored)
         values = vars(value)  # `__init__` would write the JSON anew, and lists read thousands of rows
-        for name, spec in _specs(cls).items():
-            if (found := plain.get(spec.key)) is not None:
+        defaults, required, by_key = _reading(cls)
+        values.update(defaults)
+        for key in required:
+            if plain.get(key) is None:
+                raise ValueError(f"the stored {cls.__name__} has no {key!r}")
+        for key, found in plain.items():
+            for name, spec in by_key.get(key, ()) if found is not None else ():
                 values[name] = spec.read(found, spec.hint)
-            elif spec.default is MISSING:
-                raise ValueError(f"the stored {cls.__name__} has no {spec.key!r}")
-            else:
-                values[name] = spec.default
         values["stored"] = plain
         return value
 
@@ -103,6 +104,17 @@ def _specs(kind: type[JsonFields]) -> dict[str, _Spec]:
         for each in fields(kind)
         if each.name != "stored"
     }
+
+
+@cache
+def _reading(kind: type[JsonFields]) -> tuple[dict[str, Any], list[str], dict[str, list[tuple[str, _Spec]]]]:
+    """The defaults by field, the keys without one, and the fields by key. Stored JSON has few of a class's keys."""
+    specs = _specs(kind)
+    by_key: dict[str, list[tuple[str, _Spec]]] = {}
+    for name, spec in specs.items():
+        by_key.setdefault(spec.key, []).append((name, spec))
+    required = [spec.key for spec in specs.values() if spec.default is MISSING]
+    return {name: spec.default for name, spec in specs.items()}, required, by_key
 
 
 def _is_nested(hint: Any) -> bool:

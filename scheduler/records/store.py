@@ -14,9 +14,11 @@ from __future__ import annotations
 import dataclasses
 import sys
 import typing
-from collections.abc import Collection, Mapping
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum
 from functools import cache
+from itertools import repeat
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import (
@@ -184,8 +186,12 @@ def find(connection: Connection, kind: type[R], record_id: str | int, *, lock: b
 def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
     """All records of a kind (with these values in these columns), in the order of names or ids."""
     rows = connection.execute(_select(TABLES[kind], *where), {name: _plain(value) for name, value in where.items()})
-    names = _keywords(*rows.keys())
-    return [from_values(kind, dict(zip(names, row, strict=True))) for row in rows.all()]
+    return list(map(_reader(typing.cast("Any", kind), *rows.keys()), rows.all()))
+
+
+def of_project(connection: Connection, kind: type[R], project: str = "") -> list[R]:
+    """`all_of` one project, or of any."""
+    return all_of(connection, kind, project=project) if project else all_of(connection, kind)
 
 
 def names_of(connection: Connection, kind: type[R], ids: Collection[str]) -> dict[str, str]:
@@ -245,7 +251,8 @@ def lock_name(connection: Connection, name: str) -> None:
 
 def from_row(kind: type[R], row: Row[Any]) -> R:
     """The row as a value."""
-    return from_values(kind, dict(zip(_keywords(*row._fields), row, strict=True)))
+    record: R = _reader(typing.cast("Any", kind), *row._fields)(row)
+    return record
 
 
 def from_values(kind: type[R], values: dict[str, Any]) -> R:
@@ -253,6 +260,32 @@ def from_values(kind: type[R], values: dict[str, Any]) -> R:
     for name, convert in _converters(typing.cast("Any", kind)):
         values[name] = convert(values[name])
     return kind(**values)
+
+
+@cache
+def _reader(kind: Any, *columns: str) -> Callable[[Iterable[Any]], Any]:
+    """Makes records from rows of these columns.
+
+    A frozen dataclass sets each field through `object.__setattr__`, which costs more than reading the row. So the fields
+    are set on an ordinary class with the same slots, and the object then changes its class.
+    """
+    names, converters = _keywords(*columns), _converters(kind)
+    if kind.__bases__ != (object,) or set(names) != set(getattr(kind, "__slots__", ())):
+        return lambda row: from_values(kind, dict(zip(names, row, strict=True)))
+    draft = type(kind.__name__, (), {"__slots__": kind.__slots__})
+    post_init = getattr(kind, "__post_init__", None)
+
+    def read(row: Iterable[Any]) -> Any:
+        record = draft()
+        deque(map(setattr, repeat(record), names, row), maxlen=0)
+        for name, convert in converters:
+            setattr(record, name, convert(getattr(record, name)))
+        record.__class__ = kind
+        if post_init is not None:
+            post_init(record)
+        return record
+
+    return read
 
 
 @cache
@@ -302,7 +335,7 @@ def _converters(kind: Any) -> tuple[tuple[str, Any], ...]:
     for field in dataclasses.fields(kind):
         hint = hints[field.name]
         if isinstance(hint, type) and issubclass(hint, Enum):
-            found.append((field.name, hint))
+            found.append((field.name, cache(hint)))
         elif typing.get_origin(hint) is tuple:
             is_nested = typing.get_origin(typing.get_args(hint)[0]) is tuple
             found.append((field.name, _tuple_of_tuples if is_nested else tuple))

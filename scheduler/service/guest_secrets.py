@@ -6,6 +6,8 @@ import base64
 from dataclasses import dataclass
 from typing import ClassVar
 
+from sqlalchemy import Connection
+
 from scheduler import references
 from scheduler.first_boot.servers import first_boot_of, newest_first_boot
 from scheduler.lifecycle.operations import TransactionContext
@@ -22,10 +24,11 @@ class ShowUserData(InProject[bytes]):
     action: ClassVar[str] = "server.user-data"
 
     async def perform(self, context: Context) -> bytes:
-        record = await context.controller.read(
-            lambda c: newest_first_boot(c, references.owned(c, ServerRecord, self.name, self.project))
-        )
-        return record.user_data
+        return await context.controller.tools.database.read_cached(_user_data, self.name, self.project)
+
+
+def _user_data(connection: Connection, name: str, project: str) -> bytes:
+    return newest_first_boot(connection, references.owned(connection, ServerRecord, name, project)).user_data
 
 
 @dataclass(frozen=True)

@@ -32,6 +32,7 @@ from scheduler.service.service import Context, Request
 from scheduler.service.volumes import VolumeDetails, details_of_volumes
 
 VCPU_RATIO_MIN: Final = 0.1
+_DOWN_STATES: Final = ("dead", "silent", "fenced", "unverified", "pool down")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +67,7 @@ class HostDetails:
     @property
     def is_down(self) -> bool:
         """Whether the controller cannot use the host, as opposed to an operator's having closed it."""
-        return self.state in ("dead", "silent", "fenced", "unverified", "pool down")
+        return self.state in _DOWN_STATES
 
 
 @dataclass(frozen=True)
@@ -79,6 +80,36 @@ class ListHosts(Request[tuple[HostDetails, ...]]):
     async def perform(self, context: Context) -> tuple[HostDetails, ...]:
         zone = await context.controller.read(lambda connection: known_zone(connection, self.zone))
         return context.visible("host", [host for host in await _all_hosts(context) if zone in ("", host.zone)])
+
+
+@dataclass(frozen=True, slots=True)
+class HostState:
+    """A host's `state`, as in `HostDetails`."""
+
+    name: str
+    state: str
+
+    @property
+    def is_down(self) -> bool:
+        """See `HostDetails.is_down`."""
+        return self.state in _DOWN_STATES
+
+
+@dataclass(frozen=True)
+class ListHostStates(Request[tuple[HostState, ...]]):
+    """Of all hosts. Unlike `ListHosts` it reads no records, so it can be asked for each answer about a server."""
+
+    action: ClassVar[str] = "host.state-list"
+
+    async def perform(self, context: Context) -> tuple[HostState, ...]:
+        links = context.controller.tools.pools.links
+        facts = {host.uuid: host for pool in context.inventories() for host in pool.hosts}
+        states = (
+            HostState(host.name, _state(host, links[host.pool_id], facts.get(host.host_id)))
+            for host in context.controller.chooser.hosts()
+            if host.pool_id in links
+        )
+        return context.visible("host", states)
 
 
 async def _all_hosts(context: Context) -> list[HostDetails]:

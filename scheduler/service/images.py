@@ -61,7 +61,7 @@ class ListFlavors(Request[tuple[FlavorRecord, ...]]):
     action: ClassVar[str] = "flavor.list"
 
     async def perform(self, context: Context) -> tuple[FlavorRecord, ...]:
-        found = context.visible("flavor", await context.controller.read(lambda c: store.all_of(c, FlavorRecord)))
+        found = context.visible("flavor", await context.controller.records(FlavorRecord))
         if context.is_operator:
             return found
         own = context.caller.project

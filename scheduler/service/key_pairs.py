@@ -58,9 +58,7 @@ class ListKeyPairs(Request[tuple[KeyPairRecord, ...]]):
     project: str = ""
 
     async def perform(self, context: Context) -> tuple[KeyPairRecord, ...]:
-        where = {"project": self.project} if self.project else {}
-        pairs = await context.controller.read(lambda c: store.all_of(c, KeyPairRecord, **where))
-        return context.visible("keypair", pairs)
+        return context.visible("keypair", await context.controller.records(KeyPairRecord, self.project))
 
 
 @dataclass(frozen=True)

@@ -67,7 +67,9 @@ class SetQuota(Request[QuotaDetails]):
 async def _quota(context: Context, project: str) -> QuotaDetails:
     check_name("project", project)
     tools = context.controller.tools
-    return QuotaDetails(project, *await tools.database.block(lambda: tools.claims.quota(project)))
+    if getattr(tools.claims, "engine", None) is not tools.database.engine:
+        return QuotaDetails(project, *await tools.database.block(lambda: tools.claims.quota(project)))
+    return QuotaDetails(project, *await tools.database.block_cached(tools.claims.quota, project))
 
 
 @dataclass(frozen=True, slots=True)

@@ -274,9 +274,9 @@ class SummarizeServers(Request[tuple[ServerSummary, ...]]):
 
     async def perform(self, context: Context) -> tuple[ServerSummary, ...]:
         controller, pools = context.controller, context.inventories()
-        found = await controller.read(lambda c: controller.summaries.read(c, pools, self.project, self.id))
-        allowed = {name for name in {each.record.project for each in found} if context.sees("server", self.id, name)}
-        return tuple(each for each in found if each.record.project in allowed)
+        found, projects = await controller.summaries.current(controller.tools.database, pools, self.project, self.id)
+        allowed = {name for name in projects if context.sees("server", self.id, name)}
+        return found if allowed == projects else tuple(each for each in found if each.record.project in allowed)
 
 
 @dataclass(frozen=True)
@@ -475,15 +475,16 @@ class ListGroups(Request[tuple[GroupDetails, ...]]):
     project: str = ""
 
     async def perform(self, context: Context) -> tuple[GroupDetails, ...]:
-        def details(connection: Connection, group: GroupRecord) -> GroupDetails:
-            members = store.all_of(connection, ServerRecord, group_id=group.id)
-            return GroupDetails(group, tuple(server_details(connection, server) for server in members))
+        found = await context.controller.tools.database.read_cached(_group_details, self.project)
+        return tuple(each for each in found if context.sees("group", each.record.name, each.record.project))
 
-        def read(connection: Connection) -> tuple[GroupDetails, ...]:
-            groups = store.all_of(connection, GroupRecord, **({"project": self.project} if self.project else {}))
-            return tuple(details(connection, group) for group in context.visible("group", groups))
 
-        return await context.controller.read(read)
+def _group_details(connection: Connection, project: str) -> list[GroupDetails]:
+    def details(group: GroupRecord) -> GroupDetails:
+        members = store.all_of(connection, ServerRecord, group_id=group.id)
+        return GroupDetails(group, tuple(server_details(connection, server) for server in members))
+
+    return [details(group) for group in store.of_project(connection, GroupRecord, project)]
 
 
 @dataclass(frozen=True)

@@ -163,13 +163,14 @@ class ListVolumes(Request[tuple[VolumeDetails, ...]]):
     zone: str = ""
 
     async def perform(self, context: Context) -> tuple[VolumeDetails, ...]:
-        def read(connection: Connection) -> tuple[VolumeDetails, ...]:
-            zone = known_zone(connection, self.zone)
-            records = store.all_of(connection, VolumeRecord, **({"project": self.project} if self.project else {}))
-            found = details_of_volumes(connection, context.visible("volume", records))
-            return tuple(each for each in found if zone in ("", each.zone))
+        found = await context.controller.tools.database.read_cached(_volumes_in, self.project, self.zone)
+        return tuple(each for each in found if context.sees("volume", each.record.name, each.record.project))
 
-        return await context.controller.read(read)
+
+def _volumes_in(connection: Connection, project: str, zone: str) -> list[VolumeDetails]:
+    zone = known_zone(connection, zone)
+    found = details_of_volumes(connection, store.of_project(connection, VolumeRecord, project))
+    return [each for each in found if zone in ("", each.zone)]
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import threading
+from functools import partial
+
 import trio
+import trio.testing
 
 from scheduler import database
 
@@ -34,3 +38,40 @@ async def test_a_cached_read_sees_every_write(tmp_path):
         assert len(await own.read_cached(read)) == count
     own.engine.dispose()
     other.engine.dispose()
+
+
+async def test_cached_reads_are_kept_by_their_arguments(tmp_path):
+    """One project's result is never another's, and a repeated read runs no statement."""
+    own = database.Database(database.open_engine(f"sqlite:///{tmp_path}/test.db", one_connection=True))
+    await own.transact(lambda connection: connection.exec_driver_sql("CREATE TABLE t (n)"))
+    asked = []
+
+    def read(connection, project):
+        asked.append(project)
+        return connection.exec_driver_sql("SELECT ?", (project,)).scalar_one()
+
+    assert [await own.read_cached(read, project) for project in "abab"] == list("abab")
+    assert asked == ["a", "b"]
+    own.engine.dispose()
+
+
+async def test_a_cancelled_transaction_ends_or_never_begins(tmp_path):
+    """One that runs is waited for and committed; one that waits behind it is dropped."""
+    own = database.Database(database.open_engine(f"sqlite:///{tmp_path}/test.db", one_connection=True))
+    await own.transact(lambda connection: connection.exec_driver_sql("CREATE TABLE t (n)"))
+    begun, may_end = threading.Event(), threading.Event()
+
+    def insert(number, connection):
+        begun.set()
+        may_end.wait()
+        connection.exec_driver_sql("INSERT INTO t VALUES (?)", (number,))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(own.transact, partial(insert, 1))
+        await trio.to_thread.run_sync(begun.wait)
+        nursery.start_soon(own.transact, partial(insert, 2))
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+        may_end.set()
+    assert await own.transact(lambda c: c.exec_driver_sql("SELECT n FROM t").scalars().all()) == [1]
+    own.engine.dispose()

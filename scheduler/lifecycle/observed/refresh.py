@@ -107,7 +107,7 @@ class Refresher:
                 store.all_of(c, ServerRecord, offloaded=True, shelved=False),
             )
         )
-        usage = await self.database.block(self.claims.usage)
+        usage = await self.database.block_briefly(self.claims.usage)
         # The inventories are older than these claims, and may still have the VM of one that was just released.
         before, self._claimed_mib = self._claimed_mib, {each.limit.host_id: each.memory_mib for each in usage[0]}
         claimed_mib = {host: max(mib, before.get(host, 0)) for host, mib in self._claimed_mib.items()}

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Engine
+from sqlalchemy import Engine, event
 
+from scheduler.database import Database
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.summaries import Summaries
+from scheduler.lifecycle.summaries import SINGLE_READS_MAX, Summaries
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
 
@@ -34,3 +35,22 @@ def test_only_what_changed_is_summarized_again(engine: Engine) -> None:
                 store.change(writer, ServerRecord, "b", fault=fault)
             with reader.begin():
                 assert summaries.read(reader, [], "demo", "")[0].record.fault == fault
+
+
+async def test_the_statements_of_a_list_do_not_grow_with_its_servers(engine: Engine) -> None:
+    """Five if all have changed, however many; with SQLite none if nothing has. No list is out of date."""
+    summaries, database, statements = Summaries(), Database(engine), []
+    event.listen(engine, "before_cursor_execute", lambda _connection, _cursor, text, *_: statements.append(text))
+
+    async def listed(project: str) -> tuple[int, int]:
+        statements.clear()
+        found = await summaries.current(database, [], project, "")
+        return len(found.servers), sum(text.startswith("SELECT") for text in statements)
+
+    for batch in (1, 2):
+        with engine.begin() as connection:
+            for key in (f"{batch}-{number}" for number in range(SINGLE_READS_MAX + 1)):
+                store.add(connection, ServerRecord(key, key, "demo", ServerState.ACTIVE, 256, 1, 1, "disk", "s", 1.0))
+        assert await listed("demo") == (batch * (SINGLE_READS_MAX + 1), 5)
+        assert (await listed("demo"))[1] == (0 if engine.dialect.name == "sqlite" else 4)
+        assert await listed("other") == (0, 4)
