@@ -69,6 +69,11 @@ def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSum
     return servers
 
 
+def needs_views(call: Call) -> bool:
+    """Whether the list is filtered or sorted by fields as clients see them."""
+    return any(name in _EQUAL or name.startswith("sort") for name in call.query.values)
+
+
 def matching_views(call: Call, views: list[Json]) -> list[Json]:
     """Those that pass the filters on fields as clients see them."""
     query = call.request.query_params

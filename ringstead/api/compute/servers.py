@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import base64
+from functools import partial
 
 from ringstead.api.compute.creation import NOTES, server_notes
-from ringstead.api.compute.filters import SORT_KEYS, matching, matching_views
+from ringstead.api.compute.filters import SORT_KEYS, matching, matching_views, needs_views
 from ringstead.api.compute.versions import PREFIX, at_least, offered
 from ringstead.api.compute.views import changed_server_view, plain_addresses_view, server_answer, server_views
 from ringstead.api.core.call import Call, Json
@@ -16,7 +17,7 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
-from ringstead.api.core.lists import listing, ordered
+from ringstead.api.core.lists import listing, listing_of, ordered
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import check_description
@@ -24,7 +25,7 @@ from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import ServerRecord
 from scheduler.service.changes import RenameServer
 from scheduler.service.guest_secrets import ForgetPassword, ShowEncryptedPassword, ShowUserData
-from scheduler.service.hosts import ListHosts
+from scheduler.service.hosts import ListHostStates
 from scheduler.service.servers import (
     DeleteServer,
     SetServer,
@@ -58,7 +59,7 @@ async def _with_host_status(call: Call, views: list[Json]) -> list[Json]:
         else "UP"
         if host.state == "up"
         else "MAINTENANCE"
-        for host in await call.ask(ListHosts())
+        for host in await call.ask(ListHostStates())
     }
     return [view | {"host_status": status.get(view["OS-EXT-SRV-ATTR:host"], "")} for view in views]
 
@@ -83,8 +84,10 @@ async def _list_details(call: Call) -> Json:
 
 
 async def _page(call: Call) -> Json:
-    servers = await call.ask(SummarizeServers(listed_project(call)))
-    views = matching_views(call, server_views(call, matching(call, servers)))
+    servers = matching(call, await call.ask(SummarizeServers(listed_project(call))))
+    if not needs_views(call):
+        return listing_of(call, "servers", servers, lambda server: server.record.id, partial(server_views, call))
+    views = matching_views(call, server_views(call, servers))
     if call.query.text("sort_dir", "") == "asc":
         views.reverse()  # without a sort key, and for ties, the order is that of creation
     return listing(call, "servers", ordered(call, views, "desc", SORT_KEYS))

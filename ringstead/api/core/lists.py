@@ -7,11 +7,13 @@ Invariant: following `next` from the first page gives every item once, if the li
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, TypeVar
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
+
+T = TypeVar("T")
 
 PAGE_ITEMS_MAX: Final = 1000
 SORT_KEYS_MAX: Final = 16
@@ -75,21 +77,32 @@ def _sorted_by(items: list[Json], name: str, *, reverse: bool) -> list[Json]:
 
 def page(call: Call, items: list[Json], key: str = "id") -> Page:
     """The items after `marker` and `offset`, at most `limit`."""
+    return Page(*_page_of(call, items, lambda item: str(item[key])))
+
+
+def _page_of(call: Call, items: Sequence[T], id_of: Callable[[T], str]) -> tuple[list[T], str]:
     start = call.query.integer("offset", 0)
     if marker := call.query.text("marker", ""):
-        place = next((index for index, item in enumerate(items) if str(item[key]) == marker), None)
+        place = next((index for index, item in enumerate(items) if id_of(item) == marker), None)
         if place is None:
             raise ApiError(400, f"marker {marker!r} is not in this list; start again without it")
         start += place + 1
     end = start + min(call.query.integer("limit", 0) or PAGE_ITEMS_MAX, PAGE_ITEMS_MAX)
     if end >= len(items):
-        return Page(items[start:], "")
-    url = call.request.url.remove_query_params("offset").include_query_params(marker=items[end - 1][key])
-    return Page(items[start:end], f"{url.path}?{url.query}")
+        return list(items[start:]), ""
+    url = call.request.url.remove_query_params("offset").include_query_params(marker=id_of(items[end - 1]))
+    return list(items[start:end]), f"{url.path}?{url.query}"
 
 
 def listing(call: Call, name: str, items: list[Json], key: str = "id") -> Json:
     """One page as Nova, Cinder and Neutron write it."""
-    found = page(call, items, key)
-    links = {f"{name}_links": [{"rel": "next", "href": call.url + found.next}]} if found.next else {}
-    return {name: found.items, **links}
+    return listing_of(call, name, items, lambda item: str(item[key]), list)
+
+
+def listing_of(
+    call: Call, name: str, things: Sequence[T], id_of: Callable[[T], str], views: Callable[[list[T]], list[Json]]
+) -> Json:
+    """`listing` for things that are in order already. Only those of the page are rendered."""
+    found, following = _page_of(call, things, id_of)
+    links = {f"{name}_links": [{"rel": "next", "href": call.url + following}]} if following else {}
+    return {name: views(found), **links}

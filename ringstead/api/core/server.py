@@ -9,6 +9,7 @@ and X-Forwarded headers count only from trusted proxies.
 
 from __future__ import annotations
 
+import math
 import socket
 import ssl
 from collections.abc import Sequence
@@ -48,6 +49,21 @@ class _Forwarded:
     client: str
     scheme: str
     headers: dict[bytes, bytes]
+
+
+class _IdleDeadline:
+    """Takes the place of Hypercorn's idle timer. That is a task, started anew around every request, and a connection that
+    its client has closed waits for it: it would count against CONNECTIONS_MAX for another IDLE_S."""
+
+    def __init__(self, connection: trio.CancelScope, idle_s: float) -> None:
+        self._connection = connection
+        self._idle_s = idle_s
+
+    async def restart(self, _group: object, _action: object) -> None:
+        self._connection.deadline = trio.current_time() + self._idle_s
+
+    async def stop(self) -> None:
+        self._connection.deadline = math.inf
 
 
 class Server:
@@ -96,7 +112,9 @@ class Server:
         elif self.tls is not None and not is_within(stream.socket.getpeername()[0], self._plain_networks):
             app = PlainTextResponse("this port takes HTTPS only; use https://\n", 400)
         served: Any = partial(serve_request, app, nursery)
-        await TCPServer(ASGIWrapper(served), self._config, WorkerContext(None), {}, transport).run()
+        connection: Any = TCPServer(ASGIWrapper(served), self._config, WorkerContext(None), {}, transport)
+        connection.idle_task = _IdleDeadline(nursery.cancel_scope, self._config.keep_alive_timeout)
+        await connection.run()
 
     async def _request(self, scope: Scope, receive: Receive, send: Send) -> None:
         if is_forwarded(dict(scope["headers"])):

@@ -19,10 +19,15 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from proxy.http.limits import HttpLimits
 
 LIMITS: Final = HttpLimits()
+_BODY_HEADERS: Final = frozenset((b"content-length", b"transfer-encoding"))
 
 
 async def serve_request(app: ASGIApp, nursery: trio.Nursery, scope: Scope, receive: Receive, send: Send) -> None:
     """Run the application for one request. `nursery` is the connection's, because Hypercorn sends after this returns."""
+    is_http_1 = scope["type"] == "http" and scope["http_version"].startswith("1")
+    if is_http_1 and _BODY_HEADERS.isdisjoint(name for name, _ in scope["headers"]):
+        await app(scope, receive, send)  # without a body the queue cannot fill
+        return
     exchange = _Exchange(nursery, receive, send)
     try:
         await app(scope, exchange.receive, exchange.send)

@@ -18,7 +18,7 @@ from wsproto.events import AcceptConnection, Request, TextMessage
 
 from proxy.http.limits import HttpLimits
 from proxy.http.listeners import open_listeners
-from ringstead.api.core import unread_body
+from ringstead.api.core import server, unread_body
 from ringstead.api.core.call import BODY_BYTES_MAX
 from ringstead.api.core.errors import fault_body
 from ringstead.api.core.lists import filtered, listing, ordered
@@ -199,3 +199,29 @@ async def test_a_websocket_keeps_its_messages():
                     assert event.data == "hello"
                     return
     pytest.fail("no echo")
+
+
+async def test_closed_connections_do_not_count_against_the_limit(monkeypatch):
+    """Clients that connect for each request are served, however many came before them."""
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 4)
+    async with connection_to(PlainTextResponse("hello")) as first:
+        for _ in range(12):
+            async with await trio.open_tcp_stream(*first.socket.getpeername()) as stream:
+                await stream.send_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
+                assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
+            await trio.testing.wait_all_tasks_blocked()
+
+
+@pytest.mark.slow
+async def test_an_idle_connection_is_closed(monkeypatch):
+    """But not while its request is being answered, however long that takes."""
+    monkeypatch.setattr(server, "IDLE_S", 1.0)
+
+    async def slow(scope, receive, send):
+        assert trio.current_effective_deadline() == math.inf
+        await PlainTextResponse("hello")(scope, receive, send)
+
+    async with connection_to(slow) as stream:
+        await stream.send_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
+        with trio.fail_after(30):
+            assert b"".join([piece async for piece in stream]).endswith(b"hello")
