@@ -364,7 +364,8 @@ class ServerRecord:
     @property
     def is_offloaded(self) -> bool:
         """An earlier release, or another tool, may have started it since it was `offloaded`."""
-        return self.offloaded and self.shelved and self.state in (ServerState.STOPPED, ServerState.DELETING)
+        awake = (ServerState.ACTIVE, ServerState.PAUSED, ServerState.SUSPENDED)
+        return self.offloaded and self.shelved and self.state not in awake
 
     @property
     def boots_from_volume(self) -> bool:

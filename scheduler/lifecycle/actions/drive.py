@@ -14,7 +14,8 @@ from scheduler.first_boot.servers import drive_spec, guest_of
 from scheduler.lifecycle.tools import Job
 from scheduler.networks.guest_services import read_services
 from scheduler.networks.layout import read_ports
-from scheduler.records.types import ServerRecord
+from scheduler.records import store
+from scheduler.records.types import ServerRecord, TaskRecord
 
 
 async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending: bool = False) -> Guest | None:
@@ -28,15 +29,21 @@ async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending:
     return guest and replace(guest, devices=guest_devices(server.device_tags, places_in(vm, server.device_tags)))
 
 
+async def refresh_after_move(job: Job, server: ServerRecord) -> None:
+    """For its new zone. The drive of a restored disk stays: it may lack the user data, so that this does not run again."""
+    earlier = await job.tools.database.transact(lambda c: store.all_of(c, TaskRecord, subject=server.id))
+    if all(task.kind != "restore" for task in earlier):
+        await refresh_drive(job, server)
+
+
 async def refresh_drive(job: Job, server: ServerRecord) -> None:
     """Write the drive anew, if the server has one and is halted."""
     hypervisor, drive_id = job.tools.pools.hypervisor(server.pool_id), Companion.CONFIG_DRIVE.of(server.disk_id)
     inventory = await job.tools.pools.look(server.pool_id, fresh=True)
     vm = next((vm for vm in inventory.vms if vm.server_id == server.id and not vm.snapshot_id), None)
-    # A write that was cut off may have left no drive, or a half one. It lies beside the root disk.
     lies = {disk.disk_id: disk.sr for disk in inventory.disks}
     if vm is None or vm.power is not PowerState.HALTED or not can_change(hypervisor):
         return
-    if (server.device_tags or drive_id in lies) and (guest := await present_guest(job, server, vm)):
-        sr = lies.get(drive_id) or lies[server.disk_id]
+    sr = lies.get(drive_id) or lies.get(Companion.NEXT_ROOT.of(drive_id))  # the second after a write that was cut off
+    if sr and (guest := await present_guest(job, server, vm)):
         await change_verbs(hypervisor).write_disk(server.id, drive_spec(server, guest, sr))

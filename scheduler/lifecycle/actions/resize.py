@@ -16,7 +16,7 @@ from dataclasses import replace
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import Gone, HostFacts, PowerAction, Refused
 from scheduler.errors import Conflict
-from scheduler.lifecycle.actions.drive import refresh_drive
+from scheduler.lifecycle.actions.drive import refresh_after_move
 from scheduler.lifecycle.actions.servers import apply_size, read_server, switch
 from scheduler.lifecycle.actions.unshelve import claim_again
 from scheduler.lifecycle.machine import Event
@@ -114,8 +114,8 @@ async def resize_server(job: Job) -> Outcome:
     server, wanted = await _before_and_after(job)
     if not job.data(ResizeData).unshelves:
         await apply_size(job, wanted)
-    elif job.data(ResizeData).to_hosts:  # it may be in another zone now
-        await refresh_drive(job, server)
+    elif job.data(ResizeData).to_hosts:
+        await refresh_after_move(job, server)
     return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, **job.data(ResizeData).wanted)])
 
 

@@ -42,7 +42,7 @@ from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.tables import POOLS, SERVERS
-from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord
+from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, ServerState, SrRecord
 from scheduler.records.volume_limits import TypeLimitsRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 
@@ -104,7 +104,7 @@ class Refresher:
                 *_volume_types(c),
                 store.all_of(c, AggregateRecord),
                 _server_counts(c),
-                store.all_of(c, ServerRecord, offloaded=True, shelved=False),
+                store.all_of(c, ServerRecord, offloaded=True, state=ServerState.ACTIVE),
             )
         )
         usage = await self.database.block_briefly(self.claims.usage)
