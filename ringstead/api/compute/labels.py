@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from urllib.parse import quote
 
 from starlette.responses import Response
 
 from ringstead.api.compute.servers import find_server
-from ringstead.api.compute.versions import PREFIX
+from ringstead.api.compute.versions import PREFIX, links
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     add_metadata_routes,
@@ -75,7 +76,10 @@ async def _check_tag(call: Call) -> None:
 async def _add_tag(call: Call) -> Response:
     server, tag = await find_server(call), call.path("tag")
     await _change(call, server, Labels((tag,)))
-    return Response(status_code=204 if tag in server.record.tags else 201)
+    if tag in server.record.tags:
+        return Response(status_code=204)
+    path = f"servers/{server.record.id}/tags/{quote(tag, safe='')}"
+    return Response(status_code=201, headers={"location": links(call, path)[0]["href"]})
 
 
 @routes.delete("/servers/{server}/tags/{tag}", Rule.MEMBER, 204, since=(2, 26))

@@ -5,6 +5,8 @@ It is read-only, because the scheduler keeps its own claims. Source: `get_provid
 
 from __future__ import annotations
 
+from http import HTTPStatus
+
 from ringstead.api.compute.hosts import capacity
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
@@ -17,7 +19,7 @@ routes = Routes()
 
 
 def _error_body(error: ApiError) -> Json:
-    return {"errors": [{"status": error.status, "detail": str(error)}]}
+    return {"errors": [{"status": error.status, "title": HTTPStatus(error.status).phrase, "detail": str(error)}]}
 
 
 API = Api("placement", [routes], _error_body, versions=((1, 0), (1, 14)))
@@ -31,7 +33,9 @@ async def _versions(call: Call) -> Json:
 
 def _provider(call: Call, host: HostDetails) -> Json:
     tree = {"parent_provider_uuid": None, "root_provider_uuid": host.id} if call.version >= (1, 14) else {}
-    return {"uuid": host.id, "name": host.name, "generation": 0, "links": [], **tree}
+    own = f"/placement/resource_providers/{host.id}"
+    links = [{"rel": "self", "href": own}, *({"rel": rel, "href": f"{own}/{rel}"} for rel in ("inventories", "usages"))]
+    return {"uuid": host.id, "name": host.name, "generation": 0, "links": links, **tree}
 
 
 async def _find(call: Call) -> HostDetails:

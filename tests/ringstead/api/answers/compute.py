@@ -1,0 +1,166 @@
+"""The tour of Compute. It creates one of everything, reads it by every route, and removes it."""
+
+from ringstead.api.compute.api import API
+from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.records.networks import Protection
+from scheduler.service.networks import CreateNetwork
+from scheduler.service.volumes import CreateVolume
+from tests.ringstead.api.answers.compute_answers import ANSWERS, SERVER_PATH
+from tests.ringstead.api.answers.tour import Reference, Tour
+
+FLAVOR = "/v2.1/flavors/{flavor}"
+TRAIT = "trait:CUSTOM_FAST"
+
+
+async def read(t: Tour, *paths: str, admin: bool = False) -> None:
+    for path in paths:
+        await t.call(f"GET {path}", admin=admin)
+
+
+async def create(t: Tour, path: str, noun: str, *, admin: bool = False, **fields) -> None:
+    if made := await t.call(f"POST {path}", {noun: fields}, admin=admin):
+        t.ids[noun] = made[noun].get("id", fields.get("name"))
+
+
+async def act(t: Tour, name: str, arguments=None, *, admin: bool = False):
+    answer = await t.call(f"POST {SERVER_PATH}/action {name}", {name: arguments}, admin=admin)
+    await t.settle()
+    return answer
+
+
+async def metadata(t: Tour, path: str) -> None:
+    t.ids["key"] = "k"
+    for method in ("PUT", "POST"):
+        await t.call(f"{method} {path}/metadata", {"metadata": {method: "v"}})
+    await t.call(f"PUT {path}/metadata/{{key:path}}", {"meta": {"k": "v"}})
+    await read(t, f"{path}/metadata", f"{path}/metadata/{{key:path}}")
+    await t.call(f"DELETE {path}/metadata/{{key:path}}")
+
+
+async def flavors(t: Tour) -> None:
+    private = {"os-flavor-access:is_public": False}
+    await create(t, "/v2.1/flavors", "flavor", admin=True, name="own", ram=256, vcpus=1, disk=1, **private)
+    t.ids["key"] = TRAIT
+    await t.call(f"POST {FLAVOR}/action", {"addTenantAccess": {"tenant": "demo"}}, admin=True)
+    await t.call(f"PUT {FLAVOR}", {"flavor": {"description": "ours"}}, admin=True)
+    await t.call(f"POST {FLAVOR}/os-extra_specs", {"extra_specs": {TRAIT: "required"}}, admin=True)
+    await t.call(f"PUT {FLAVOR}/os-extra_specs/{{key}}", {TRAIT: "forbidden"}, admin=True)
+    await read(t, "/v2.1/flavors", "/v2.1/flavors/detail", FLAVOR)
+    await read(t, f"{FLAVOR}/os-extra_specs", f"{FLAVOR}/os-extra_specs/{{key}}")
+    await read(t, f"{FLAVOR}/os-flavor-access", admin=True)
+    await t.call(f"DELETE {FLAVOR}/os-extra_specs/{{key}}", admin=True)
+    await t.call(f"DELETE {FLAVOR}", admin=True)
+
+
+async def new_server(t: Tour) -> None:
+    """With a key pair, in a server group, and on the network `private`."""
+    wanted = NewNetwork(vlan=7, protection=Protection.SECURITY_GROUPS)
+    network = await t.api.cloud.ask(CreateNetwork("private", "demo", wanted, NewSubnet("10.7.0.0/24")))
+    await t.settle()
+    t.ids |= {"network": network.record.id, "label": "private", "project": "demo", "alias": "os-keypairs", "tag": "b"}
+    await create(t, "/v2.1/os-keypairs", "keypair", name="mine")
+    policy = {"policy": "affinity"} if t.minor >= 64 else {"policies": ["affinity"]}
+    await create(t, "/v2.1/os-server-groups", "server_group", name="near", **policy)
+    server = {"name": "web", "flavorRef": "small", "imageRef": "debian", "key_name": "mine", "availability_zone": "z1"}
+    server |= {"networks": [{"uuid": t.ids["network"]}], "user_data": "IyEvYmluL3NoCg=="}
+    made = await t.call(
+        "POST /v2.1/servers", {"server": server, "os:scheduler_hints": {"group": t.ids["server_group"]}}
+    )
+    t.ids |= {"server": made["server"]["id"], "request": t.last.headers["x-openstack-request-id"]}
+    await read(t, SERVER_PATH, admin=True)
+    await t.settle()
+
+
+async def server(t: Tour) -> None:
+    path = SERVER_PATH
+    volume = await t.api.cloud.ask(CreateVolume("data", "demo", 8 << 20, near=t.ids["server"]))
+    await t.settle()
+    t.ids["volume"] = volume.volume.record.id
+    await t.call(f"POST {path}/os-volume_attachments", {"volumeAttachment": {"volumeId": t.ids["volume"]}})
+    card = await t.call(f"POST {path}/os-interface", {"interfaceAttachment": {"net_id": t.ids["network"]}})
+    t.ids["port"] = card["interfaceAttachment"]["port_id"]
+    await t.call(f"PUT {path}/tags", {"tags": ["a"]})
+    await t.call(f"PUT {path}/tags/{{tag}}")
+    await metadata(t, path)
+    for admin in (False, True):
+        await t.call(f"PUT {path}", {"server": {"accessIPv4": "192.0.2.7"}}, admin=admin)
+        await read(t, "/v2.1/servers/detail", path, f"{path}/os-instance-actions/{{request}}", admin=admin)
+    below = ("ips", "ips/{label}", "tags", "tags/{tag}", "diagnostics", "topology", "os-server-password")
+    below += ("os-security-groups", "os-instance-actions", "os-interface", "os-interface/{port}")
+    below += ("os-volume_attachments", "os-volume_attachments/{volume}")
+    await read(t, "/v2.1/servers", *(f"{path}/{each}" for each in below))
+    await t.call(f"POST {path}/remote-consoles", {"remote_console": {"protocol": "vnc", "type": "novnc"}})
+    await act(t, "os-getVNCConsole", {"type": "novnc"})
+    for each in ("tags/{tag}", "tags", "os-server-password", "os-interface/{port}", "os-volume_attachments/{volume}"):
+        await t.call(f"DELETE {path}/{each}")
+    for name in ("lock", "unlock"):
+        await act(t, name)
+    for name in ("removeSecurityGroup", "addSecurityGroup"):
+        await act(t, name, {"name": "default"})
+    made = await t.call(f"POST {path}/action createImage", {"createImage": {"name": "saved"}})
+    t.ids["image"] = made["image_id"] if made else t.last.headers["location"].rpartition("/")[2]
+    await t.settle()
+    await act(t, "rebuild", {"imageRef": "debian"}, admin=t.minor % 2 == 1)
+
+
+async def cloud(t: Tour) -> None:
+    quotas, aggregate = "/v2.1/os-quota-sets/{project}", "/v2.1/os-aggregates/{aggregate}"
+    await read(t, "/", "/v2.1", "/v2.1/extensions", "/v2.1/extensions/{alias}", "/v2.1/limits")
+    await t.call(f"PUT {quotas}", {"quota_set": {"cores": 8}}, admin=True)
+    await read(t, quotas, f"{quotas}/defaults", f"{quotas}/detail", "/v2.1/os-availability-zone")
+    await t.call(f"DELETE {quotas}", admin=True)
+    await t.call("GET /v2.1/os-simple-tenant-usage", admin=True, params={"detailed": "1"})
+    await read(t, "/v2.1/os-simple-tenant-usage/{project}")
+    host = (await t.call("GET /v2.1/os-hypervisors", admin=True))["hypervisors"][0]
+    name = t.ids["host"] = host["hypervisor_hostname"]
+    await read(t, "/v2.1/os-hypervisors/{host}/search", "/v2.1/os-hypervisors/{host}/servers", admin=True)
+    t.ids |= {"host": host["id"], "service": host["id"] if t.minor >= 53 else "enable"}
+    await read(t, *(f"/v2.1/os-hypervisors/{each}" for each in ("detail", "statistics", "{host}")), admin=True)
+    await read(t, "/v2.1/os-hypervisors/{host}/uptime", "/v2.1/os-availability-zone/detail", admin=True)
+    enable = {"status": "enabled"} if t.minor >= 53 else {"host": name, "binary": "nova-compute"}
+    await t.call("PUT /v2.1/os-services/{service}", enable, admin=True)
+    await create(t, "/v2.1/os-aggregates", "aggregate", admin=True, name="fast")
+    await t.call(f"PUT {aggregate}", {"aggregate": {"name": "faster"}}, admin=True)
+    await t.call(f"POST {aggregate}/action", {"add_host": {"host": name}}, admin=True)
+    await read(t, "/v2.1/os-services", "/v2.1/os-aggregates", aggregate, admin=True)
+    await t.call(f"POST {aggregate}/action", {"remove_host": {"host": name}}, admin=True)
+    await t.call(f"DELETE {aggregate}", admin=True)
+
+
+async def proxies(t: Tour) -> None:
+    image, group = "/v2.1/images/{image}", "/v2.1/os-security-groups/{security_group}"
+    floating = "/v2.1/os-floating-ips/{floatingip}"
+    await read(t, "/v2.1/images", "/v2.1/images/detail", image)
+    await metadata(t, image)
+    await create(t, "/v2.1/os-security-groups", "security_group", name="web", description="")
+    await t.call(f"PUT {group}", {"security_group": {"name": "www", "description": "public"}})
+    for remote in ({"cidr": "192.0.2.0/24"}, {"group_id": t.ids.get("security_group")}):
+        rule = {"parent_group_id": t.ids.get("security_group"), "ip_protocol": "tcp", "from_port": 80, "to_port": 80}
+        await create(t, "/v2.1/os-security-group-rules", "security_group_rule", **rule, **remote)
+    await read(t, "/v2.1/os-security-groups", group)
+    if t.has("POST /v2.1/os-floating-ips"):
+        await t.api.cloud.do(
+            CreateNetwork("public", "ops", NewNetwork(vlan=8, external=True), NewSubnet("192.0.2.0/24"))
+        )
+    if made := await t.call("POST /v2.1/os-floating-ips", {"pool": "public"}):
+        t.ids["floatingip"] = made["floating_ip"]["id"]
+    await read(t, "/v2.1/os-networks", "/v2.1/os-networks/{network}", "/v2.1/os-floating-ip-pools")
+    await read(t, "/v2.1/os-tenant-networks", "/v2.1/os-tenant-networks/{network}", "/v2.1/os-floating-ips", floating)
+    for path in (image, "/v2.1/os-security-group-rules/{security_group_rule}", group, floating):
+        await t.call(f"DELETE {path}")
+
+
+async def tour(t: Tour) -> None:
+    pair, group = "/v2.1/os-keypairs/{keypair}", "/v2.1/os-server-groups/{server_group}"
+    for part in (flavors, new_server, server, cloud, proxies):
+        await part(t)
+    await read(t, "/v2.1/os-keypairs", pair, "/v2.1/os-server-groups", group)
+    await t.call(f"DELETE {SERVER_PATH}")
+    await t.settle()
+    await t.call(f"DELETE {pair}")
+    await t.call(f"DELETE {group}")
+
+
+REFERENCE = Reference(
+    API, ANSWERS, tour, error={str: {"code": int, "message": str}}, same_as=lambda path: path.removesuffix("/")
+)
