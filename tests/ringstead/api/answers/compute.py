@@ -1,14 +1,20 @@
-"""The tour of Compute. It creates one of everything, reads it by every route, and removes it."""
+"""The tour of Compute. Servers are costly, so one lasts for all microversions."""
+
+from unittest.mock import patch
+
+import trio
 
 from ringstead.api.compute.api import API
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records.networks import Protection
+from scheduler.service.images import CreateFlavor
 from scheduler.service.networks import CreateNetwork
 from scheduler.service.volumes import CreateVolume
-from tests.ringstead.api.answers.compute_answers import ANSWERS, SERVER_PATH
+from tests.ringstead.api.answers.compute_answers import ANSWERS, CLOUD, MIGRATIONS, PARTS, PROXIES, SERVER_PATH, SERVERS
 from tests.ringstead.api.answers.tour import Reference, Tour
 
 FLAVOR = "/v2.1/flavors/{flavor}"
+NEW_SERVER = {"name": "web", "flavorRef": "small", "imageRef": "debian", "availability_zone": "z1"}
 TRAIT = "trait:CUSTOM_FAST"
 
 
@@ -52,36 +58,37 @@ async def flavors(t: Tour) -> None:
     await t.call(f"DELETE {FLAVOR}", admin=True)
 
 
-async def new_server(t: Tour) -> None:
-    """With a key pair, in a server group, and on the network `private`."""
-    wanted = NewNetwork(vlan=7, protection=Protection.SECURITY_GROUPS)
-    network = await t.api.cloud.ask(CreateNetwork("private", "demo", wanted, NewSubnet("10.7.0.0/24")))
+async def furnish(t: Tour) -> None:
+    """What stays for all microversions: a server with a volume, a key pair and a server group, and two networks."""
+    cloud, wanted = t.api.cloud, NewNetwork(vlan=7, protection=Protection.SECURITY_GROUPS)
+    network = await cloud.ask(CreateNetwork("private", "demo", wanted, NewSubnet("10.7.0.0/24")))
+    await cloud.do(CreateNetwork("public", "ops", NewNetwork(vlan=8, external=True), NewSubnet("192.0.2.0/24")))
+    await cloud.ask(CreateFlavor("medium", 320, 1, 8 << 20))
     await t.settle()
     t.ids |= {"network": network.record.id, "label": "private", "project": "demo", "alias": "os-keypairs", "tag": "b"}
     await create(t, "/v2.1/os-keypairs", "keypair", name="mine")
-    policy = {"policy": "affinity"} if t.minor >= 64 else {"policies": ["affinity"]}
-    await create(t, "/v2.1/os-server-groups", "server_group", name="near", **policy)
-    server = {"name": "web", "flavorRef": "small", "imageRef": "debian", "key_name": "mine", "availability_zone": "z1"}
-    server |= {"networks": [{"uuid": t.ids["network"]}], "user_data": "IyEvYmluL3NoCg=="}
+    await create(t, "/v2.1/os-server-groups", "server_group", name="apart", policies=["anti-affinity"])
+    server = NEW_SERVER | {"key_name": "mine", "user_data": "IyEvYmluL3NoCg=="}
     made = await t.call(
         "POST /v2.1/servers", {"server": server, "os:scheduler_hints": {"group": t.ids["server_group"]}}
     )
     t.ids |= {"server": made["server"]["id"], "request": t.last.headers["x-openstack-request-id"]}
-    await read(t, SERVER_PATH, admin=True)
     await t.settle()
+    t.ids["volume"] = (await cloud.ask(CreateVolume("data", "demo", 8 << 20, near=t.ids["server"]))).volume.record.id
+    await t.settle()
+    await attach(t)
+
+
+async def attach(t: Tour) -> None:
+    await t.call(f"POST {SERVER_PATH}/os-volume_attachments", {"volumeAttachment": {"volumeId": t.ids["volume"]}})
+    card = await t.call(f"POST {SERVER_PATH}/os-interface", {"interfaceAttachment": {"net_id": t.ids["network"]}})
+    t.ids["port"] = card["interfaceAttachment"]["port_id"]
 
 
 async def server(t: Tour) -> None:
     path = SERVER_PATH
-    volume = await t.api.cloud.ask(CreateVolume("data", "demo", 8 << 20, near=t.ids["server"]))
-    await t.settle()
-    t.ids["volume"] = volume.volume.record.id
-    await t.call(f"POST {path}/os-volume_attachments", {"volumeAttachment": {"volumeId": t.ids["volume"]}})
-    card = await t.call(f"POST {path}/os-interface", {"interfaceAttachment": {"net_id": t.ids["network"]}})
-    t.ids["port"] = card["interfaceAttachment"]["port_id"]
     await t.call(f"PUT {path}/tags", {"tags": ["a"]})
     await t.call(f"PUT {path}/tags/{{tag}}")
-    await metadata(t, path)
     for admin in (False, True):
         await t.call(f"PUT {path}", {"server": {"accessIPv4": "192.0.2.7"}}, admin=admin)
         await read(t, "/v2.1/servers/detail", path, f"{path}/os-instance-actions/{{request}}", admin=admin)
@@ -90,17 +97,80 @@ async def server(t: Tour) -> None:
     below += ("os-volume_attachments", "os-volume_attachments/{volume}")
     await read(t, "/v2.1/servers", *(f"{path}/{each}" for each in below))
     await t.call(f"POST {path}/remote-consoles", {"remote_console": {"protocol": "vnc", "type": "novnc"}})
-    await act(t, "os-getVNCConsole", {"type": "novnc"})
-    for each in ("tags/{tag}", "tags", "os-server-password", "os-interface/{port}", "os-volume_attachments/{volume}"):
+    for each in ("tags/{tag}", "tags"):
         await t.call(f"DELETE {path}/{each}")
-    for name in ("lock", "unlock"):
-        await act(t, name)
+    if t.due(f"POST {path}/os-volume_attachments", f"POST {path}/os-interface"):
+        await t.call(f"DELETE {path}/os-interface/{{port}}")
+        await t.call(f"DELETE {path}/os-volume_attachments/{{volume}}")
+        await attach(t)
+    if t.due(f"POST {path}/action createImage"):
+        await act(t, "createImage", {"name": "saved"})
+
+
+async def rebuild(t: Tour) -> None:
+    if t.due(f"POST {SERVER_PATH}/action rebuild"):
+        await act(t, "rebuild", {"imageRef": "debian"}, admin=t.minor % 2 == 1)
+
+
+async def short_life(t: Tour) -> None:
+    """The actions whose answers never change, with two more servers."""
+    lasting = t.ids["server"]
+    await metadata(t, SERVER_PATH)
+    await t.call(f"DELETE {SERVER_PATH}/os-server-password")
+    await act(t, "os-getVNCConsole", {"type": "novnc"})
+    await create(t, "/v2.1/servers", "server", **NEW_SERVER)
+    await read(t, SERVER_PATH, admin=True)
+    await t.settle()
     for name in ("removeSecurityGroup", "addSecurityGroup"):
         await act(t, name, {"name": "default"})
-    made = await t.call(f"POST {path}/action createImage", {"createImage": {"name": "saved"}})
-    t.ids["image"] = made["image_id"] if made else t.last.headers["location"].rpartition("/")[2]
+    for name in ("lock", "unlock", "pause", "unpause", "suspend", "resume", "rescue", "unrescue", "shelve"):
+        await act(t, name)
+    for name in ("shelveOffload", "unshelve", "os-stop"):
+        await act(t, name)
+    for name in ("revertResize", "confirmResize"):
+        await act(t, "resize", {"flavorRef": "medium"})
+        await act(t, name)
+    await act(t, "os-start")
+    await act(t, "reboot", {"type": "HARD"})
+    await act(t, "migrate", admin=True)
+    await act(t, "forceDelete")
+    await create(t, "/v2.1/servers", "server", **NEW_SERVER)
+    await t.call(f"DELETE {SERVER_PATH}")
     await t.settle()
-    await act(t, "rebuild", {"imageRef": "debian"}, admin=t.minor % 2 == 1)
+    t.ids["server"] = lasting
+
+
+async def migration(t: Tour) -> None:
+    """The pool is held at the start of the move, which is then aborted or let go."""
+    hypervisor = t.api.cloud.controller.tools.pools.hypervisor("p1")
+    began, go_on, migrate = trio.Event(), trio.Event(), type(hypervisor).migrate
+
+    async def held(*arguments, **more):
+        began.set()
+        await go_on.wait()
+        return await migrate(*arguments, **more)
+
+    with patch.object(type(hypervisor), "migrate", held):
+        await t.call(f"POST {SERVER_PATH}/action os-migrateLive", {"os-migrateLive": {"host": None}}, admin=True)
+        await began.wait()
+        listed = await t.call("GET /v2.1/os-migrations", admin=True)
+        t.ids["migration"] = max(each["id"] for each in listed["migrations"])
+        one = f"{SERVER_PATH}/migrations/{{migration}}"
+        await read(t, f"{SERVER_PATH}/migrations", one, admin=True)
+        await t.call(f"POST {one}/action", {"force_complete": None}, admin=True)
+        await t.call(f"DELETE {one}", admin=True)
+        go_on.set()
+        await t.settle()
+
+
+async def keys_and_groups(t: Tour) -> None:
+    pair, group = "/v2.1/os-keypairs/{keypair}", "/v2.1/os-server-groups/{server_group}"
+    await create(t, "/v2.1/os-keypairs", "keypair", name="another")
+    policy = {"policy": "affinity"} if t.minor >= 64 else {"policies": ["affinity"]}
+    await create(t, "/v2.1/os-server-groups", "server_group", name="near", **policy)
+    await read(t, "/v2.1/os-keypairs", pair, "/v2.1/os-server-groups", group)
+    await t.call(f"DELETE {pair}")
+    await t.call(f"DELETE {group}")
 
 
 async def cloud(t: Tour) -> None:
@@ -130,6 +200,7 @@ async def cloud(t: Tour) -> None:
 async def proxies(t: Tour) -> None:
     image, group = "/v2.1/images/{image}", "/v2.1/os-security-groups/{security_group}"
     floating = "/v2.1/os-floating-ips/{floatingip}"
+    t.ids["image"] = (await t.alice.post("/image/v2/images", json={"name": "own"})).json()["id"]
     await read(t, "/v2.1/images", "/v2.1/images/detail", image)
     await metadata(t, image)
     await create(t, "/v2.1/os-security-groups", "security_group", name="web", description="")
@@ -138,10 +209,6 @@ async def proxies(t: Tour) -> None:
         rule = {"parent_group_id": t.ids.get("security_group"), "ip_protocol": "tcp", "from_port": 80, "to_port": 80}
         await create(t, "/v2.1/os-security-group-rules", "security_group_rule", **rule, **remote)
     await read(t, "/v2.1/os-security-groups", group)
-    if t.has("POST /v2.1/os-floating-ips"):
-        await t.api.cloud.do(
-            CreateNetwork("public", "ops", NewNetwork(vlan=8, external=True), NewSubnet("192.0.2.0/24"))
-        )
     if made := await t.call("POST /v2.1/os-floating-ips", {"pool": "public"}):
         t.ids["floatingip"] = made["floating_ip"]["id"]
     await read(t, "/v2.1/os-networks", "/v2.1/os-networks/{network}", "/v2.1/os-floating-ip-pools")
@@ -151,16 +218,19 @@ async def proxies(t: Tour) -> None:
 
 
 async def tour(t: Tour) -> None:
-    pair, group = "/v2.1/os-keypairs/{keypair}", "/v2.1/os-server-groups/{server_group}"
-    for part in (flavors, new_server, server, cloud, proxies):
-        await part(t)
-    await read(t, "/v2.1/os-keypairs", pair, "/v2.1/os-server-groups", group)
-    await t.call(f"DELETE {SERVER_PATH}")
-    await t.settle()
-    await t.call(f"DELETE {pair}")
-    await t.call(f"DELETE {group}")
+    if not t.ids:
+        await furnish(t)
+    parts = ((SERVERS, server), (PARTS, flavors), (PARTS, keys_and_groups), (CLOUD, cloud), (PROXIES, proxies))
+    for routes, part in (*parts, (MIGRATIONS, migration), ((), short_life), (SERVERS, rebuild)):
+        if t.due(*routes):
+            await part(t)
 
 
 REFERENCE = Reference(
-    API, ANSWERS, tour, error={str: {"code": int, "message": str}}, same_as=lambda path: path.removesuffix("/")
+    API,
+    ANSWERS,
+    tour,
+    error={str: {"code": int, "message": str}},
+    same_as=lambda path: path.removesuffix("/"),
+    one_cloud=True,
 )

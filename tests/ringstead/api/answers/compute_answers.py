@@ -156,14 +156,36 @@ SERVER_ACTIONS = {
     "createImage": by_version({0: Answer(202, None, {"location": URL}), 45: Answer(202, {"image_id": UUID})}),
     "os-getVNCConsole": ok({"console": {"type": "novnc", "url": URL}}),
     **dict.fromkeys(("lock", "unlock", "addSecurityGroup", "removeSecurityGroup"), ACCEPTED),
-}
-"""Actions that are slow and answer alike at every microversion are in `SLOW_ACTIONS`."""
-SLOW_ACTIONS = {
     **dict.fromkeys(("os-stop", "os-start", "pause", "unpause", "suspend", "resume", "reboot"), ACCEPTED),
     **dict.fromkeys(("resize", "revertResize", "unrescue", "shelve", "unshelve", "forceDelete"), ACCEPTED),
-    **dict.fromkeys(("migrate", "os-migrateLive"), ACCEPTED),
+    **dict.fromkeys(("migrate", "os-migrateLive", "shelveOffload"), ACCEPTED),
     "confirmResize": DONE,
     "rescue": ok({"adminPass": optional(str)}),
+}
+MOVE = {
+    **dict.fromkeys(("source_compute", "source_node", "dest_compute", "dest_node", "dest_host"), TEXT),
+    "id": int,
+    "status": str,
+    "created_at": TIME_US,
+    "updated_at": MOMENT,
+    "uuid": since(59, UUID),
+}
+MIGRATION = MOVE | {
+    "instance_uuid": UUID,
+    "old_instance_type_id": NUMBER,
+    "new_instance_type_id": NUMBER,
+    "migration_type": since(23, ("live-migration", "migration", "resize", "evacuation")),
+    "links": since(23, optional(LINKS)),
+}
+BYTES = [f"{of}_{part}_bytes" for of in ("disk", "memory") for part in ("processed", "remaining", "total")]
+LIVE_MIGRATION = MOVE | {"server_uuid": UUID} | dict.fromkeys(BYTES, NUMBER)
+NOT_IMPLEMENTED = {"notImplemented": {"code": 501, "message": str}}
+MIGRATIONS = {
+    "GET /v2.1/os-migrations": page("migrations", MIGRATION, 59),
+    f"GET {SERVER_PATH}/migrations": ok({"migrations": [LIVE_MIGRATION]}, first=23),
+    f"GET {SERVER_PATH}/migrations/{{migration}}": ok({"migration": LIVE_MIGRATION}, first=23),
+    f"POST {SERVER_PATH}/migrations/{{migration}}/action": Answer(501, NOT_IMPLEMENTED, first=22),
+    f"DELETE {SERVER_PATH}/migrations/{{migration}}": Answer(202, first=24),
 }
 SERVERS = {
     "GET /v2.1/servers": page("servers", LINKED | {"name": str}),
@@ -341,7 +363,7 @@ CLOUD = {
     "GET /v2.1/os-hypervisors/{host}": ok({"hypervisor": WHOLE_HYPERVISOR}),
     "GET /v2.1/os-hypervisors/{host}/search": ok({"hypervisors": [HYPERVISOR]}),
     "GET /v2.1/os-hypervisors/{host}/servers": ok({"hypervisors": [HYPERVISOR | ON_HOST]}),
-    "GET /v2.1/os-hypervisors/{host}/uptime": Answer(501, {"notImplemented": {"code": 501, "message": str}}),
+    "GET /v2.1/os-hypervisors/{host}/uptime": Answer(501, NOT_IMPLEMENTED),
     "GET /v2.1/os-services": ok({"services": [SERVICE]}),
     "PUT /v2.1/os-services/{service}": ok(
         {"service": by_version({0: dict.fromkeys(("binary", "host", "status"), str), 53: SERVICE})}
@@ -398,4 +420,4 @@ PROXIES = {
     "GET /v2.1/os-floating-ips/{floatingip}": ok({"floating_ip": FLOATING_IP}, last=35),
     "DELETE /v2.1/os-floating-ips/{floatingip}": Answer(202, last=35),
 }
-ANSWERS = SERVERS | PARTS | CLOUD | PROXIES
+ANSWERS = SERVERS | MIGRATIONS | PARTS | CLOUD | PROXIES

@@ -14,6 +14,7 @@ from tests.ringstead.api.answers.tour import Tour
 _NAMES = [each.name for each in pkgutil.iter_modules([str(Path(__file__).parent)]) if not each.name.startswith("test")]
 _MODULES = [import_module(f"{__package__}.{name}") for name in _NAMES]
 REFERENCES = {each.REFERENCE.api.name: each.REFERENCE for each in _MODULES if hasattr(each, "REFERENCE")}
+RUNS = [(name, minor) for name, each in REFERENCES.items() for minor in (["all"] if each.one_cloud else each.minors)]
 SHAPE = {
     "id": int,
     "tags": since(26, [str]),
@@ -32,15 +33,18 @@ def test_the_table_has_every_route(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "minor"), [(name, minor) for name in REFERENCES for minor in REFERENCES[name].minors])
+@pytest.mark.parametrize(("name", "minor"), RUNS)
 async def test_answers_are_those_of_the_reference(name, minor, tmp_path):
     """Every route has the status, headers and fields of its microversion, and no other fields."""
-    reference = REFERENCES[name]
+    reference, ids, problems = REFERENCES[name], {}, []
     async with reference.serve(tmp_path) as api:
-        tour = Tour(reference, api, await api.user(), await api.user(name="root", admin=True), minor)
-        await reference.tour(tour)
-    assert not tour.problems, "\n".join(dict.fromkeys(tour.problems))
-    assert not [route for route in reference.answers if tour.has(route) and route not in tour.called]
+        alice, root = await api.user(), await api.user(name="root", admin=True)
+        for each in reference.minors if minor == "all" else [minor]:
+            tour = Tour(reference, api, alice, root, each, ids)
+            await reference.tour(tour)
+            missed = [route for route in reference.answers.keys() - tour.called if tour.has(route) and tour.due(route)]
+            problems += [f"at {each}, {line}" for line in (*tour.problems, *(f"{r}: not called" for r in missed))]
+    assert not problems, "\n".join(dict.fromkeys(problems))
 
 
 def test_each_kind_of_difference_is_found():

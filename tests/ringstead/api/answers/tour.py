@@ -6,6 +6,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +49,7 @@ class Reference:
     error      the shape of an error's body
     same_as    for a route that repeats another under a second path: the path that `answers` has
     serve      starts the service in a folder
+    one_cloud  for a costly tour: it runs at all microversions on one cloud, keeps its `ids`, and calls what is `Tour.due`
     """
 
     api: Api
@@ -56,8 +58,9 @@ class Reference:
     error: Any = dict
     same_as: Callable[[str], str] = str
     serve: Callable[[Path], AbstractAsyncContextManager[ServedApi]] = served_api
+    one_cloud: bool = False
 
-    @property
+    @cached_property
     def minors(self) -> list[int]:
         """The lowest and the highest microversion, and each at which an answer changes."""
         if self.api.versions is None:
@@ -84,6 +87,13 @@ class Tour:
         """Whether the route exists at this microversion."""
         answer = at(self.minor, self.reference.answers[route])
         return answer.first <= self.minor <= answer.last
+
+    def due(self, *routes: str) -> bool:
+        """Whether the tour must call one of these: at the lowest and highest microversion, and where its answer changes."""
+        minors, answers = self.reference.minors, self.reference.answers
+        if not self.reference.one_cloud or self.minor in (minors[0], minors[-1]):
+            return True
+        return any(self.minor in changes(answers[route]) for route in routes)
 
     async def settle(self) -> None:
         """Until no task is open."""
