@@ -57,4 +57,5 @@ API: Final = Api(
     ],
     fault_body,
     (versions.LOWEST, versions.HIGHEST),
+    old_prefix=(versions.OLD_PREFIX, versions.PREFIX),
 )

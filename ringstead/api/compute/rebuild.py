@@ -9,7 +9,7 @@ from starlette.responses import Response
 from ringstead.api.compute.creation import NOTES, UNUSED, first_boot, server_notes
 from ringstead.api.compute.passwords import password_field, wanted_password
 from ringstead.api.compute.servers import changed_server, find_server, rename, user_data_of, wanted_name
-from ringstead.api.compute.versions import at_least, offered, since
+from ringstead.api.compute.versions import at_least, offered, reference, since
 from ringstead.api.core.call import Call, json_response
 from ringstead.api.core.fields import Fields
 from scheduler.lifecycle.display_names import displayed
@@ -17,6 +17,7 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import ServerRecord
 from scheduler.service.changes import RebuildServer
 from scheduler.service.errors import ServiceError
+from scheduler.service.images import ShowImage
 
 
 def _request(call: Call, server: ServerRecord, body: Fields) -> RebuildServer:
@@ -52,7 +53,9 @@ async def rebuild(call: Call, server: ServerRecord, body: Fields) -> Response:
         raise
     rebuilt, boot = await find_server(call), request.first_boot
     view = await changed_server(call, rebuilt) | password_field(call, boot.password)
-    # The server's own key pair changes only when the rebuild ends.
+    # The server's own image and key pair change only when the rebuild ends.
+    image = (await call.ask(ShowImage(request.image or server.image_id, server.project))).record
+    view["image"] = reference(call, "images", image.id)
     view |= since(call, 54, key_name=next(iter(boot.key_pairs or (() if boot.no_keys else rebuilt.key_pairs)), None))
     view.pop("OS-EXT-SRV-ATTR:user_data", None)
     if at_least(call, 57):

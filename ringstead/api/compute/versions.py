@@ -15,6 +15,8 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule, dotted
 
 PREFIX: Final = "/v2.1"
+OLD_PREFIX: Final = "/v2"
+"""v2.0 is v2.1 without microversions, as in Nova."""
 LOWEST: Final = (2, 1)
 HIGHEST: Final = (2, 79)
 UPDATED: Final = "2013-07-23T11:33:21Z"
@@ -52,26 +54,36 @@ def reference(call: Call, collection: str, key: str) -> Json:
     return {"id": key, "links": [{"rel": "bookmark", "href": f"{call.url}/compute{PREFIX}/{collection}/{key}"}]}
 
 
-def _document(call: Call) -> Json:
+def _document(call: Call, *, is_old: bool) -> Json:
     return {
-        "id": "v2.1",
-        "status": "CURRENT",
-        "version": dotted(HIGHEST),
-        "min_version": dotted(LOWEST),
-        "updated": UPDATED,
-        "links": links(call, "")[:1],
+        "id": "v2.0" if is_old else "v2.1",
+        "status": "SUPPORTED" if is_old else "CURRENT",
+        "version": "" if is_old else dotted(HIGHEST),
+        "min_version": "" if is_old else dotted(LOWEST),
+        "updated": "2011-01-21T11:33:21Z" if is_old else UPDATED,
+        "links": [{"rel": "self", "href": f"{call.url}/compute{OLD_PREFIX if is_old else PREFIX}/"}],
     }
+
+
+def _described(call: Call, *, is_old: bool) -> Json:
+    document, number = _document(call, is_old=is_old), "2" if is_old else "2.1"
+    manual = {"rel": "describedby", "type": "text/html", "href": "https://docs.openstack.org/api-ref/compute/"}
+    media = {"base": "application/json", "type": f"application/vnd.openstack.compute+json;version={number}"}
+    return {"version": document | {"links": [*document["links"], manual], "media-types": [media]}}
 
 
 @routes.get("", Rule.PUBLIC)
 async def _list_versions(call: Call) -> Json:
-    return {"versions": [_document(call)]}
+    return {"versions": [_document(call, is_old=True), _document(call, is_old=False)]}
 
 
 @routes.get(PREFIX, Rule.PUBLIC)
 @routes.get(f"{PREFIX}/", Rule.PUBLIC)
 async def _show_version(call: Call) -> Json:
-    document = _document(call)
-    manual = {"rel": "describedby", "type": "text/html", "href": "https://docs.openstack.org/api-ref/compute/"}
-    media = {"base": "application/json", "type": "application/vnd.openstack.compute+json;version=2.1"}
-    return {"version": document | {"links": [*document["links"], manual], "media-types": [media]}}
+    return _described(call, is_old=False)
+
+
+@routes.get(OLD_PREFIX, Rule.PUBLIC)
+@routes.get(f"{OLD_PREFIX}/", Rule.PUBLIC)
+async def _show_old_version(call: Call) -> Json:
+    return _described(call, is_old=True)

@@ -117,6 +117,8 @@ class Api:
     error_body: Callable[[ApiError], Json] = error_body
     versions: tuple[Version, Version] | None = None
     quota_status: int = 403
+    old_prefix: tuple[str, str] | None = None
+    """An older version's prefix, and the one whose routes it repeats. It has no microversions: each request gets the lowest."""
 
     @property
     def routes(self) -> list[Route]:
@@ -130,14 +132,24 @@ class Api:
         for route in self.routes:
             by_path.setdefault(route.path or "/", {})[route.method] = route
 
-        def endpoint(path: str, routes: Mapping[str, Route]) -> routing.Route:
+        def endpoint(path: str, routes: Mapping[str, Route], *, is_old: bool = False) -> routing.Route:
             async def answer(request: Request) -> Response:
+                if is_old:
+                    request.scope["headers"] = [
+                        h for h in request.scope["headers"] if not h[0].endswith(b"api-version")
+                    ]
                 return await self._answer(Call(request, backend, f"req-{uuid.uuid4()}"), routes)
 
             return routing.Route(path, answer, methods=_METHODS)
 
         yield endpoint(f"/{self.name}", by_path.get("/", {}))
         inner = [endpoint(path, routes) for path, routes in by_path.items()]
+        if self.old_prefix:
+            old, new = self.old_prefix
+            repeated = {old + path.removeprefix(new): path for path in by_path if path.startswith(f"{new}/")}
+            inner += [
+                endpoint(path, by_path[own], is_old=True) for path, own in repeated.items() if path not in by_path
+            ]
         yield routing.Mount(f"/{self.name}", routes=[*inner, endpoint("/{unknown:path}", {})])
 
     async def _answer(self, call: Call, routes: Mapping[str, Route]) -> Response:

@@ -1,0 +1,131 @@
+"""Passwords, notes, private flavors, x509 key pairs and the proxy routes, judged by what guests and other APIs get."""
+
+from __future__ import annotations
+
+import base64
+import json
+from dataclasses import replace
+
+import pytest
+import yaml
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import padding
+
+from ringstead.api.compute.passwords import password_field, wanted_password
+from ringstead.api.core.call import Call
+from ringstead.api.core.fields import Fields
+from scheduler.first_boot.documents import nocloud_files, openstack_files
+from scheduler.first_boot.guest import Guest
+from scheduler.records import store
+from scheduler.records.first_boot import FirstBootRecord
+from scheduler.service.projects import ClearProject
+from tests.ringstead.api.compute.conftest import SERVERS, Demo, new_server
+
+pytestmark = pytest.mark.slow
+
+COMPUTE = "/compute/v2.1"
+
+
+async def test_a_password_and_a_certificate_reach_the_guest(demo: Demo) -> None:
+    """The password is sealed in the database and readable with the key pair. A rebuild replaces it and the other fields."""
+    pair = (await demo.call("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": "w", "type": "x509"}}))["keypair"]
+    bad = {"name": "bad", "type": "x509", "public_key": pair["private_key"]}
+    await demo.call("POST", f"{COMPUTE}/os-keypairs", {"keypair": bad}, status=400)
+    path = await demo.server(
+        adminPass="first-secret", key_name="w", accessIPv6="2001:DB8::1", user_data="IyEvYmluL3NoCg=="
+    )
+    drive = demo.api.cloud.disk("web config drive")
+    assert b'"admin_pass": "first-secret"' in drive
+    assert json.dumps(pair["public_key"]).encode() in drive
+    [record] = await demo.api.cloud.controller.read(lambda c: store.all_of(c, FirstBootRecord))
+    assert b"first-secret" not in base64.b64decode(record.sealed_password)
+    key = serialization.load_pem_private_key(pair["private_key"].encode(), None)
+    encrypted = (await demo.call("GET", f"{path}/os-server-password"))["password"]
+    assert key.decrypt(base64.b64decode(encrypted), padding.PKCS1v15()) == b"first-secret"
+    assert len((await demo.call("GET", f"{SERVERS}?access_ip_v6=^2001:db8::1$"))["servers"]) == 1
+
+    await demo.call("POST", f"{path}/action", {"rebuild": {"imageRef": "lost", "name": "www"}}, status=400)
+    assert (await demo.call("GET", path))["server"]["name"] == "web"
+    await demo.api.cloud.add_image("alpine", b"another system".ljust(1 << 20, b"."))
+    changes = {
+        "name": "www",
+        "adminPass": "second-secret",
+        "key_name": None,
+        "user_data": None,
+        "accessIPv4": "192.0.2.7",
+    }
+    said = (await demo.call("POST", f"{path}/action", {"rebuild": {"imageRef": "alpine", **changes}}))["server"]
+    await demo.settle()
+    shown = (await demo.call("GET", path))["server"]
+    for view in (said, shown):
+        assert (view["name"], view["key_name"], view["accessIPv4"]) == ("www", None, "192.0.2.7")
+    assert (said["image"], said["user_data"], "adminPass" in said) == (shown["image"], None, False)
+    drive = demo.api.cloud.disk("www config drive")
+    assert [text in drive for text in (b"second-secret", b"first-secret", b"CERTIFICATE", b"#!/bin/sh")] == [1, 0, 0, 0]
+
+    generating = replace(demo.api.backend, config=replace(demo.api.backend.config, enable_instance_password=True))
+    call = Call(None, generating, "")
+    first, second, given = (wanted_password(call, Fields(body)) for body in ({}, {}, {"adminPass": "mine"}))
+    assert (len(first), first == second, password_field(call, given)) == (16, False, {"adminPass": "mine"})
+
+
+def test_cloud_init_gets_the_password_as_it_was_given() -> None:
+    """Characters that mean something in YAML stay text, in both layouts."""
+    guest = Guest("id", "web", password='a": #b\\ 🔑')
+    vendor = json.loads(openstack_files(guest)["openstack/latest/vendor_data.json"])["cloud-init"]
+    assert nocloud_files(guest)["vendor-data"].decode() == vendor
+    assert (vendor.splitlines()[0], yaml.safe_load(vendor)["password"]) == ("#cloud-config", guest.password)
+
+
+async def test_a_private_flavor_is_for_its_projects(demo: Demo) -> None:
+    """Others can't see it, create with it or resize to it, and a project that ends loses its access."""
+    flavor = {"id": "own", "name": "ours", "ram": 320, "vcpus": 1, "disk": 0, "os-flavor-access:is_public": False}
+    (await demo.root.post(f"{COMPUTE}/flavors", json={"flavor": flavor})).raise_for_status()
+
+    async def access(action: str, project: str) -> int:
+        return (await demo.root.post(f"{COMPUTE}/flavors/own/action", json={action: {"tenant": project}})).status_code
+
+    async def names(client, query: str = "") -> set[str]:
+        return {each["name"] for each in (await client.get(f"{COMPUTE}/flavors{query}")).json()["flavors"]}
+
+    assert [await access("addTenantAccess", "other") for _ in range(2)] == [200, 409]
+    assert await names(demo.alice, "?is_public=None") == await names(demo.root) == {"small"}
+    assert await names(demo.root, "?is_public=false") == {"ours"}
+    await demo.call("GET", f"{COMPUTE}/flavors/own", status=404)
+    await demo.call("POST", SERVERS, new_server(flavorRef="ours"), status=400)
+    path = await demo.server()
+    await demo.call("POST", f"{path}/action", {"resize": {"flavorRef": "own"}}, status=400)
+    assert await access("addTenantAccess", "demo") == 200
+    assert await names(demo.alice) == {"small", "ours"}
+    await demo.call("POST", f"{path}/action", {"resize": {"flavorRef": "own"}})
+    await demo.api.cloud.ask(ClearProject("other"))
+    assert [await access("removeTenantAccess", project) for project in ("other", "demo")] == [404, 200]
+
+
+async def test_the_proxies_show_what_the_other_apis_have(demo: Demo) -> None:
+    """Also at v2.0, which ignores a microversion."""
+
+    async def old(method: str, path: str, body=None, status: int = 0):
+        return await demo.call(method, f"/compute/v2/{path}", body, status=status)
+
+    image = (await demo.alice.post("/image/v2/images", json={"name": "own", "a": "1", "b": "2"})).json()["id"]
+    assert [each["id"] for each in (await old("GET", "images/detail?name=own&status=saving"))["images"]] == [image]
+    assert await old("PUT", f"images/{image}/metadata", {"metadata": {"b/c": "3"}}) == {"metadata": {"b/c": "3"}}
+    await old("POST", f"images/{image}/metadata", {"metadata": {"visibility": "public"}}, 400)
+    shown = (await demo.alice.get(f"/image/v2/images/{image}")).json()
+    assert ("a" in shown, shown["b/c"]) == (False, "3")
+
+    group = (await old("POST", "os-security-groups", {"security_group": {"name": " web "}}))["security_group"]
+    rule = {"parent_group_id": group["id"], "ip_protocol": "tcp", "from_port": 22, "to_port": 22}
+    for status in (200, 400):
+        await old("POST", "os-security-group-rules", {"security_group_rule": rule}, status)
+    neutron = (await demo.alice.get(f"/network/v2.0/security-groups/{group['id']}")).json()["security_group"]
+    assert (neutron["name"], [each["port_range_max"] for each in neutron["security_group_rules"]]) == (" web ", [22])
+    path = await demo.server(security_groups=[{"name": " web "}])
+    assert [each["id"] for each in (await demo.call("GET", f"{path}/os-security-groups"))["security_groups"]] == [
+        group["id"]
+    ]
+    await old("DELETE", f"os-security-groups/{group['id']}", status=400)
+    for version, status in (("2.43", "no floating IP"), ("2.44", "ended with")):
+        action = {"addFloatingIp": {"address": "192.0.2.9"}}
+        assert status in str(await demo.call("POST", f"{path}/action", action, status=404, version=version))
