@@ -118,7 +118,7 @@ class Api:
     versions: tuple[Version, Version] | None = None
     quota_status: int = 403
     old_prefix: tuple[str, str] | None = None
-    """An older version's prefix, and the one whose routes it repeats. It has no microversions: each request gets the lowest."""
+    """An older version's prefix, and the one whose routes it repeats. Each request to it gets the lowest microversion."""
 
     @property
     def routes(self) -> list[Route]:

@@ -24,6 +24,7 @@ from scheduler.networks.rules import NewRule
 from scheduler.records.networks import Direction
 from scheduler.service import security_groups as groups
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.ports import ListPorts
 
 _ALL_PORTS: Final = (1, 65535)
 
@@ -71,6 +72,12 @@ async def _find(call: Call, key: str) -> groups.SecurityGroupDetails:
     raise ApiError(404, f"there is no security group {key!r}")
 
 
+def _name(body: Fields) -> str:
+    if not body.text("name").strip():
+        raise body.wrong("name", "must not be empty")
+    return body.text("name")
+
+
 @contextmanager
 def _conflicts() -> Iterator[None]:
     """These routes answer 400 where Neutron answers 409."""
@@ -85,8 +92,10 @@ def _conflicts() -> Iterator[None]:
 @server_routes.get("/servers/{server}/os-security-groups", Rule.READER)
 async def _list_of_server(call: Call) -> Json:
     server = await find_server(call)
+    ports = await call.ask(ListPorts(server.record.project, server.record.id))
+    own = {key for port in ports for key in port.record.group_ids}
     found = await call.ask(groups.ListSecurityGroups(server.record.project, with_servers=False))
-    return {"security_groups": [_view(each) for each in found if each.record.name in server.security_groups]}
+    return {"security_groups": [_view(each) for each in found if each.record.id in own]}
 
 
 @routes.get("/os-security-groups", Rule.READER)
@@ -100,7 +109,7 @@ async def _create(call: Call) -> Json:
     body = (await call.body("security_group")).only("name", "description")
     with _conflicts():
         made = await call.ask(
-            groups.CreateSecurityGroup(body.text("name"), call.project, Notes(body.text("description", "")))
+            groups.CreateSecurityGroup(_name(body), call.project, Notes(body.text("description", "")), any_name=True)
         )
     return {"security_group": _view(await _find(call, made.id))}
 
@@ -114,9 +123,10 @@ async def _show(call: Call) -> Json:
 async def _update(call: Call) -> Json:
     group = (await _find(call, call.path("security_group"))).record
     body = (await call.body("security_group")).only("name", "description")
-    name, description = (body.text(key) if key in body else None for key in ("name", "description"))
+    name = _name(body) if "name" in body else None
+    description = body.text("description") if "description" in body else None
     with _conflicts():
-        await call.ask(groups.UpdateSecurityGroup(group.id, group.project, name, Notes(description)))
+        await call.ask(groups.UpdateSecurityGroup(group.id, group.project, name, Notes(description), any_name=True))
     return await _show(call)
 
 

@@ -152,7 +152,8 @@ async def migration(t: Tour) -> None:
 
     with patch.object(type(hypervisor), "migrate", held):
         await t.call(f"POST {SERVER_PATH}/action os-migrateLive", {"os-migrateLive": {"host": None}}, admin=True)
-        await began.wait()
+        with trio.fail_after(120):
+            await began.wait()
         listed = await t.call("GET /v2.1/os-migrations", admin=True)
         t.ids["migration"] = max(each["id"] for each in listed["migrations"])
         one = f"{SERVER_PATH}/migrations/{{migration}}"
@@ -175,7 +176,7 @@ async def keys_and_groups(t: Tour) -> None:
 
 async def cloud(t: Tour) -> None:
     quotas, aggregate = "/v2.1/os-quota-sets/{project}", "/v2.1/os-aggregates/{aggregate}"
-    await read(t, "/", "/v2.1", "/v2.1/extensions", "/v2.1/extensions/{alias}", "/v2.1/limits")
+    await read(t, "/", "/v2", "/v2.1", "/v2.1/extensions", "/v2.1/extensions/{alias}", "/v2.1/limits")
     await t.call(f"PUT {quotas}", {"quota_set": {"cores": 8}}, admin=True)
     await read(t, quotas, f"{quotas}/defaults", f"{quotas}/detail", "/v2.1/os-availability-zone")
     await t.call(f"DELETE {quotas}", admin=True)

@@ -277,6 +277,7 @@ PARTS = {
 # -------------------------------------------------------------------------------------------------------------- the cloud
 
 VERSION = {"id": "v2.1", "status": "CURRENT", "version": str, "min_version": "2.1", "updated": TIME_Z, "links": LINKS}
+OLD_VERSION = VERSION | {"id": "v2.0", "status": str, "version": "", "min_version": ""}
 EXTENSION = dict.fromkeys(("alias", "name", "description", "namespace"), str) | {"updated": TIME_Z, "links": LINKS}
 HOST_ID = by_version({0: int, 53: UUID})
 CONDITION = {"state": ("up", "down"), "status": ("enabled", "disabled")}
@@ -343,7 +344,8 @@ def quotas(shape, **more) -> Answer:
 
 
 CLOUD = {
-    "GET /": ok({"versions": [VERSION]}),
+    "GET /": ok({"versions": [(VERSION, OLD_VERSION)]}),
+    "GET /v2": ok({"version": OLD_VERSION | {"media-types": [{"base": str, "type": str}]}}),
     "GET /v2.1": ok({"version": VERSION | {"media-types": [{"base": str, "type": str}]}}),
     "GET /v2.1/extensions": ok({"extensions": [EXTENSION]}),
     "GET /v2.1/extensions/{alias}": ok({"extension": EXTENSION}),

@@ -16,8 +16,11 @@ from ringstead.api.core.call import Call
 from ringstead.api.core.fields import Fields
 from scheduler.first_boot.documents import nocloud_files, openstack_files
 from scheduler.first_boot.guest import Guest
+from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.lifecycle.self_service import SelfService
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
+from scheduler.service.networks import CreateNetwork
 from scheduler.service.projects import ClearProject
 from tests.ringstead.api.compute.conftest import SERVERS, Demo, new_server
 
@@ -129,3 +132,24 @@ async def test_the_proxies_show_what_the_other_apis_have(demo: Demo) -> None:
     for version, status in (("2.43", "no floating IP"), ("2.44", "ended with")):
         action = {"addFloatingIp": {"address": "192.0.2.9"}}
         assert status in str(await demo.call("POST", f"{path}/action", action, status=404, version=version))
+
+
+async def test_a_floating_ip_goes_to_a_server_and_back(demo: Demo) -> None:
+    """With the requests of Rancher's driver, which names no microversion."""
+    cloud, network = demo.api.cloud, "/network/v2.0"
+    cloud.controller.self_service = SelfService(router_image="debian")
+    await cloud.do(CreateNetwork("public", "ops", NewNetwork(vlan=9, external=True), NewSubnet("203.0.113.0/24")))
+    public = (await demo.call("GET", f"{network}/networks?name=public"))["networks"][0]["id"]
+    subnet = (await demo.call("GET", f"{network}/subnets?cidr=10.7.0.0/24"))["subnets"][0]["id"]
+    wanted = {"name": "edge", "external_gateway_info": {"network_id": public}}
+    router = (await demo.call("POST", f"{network}/routers", {"router": wanted}))["router"]["id"]
+    await demo.call("PUT", f"{network}/routers/{router}/add_router_interface", {"subnet_id": subnet})
+    path = await demo.server()
+    floating = (await demo.call("POST", f"{COMPUTE}/os-floating-ips", version="2.1"))["floating_ip"]
+    for action, server in (("addFloatingIp", path.rpartition("/")[2]), ("removeFloatingIp", None)):
+        await demo.call("POST", f"{path}/action", {action: {"address": floating["ip"]}}, status=202, version="2.1")
+        [listed] = (await demo.call("GET", f"{COMPUTE}/os-floating-ips", version="2.1"))["floating_ips"]
+        assert (listed["pool"], listed["instance_id"]) == ("public", server)
+    await demo.call(
+        "POST", f"{path}/action", {"removeFloatingIp": {"address": floating["ip"]}}, status=409, version="2.1"
+    )
