@@ -91,7 +91,7 @@ class _ListedOnly(urllib.request.AbstractHTTPHandler):
             made._create_connection = self._connect  # type: ignore[attr-defined]  # TLS still checks the URL's name
             return made
 
-        return self.do_open(connection, request)  # type: ignore[arg-type]
+        return self.do_open(connection, request)
 
     http_request = https_request = urllib.request.AbstractHTTPHandler.do_request_
 
@@ -110,7 +110,7 @@ class _ListedOnly(urllib.request.AbstractHTTPHandler):
 class _Redirects(urllib.request.HTTPRedirectHandler):
     """Follows a redirect without reading its body, which may have no end."""
 
-    def redirect_request(self, request: urllib.request.Request, body: Any, *rest: Any) -> urllib.request.Request | None:  # type: ignore[override]
+    def redirect_request(self, request: urllib.request.Request, body: Any, *rest: Any) -> urllib.request.Request | None:
         body.close()
         return super().redirect_request(request, body, *rest)
 

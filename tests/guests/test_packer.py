@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import select
-import shlex
 import shutil
 import socket
 import socketserver
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import httpx
 import pytest
 
 from ringstead.one_machine.hosts.entering import connect_inside
@@ -29,17 +27,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
 
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("OS_", "SDK_"))}
 ENVIRONMENT["CHECKPOINT_DISABLE"] = "1"
-SET_UP = """
-network create public --external --disable-port-security --provider-network-type flat --provider-physical-network br0
-subnet create public --network public --subnet-range 10.231.0.0/16 --allocation-pool start=10.231.128.1,end=10.231.128.9
-network create lan
-subnet create lan --network lan --subnet-range 10.0.0.0/24
-router create edge --external-gateway public
-router add subnet edge lan
-security group create ssh
-security group rule create ssh --protocol tcp --dst-port 22
-project create friends
-"""
 
 
 def has_plugin() -> bool:
@@ -76,38 +63,67 @@ def way_to_guests(switch: Path) -> Iterator[int]:
             server.shutdown()
 
 
+@contextmanager
+def logged_in(given: dict[str, str]) -> Iterator[httpx.Client]:
+    """A client of the OpenStack APIs with these credentials. It raises on an error."""
+
+    def check(answer: httpx.Response) -> None:
+        assert not answer.is_error, (answer.url, answer.read())
+
+    root, domain = given["OS_AUTH_URL"].partition("/identity")[0], {"id": "default"}
+    user = {"name": given["OS_USERNAME"], "password": given["OS_PASSWORD"], "domain": domain}
+    identity = {"methods": ["password"], "password": {"user": user}}
+    auth = {"identity": identity, "scope": {"project": {"name": given["OS_PROJECT_NAME"], "domain": domain}}}
+    with httpx.Client(base_url=root, timeout=300, trust_env=False, event_hooks={"response": [check]}) as api:
+        api.headers["X-Auth-Token"] = api.post("/identity/v3/auth/tokens", json={"auth": auth}).headers[
+            "X-Subject-Token"
+        ]
+        yield api
+
+
+def add_networks(api: httpx.Client) -> str:
+    """What the manual's template needs; the ID of the network `lan`."""
+
+    def create(noun: str, **fields: object) -> str:
+        return api.post(f"/network/v2.0/{noun.replace('_', '-')}s", json={noun: fields}).json()[noun]["id"]
+
+    outside = {"router:external": True, "provider:network_type": "flat", "provider:physical_network": "br0"}
+    public, lan = (
+        create("network", name="public", port_security_enabled=False, **outside),
+        create("network", name="lan"),
+    )
+    free = [{"start": "10.231.128.1", "end": "10.231.128.9"}]
+    create("subnet", network_id=public, cidr="10.231.0.0/16", ip_version=4, allocation_pools=free, enable_dhcp=False)
+    subnet = create("subnet", network_id=lan, cidr="10.0.0.0/24", ip_version=4)
+    router = create("router", name="edge", external_gateway_info={"network_id": public})
+    api.put(f"/network/v2.0/routers/{router}/add_router_interface", json={"subnet_id": subnet})
+    ssh = {"direction": "ingress", "protocol": "tcp", "port_range_min": 22, "port_range_max": 22}
+    create("security_group_rule", security_group_id=create("security_group", name="ssh"), **ssh)
+    return lan
+
+
 def test_packer_builds_an_image_that_boots(tmp_path: Path) -> None:
     """A server from it has the provisioner's file. The image has its settings, and Packer leaves nothing else."""
     if not has_plugin():
         pytest.skip("Packer with its OpenStack plugin is not installed")
-    with GuestCluster(tmp_path / "data", api=True) as cluster, way_to_guests(cluster.folder.switch) as port:
-
-        def run(*command: str | Path) -> str:
-            done = subprocess.run(
-                command, env=ENVIRONMENT | cluster.credentials, capture_output=True, text=True, check=False
-            )
-            assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-            return done.stdout
-
-        def openstack(line: str) -> str:
-            return run(Path(sys.executable).with_name("openstack"), *shlex.split(line))
-
+    with (
+        GuestCluster(tmp_path / "data", api=True) as cluster,
+        logged_in(cluster.credentials) as api,
+        way_to_guests(cluster.folder.switch) as port,
+    ):
         cluster.add_demo_image()
-        for line in SET_UP.strip().splitlines():
-            openstack(line)
+        friends = api.post("/identity/v3/projects", json={"project": {"name": "friends"}}).json()["project"]["id"]
         (template,) = re.findall(r"```hcl\n(.*?)```", (ROOT / "docs/openstack-images.md").read_text(), re.DOTALL)
-        more = f'ssh_proxy_host = "127.0.0.1"\nssh_proxy_port = {port}\nimage_members = ["friends"]\nssh_username'
+        more = f'ssh_proxy_host = "127.0.0.1"\nssh_proxy_port = {port}\nimage_members = ["{friends}"]\nssh_username'
         (tmp_path / "golden.pkr.hcl").write_text(template.replace("ssh_username", more))
-        lan = openstack("network show lan -f value -c id").strip()
-        print(run("packer", "build", "-color=false", "-var", f"network={lan}", tmp_path / "golden.pkr.hcl"))
+        build = ["packer", "build", "-color=false", "-var", f"network={add_networks(api)}", "golden.pkr.hcl"]
+        subprocess.run(build, cwd=tmp_path, env=ENVIRONMENT | cluster.credentials, check=True)
 
-        image = json.loads(openstack("image show golden -f json"))
-        assert (image["status"], image["tags"], image["properties"]["os_admin_user"]) == ("active", ["packer"], "root")
-        assert "friends pending" in openstack("image member list golden -f value")
-        for kind in ("server", "keypair", "floating ip"):
-            assert openstack(f"{kind} list -f value") == ""
-        project = ("--project", cluster.credentials["OS_PROJECT_NAME"])
-        cluster.run("server", "create", "web", *project, "--flavor", "tiny", "--image", "golden", "--network", "lan")
-        assert (
-            cluster.run("server", "ssh", "web", *project, "--", "cat /etc/built; hostname").stdout == "by Packer\nweb\n"
-        )
+        (image,) = api.get("/image/v2/images?name=golden").json()["images"]
+        assert (image["status"], image["tags"], image["os_admin_user"]) == ("active", ["packer"], "root")
+        assert api.get(f"/image{image['self']}/members/{friends}").json()["status"] == "pending"
+        for path in ("/compute/v2.1/servers", "/compute/v2.1/os-keypairs", "/network/v2.0/floatingips"):
+            assert [*api.get(path).json().values()] == [[]]
+        web = ("web", "--project", cluster.credentials["OS_PROJECT_NAME"])
+        cluster.run("server", "create", *web, "--flavor", "tiny", "--image", "golden", "--network", "lan")
+        assert cluster.run("server", "ssh", *web, "--", "cat /etc/built; hostname").stdout == "by Packer\nweb\n"
