@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
@@ -13,6 +14,7 @@ from urllib.parse import unquote
 import httpx
 import pytest
 import trio
+import trustme
 
 from ringstead.api.image.images import FILE_TYPE
 from scheduler.images.allow_list import AllowList
@@ -28,9 +30,11 @@ pytestmark = pytest.mark.slow
 class Mirror(ThreadingHTTPServer):
     """Serves the disk. By the path's last word it fails, breaks off, waits for `go`, or redirects to its query."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.asked: list[str] = []
         self.go = threading.Event()
 
@@ -56,9 +60,9 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def mirror() -> Iterator[Mirror]:
+def mirror(tls: ssl.SSLContext | None = None) -> Iterator[Mirror]:
     """Until the block ends."""
-    with Mirror() as server:
+    with Mirror(tls) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             yield server
@@ -160,6 +164,26 @@ async def test_the_allow_list_holds_for_redirects_and_addresses(
         await start(alice, image, f"{by_name}/disk")
         shown = await outcome(alice, image)
     assert (shown["status"], "ringstead:problem" in shown) == ("active", False)
+
+
+async def test_https_checks_both_the_address_and_the_certificate(
+    api: ServedApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The certificate must be for the URL's name, although the connection is made to an address."""
+    alice, authority, tls = await api.user(), trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    image = await queue(alice, "mine")
+    authority.issue_cert("localhost").configure_cert(tls)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    with mirror(tls) as server:
+        by_name = f"https://localhost:{server.server_port}"
+        allow(api, by_name, server.url)
+        for url, reason in ((by_name, "has no address that"), (server.url, "certificate")):
+            await start(alice, image, url)
+            assert reason in (await outcome(alice, image))["ringstead:problem"]
+        allow(api, by_name, "127.0.0.1/32")
+        await start(alice, image, by_name)
+        assert (await outcome(alice, image))["status"] == "active"
 
 
 async def test_an_import_whose_controller_is_silent_is_given_up(
