@@ -71,6 +71,7 @@ from proxy.identity.users import (
     check_key_pair,
     check_new_user,
     check_password,
+    check_stamp,
     is_access_key,
     with_description,
     with_keys,
@@ -435,16 +436,22 @@ class Identity:
         record = await self.users.remove(full_name)
         self._forget(full_name, *record.user.access_keys)
 
-    async def set_password(self, full_name: str, password: str) -> User:
-        """Set a password, and so end the user's tokens. Raises UnknownUser, InvalidUser."""
+    async def set_password(self, full_name: str, password: str, *, own_stamp: bytes | None = None) -> User:
+        """Set a password, and so end the user's tokens. Raises UnknownUser, InvalidUser.
+
+        Users who ask for themselves give `own_stamp`; see `check_stamp`.
+        """
         if (await self.users.read(full_name)).profile.domain == LDAP_DOMAIN:
             raise InvalidUser("the LDAP server keeps the passwords of its users")
         salt, hashed = await self.hash_password(password)
         stamp = self.new_stamp()
-        record = await self.users.change(
-            full_name,
-            lambda record: replace(record, user=replace(record.user, stamp=stamp), salt=salt, password_hash=hashed),
-        )
+
+        def change(record: UserRecord) -> UserRecord:
+            if record.user.stamp != stamp:  # else an earlier attempt of this write has arrived
+                check_stamp(record, own_stamp)
+            return replace(record, user=replace(record.user, stamp=stamp), salt=salt, password_hash=hashed)
+
+        record = await self.users.change(full_name, change)
         self._forget(full_name)
         return record.user
 
@@ -458,10 +465,11 @@ class Identity:
         expires_us: int = 0,
         limits: KeyLimits | None = None,
         project: str = "",
+        own_stamp: bytes | None = None,
     ) -> tuple[str, str]:
         """Give a user one more access key, for `project` or their default project; -> the key and its secret.
 
-        Raises UnknownUser, AccessKeyTaken, InvalidUser.
+        `own_stamp` is as in `set_password`. Raises UnknownUser, AccessKeyTaken, InvalidUser.
         """
         owner = await self.users.read(full_name)
         project = project or owner.profile.default_project or owner.user.home
@@ -479,10 +487,12 @@ class Identity:
             raise InvalidUser("the key would have expired already")
         await self.users.claim_key(key, key_holder(owner.user))
         pair = (key, self._encrypt(key, secret))
-        await self.users.change(
-            full_name,
-            lambda record: with_description(with_keys(record, (*without_key(record, key), pair)), described),
-        )
+
+        def add(record: UserRecord) -> UserRecord:
+            check_stamp(record, own_stamp)
+            return with_description(with_keys(record, (*without_key(record, key), pair)), described)
+
+        await self.users.change(full_name, add)
         self._forget(full_name, key)
         return key, secret
 

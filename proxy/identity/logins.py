@@ -153,12 +153,15 @@ class Logins:
         """End a token. Ending the first of a login, or any with `chain`, ends all tokens of that login.
 
         A token without an ID, or one more than a record can list, ends together with all of the user's tokens.
+        This clock may be ahead, so an entry that looks expired is dropped only to make room, and the oldest first.
         """
         now_s, stamp = self._identity.clock(), self._identity.new_stamp()
         token_id = (token.first_id if chain else "") or token.id
 
         def change(record: UserRecord) -> UserRecord:
-            revoked = {key: end_s for key, end_s in record.profile.revoked.items() if end_s > now_s}
+            revoked = dict(record.profile.revoked)
+            if len(revoked) >= REVOKED_MAX and revoked[oldest := min(revoked, key=revoked.__getitem__)] <= now_s:
+                del revoked[oldest]
             if token_id and len(revoked) < REVOKED_MAX:
                 return with_profile(record, revoked=revoked | {token_id: token.expires_s})
             return with_profile(replace(record, user=replace(record.user, stamp=stamp)), revoked={})

@@ -41,6 +41,8 @@ from proxy.identity.users import (
     check_label,
     check_name,
     check_new_user,
+    check_password,
+    check_stamp,
     check_text,
     domain_home,
     with_profile,
@@ -132,11 +134,19 @@ class Members:
     async def update_user(
         self, user_id: str, *, email: str | None = None, password: str | None = None, **changes: Any
     ) -> UserRecord:
-        """Also changes `description`, `default_project` and `enabled`. Disabling and a new password end all tokens."""
+        """Also changes `name`, `description`, `default_project` and `enabled`.
+
+        Disabling and a new password end all tokens. If one value is refused, nothing changes.
+        """
+        name = changes.pop("name", None)
         check_text(email or "", "email")
         await self._check(changes.get("description", ""), changes.get("default_project", ""))
         if password is not None:
             await self.user(user_id)
+            check_password(password)
+        if name is not None:
+            await self.rename_user(user_id, name)
+        if password is not None:
             await self._identity.set_password(user_id, password)
         stamp = self._identity.new_stamp()
 
@@ -160,8 +170,17 @@ class Members:
         await self._identity.remove_user(user_id)
         if record.user.iam is None and has_format_3(self._identity.store.cluster):
             with suppress(IdentityError, Unavailable):  # what is left is bound to this creation of the user
-                await self._identity.change_registry(lambda old: _with_user_name(old, record.user, record.user.name))
+                await self._drop_name(record.user)
                 await Trusts(self._identity).delete_for_trustee(record)
+
+    async def _drop_name(self, deleted: User) -> None:
+        """The entry is read before the user is found absent, so it is not that of a later user with the same ID."""
+        identity, user_id = self._identity, deleted.full_name
+        seen = (await identity.registry(fresh=True)).user_names.get(user_id)
+        if seen is not None and await identity.users.find(user_id) is None:
+            await identity.change_registry(
+                lambda old: _with_user_name(old, deleted, deleted.name) if old.user_names.get(user_id) == seen else old
+            )
 
     async def create_group(self, name: str, description: str = "", domain: str = DEFAULT_DOMAIN) -> Group:
         """Create a group. One in the domain `ldap` has the members of the LDAP group whose DN or `cn` is its name."""
@@ -293,6 +312,7 @@ class Members:
         new = replace(new, salt=salt.hex(), secret_hash=hashed.hex())
 
         def add(record: UserRecord) -> UserRecord:
+            check_stamp(record, user.stamp)
             others = record.profile.credentials
             if any(one.name == name for one in others):
                 raise Conflict(f"there is an application credential {name} already")

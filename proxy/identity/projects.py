@@ -75,8 +75,11 @@ class Projects:
         return (await self._change(add)).project(project.name)
 
     async def update(self, name: str, **changes: Any) -> Project:
-        """Change `description`, `enabled` or `tags`."""
+        """Change `description`, `enabled` or `tags`, and rename it to `new_name`. If one is refused, nothing changes."""
+        new_name = changes.pop("new_name", None)
         _check(replace(await self.get(name), **changes))
+        if new_name is not None:
+            await self.rename(name, new_name)
         return (await self._change(lambda old: _with(old, replace(old.project(name), **changes)))).project(name)
 
     async def set_tag(self, name: str, tag: str, *, present: bool) -> None:

@@ -18,7 +18,17 @@ from proxy.identity.identity import Identity
 from proxy.identity.owned_ids import new_owned_id, owner_of
 from proxy.identity.profiles import Trust
 from proxy.identity.scopes import role_ids
-from proxy.identity.users import Conflict, Forbidden, InvalidUser, NoAccess, NotFound, UserRecord, with_profile
+from proxy.identity.users import (
+    Conflict,
+    Forbidden,
+    InvalidUser,
+    NoAccess,
+    NotFound,
+    User,
+    UserRecord,
+    check_stamp,
+    with_profile,
+)
 
 TRUSTS_MAX: Final = 500
 
@@ -31,7 +41,7 @@ class Trusts:
 
     async def create(
         self,
-        trustor_id: str,
+        trustor: User,
         trustee_id: str,
         project: str,
         roles: Iterable[str],
@@ -40,8 +50,8 @@ class Trusts:
         expires_s: float = 0,
         remaining_uses: int | None = None,
     ) -> Trust:
-        """Delegate the roles with these IDs. Also raises Conflict, Forbidden, InvalidUser."""
-        identity = self._identity
+        """Delegate the roles with these IDs. Also raises BadCredentials, Conflict, Forbidden, InvalidUser."""
+        identity, trustor_id = self._identity, trustor.full_name
         identity.require_format_3("trusts")
         trustee, registry = await identity.users.read(trustee_id), await identity.registry(fresh=True)
         new = Trust(
@@ -62,6 +72,7 @@ class Trusts:
             raise InvalidUser("the trust would have expired already")
 
         def add(record: UserRecord) -> UserRecord:
+            check_stamp(record, trustor.stamp)
             if lacking := set(new.roles).difference(role_ids(record, registry, project)):
                 raise NotFound(f"{trustor_id} does not have the role {registry.role_name(min(lacking))} in {project}")
             if len(record.profile.trusts) >= TRUSTS_MAX:

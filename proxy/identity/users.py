@@ -312,6 +312,16 @@ def with_profile(record: UserRecord, **changes: Any) -> UserRecord:
     return replace(record, user=replace(record.user, admin=admin), stored_profile=stored)
 
 
+def check_stamp(record: UserRecord, stamp: bytes | None) -> None:
+    """Raises BadCredentials if the login that had this stamp has ended; None is no login.
+
+    A request can be slow, or be accepted from a cache. It must leave nothing lasting in the record of a user who has a new
+    password by now, or was created again. So call this inside the conditional write.
+    """
+    if stamp not in (None, record.user.stamp):
+        raise BadCredentials("the login has ended; log in again")
+
+
 def check_key_pair(access_key: str, secret_key: str) -> None:
     """Raises InvalidUser."""
     if not is_access_key(access_key):

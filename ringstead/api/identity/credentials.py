@@ -139,7 +139,8 @@ async def create_key(call: Call) -> Json:
     await require_delegation(call, *await _key_scope(call, record, project))
     if len(record.secret_keys) >= KEYS_MAX:
         raise ApiError(409, f"a user has at most {KEYS_MAX} EC2 credentials; delete unused ones")
-    key, secret = await call.backend.identity.add_access_key(record.user.full_name, project=project)
+    stamp = call.user.stamp if record.user.full_name == call.user.full_name else None
+    key, secret = await call.backend.identity.add_access_key(record.user.full_name, project=project, own_stamp=stamp)
     return {"credential": await _key(call, await _owner(call), key) | {"secret": secret}}
 
 

@@ -93,7 +93,7 @@ async def update_project(call: Call) -> Json:
     if changes.get("enabled") is False:
         _refuse_own(call, old.name)
     if fields.values.get("name") is not None:
-        await projects.rename(old.name, fields.text("name"))
+        changes["new_name"] = fields.text("name")
     return {"project": _project(call, await projects.update(old.name, **changes))}
 
 

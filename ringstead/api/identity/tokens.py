@@ -80,7 +80,7 @@ async def change_password(call: Call) -> None:
     old, new = (fields.text(name, chars_max=LONG_TEXT_CHARS_MAX) for name in ("original_password", "password"))
     login = await call.backend.logins.by_password(call.path("user"), old, client=_client(call), project="")
     call.authenticated = login.record.user  # for the audit log
-    await call.backend.identity.set_password(login.token.user_id, new)
+    await call.backend.identity.set_password(login.token.user_id, new, own_stamp=login.token.stamp)
 
 
 def _client(call: Call) -> str:

@@ -84,7 +84,7 @@ async def create_trust(call: Call) -> Json:
     await require_delegation(call, project, roles)
     await Projects(identity).get(project)
     made = await Trusts(identity).create(
-        call.user.full_name,
+        call.user,
         trustee,
         project,
         roles,

@@ -92,7 +92,7 @@ async def update_user(call: Call) -> Json:
     if changes.get("enabled") is False:
         _refuse_self(call)
     if fields.values.get("name") is not None:
-        await _members(call).rename_user(old.user.full_name, fields.text("name"))
+        changes["name"] = fields.text("name")
     return {"user": await _one_user(call, await _members(call).update_user(old.user.full_name, **changes, **rest))}
 
 

@@ -53,6 +53,10 @@ async def test_revocation_reaches_other_proxies(proxy: Proxy) -> None:
     assert [await works(login) for login in (one, two)] == [False, True]
     await logins.revoke(first.token)
     assert [await works(login) for login in (two, other)] == [False, True]
+    expired = dict.fromkeys(map(str, range(REVOKED_MAX)), 1)
+    await proxy.identity.change_profile("main:ada", lambda record: with_profile(record, revoked=expired))
+    await logins.revoke(one.token)
+    assert [await works(login) for login in (one, other)] == [False, True]
     full = dict.fromkeys(map(str, range(REVOKED_MAX)), first.token.expires_s)
     await proxy.identity.change_profile("main:ada", lambda record: with_profile(record, revoked=full))
     await logins.revoke(one.token)

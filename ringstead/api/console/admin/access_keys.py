@@ -111,6 +111,7 @@ async def create(visit: Visit) -> Done:
         expires_us=int(parse_expiry(expires, visit.backend.clock()) * 1e6) if expires else 0,
         limits=_limits(visit),
         project=project,
+        own_stamp=visit.user.stamp if owner == visit.user.full_name else None,
     )
     return Done(f"Created the access key {access_key}", show=new_key_blocks(visit, access_key, secret))
 

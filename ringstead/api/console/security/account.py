@@ -100,7 +100,7 @@ async def change_password(visit: Visit) -> Done:
     if password != visit.exact("repetition"):
         raise Refused("The two passwords differ.", field="repetition")
     await by_password(visit, visit.user.full_name)
-    changed = await identity.set_password(visit.user.full_name, password)
+    changed = await identity.set_password(visit.user.full_name, password, own_stamp=visit.user.stamp)
     assert visit.session is not None
     visit.session = replace(visit.session, token=identity.issue_token(replace(visit.user, stamp=changed.stamp))[0])
     return Done("Changed the password")

@@ -73,3 +73,17 @@ async def test_a_name_ends_with_its_user(root: Caller) -> None:
     for user in ("demo:alice", "lab:bob"):
         await root(f"DELETE users/{user}")
     assert not (await identity.registry()).user_names
+
+
+async def test_a_refused_change_renames_nothing(root: Caller) -> None:
+    """The other fields are checked before the name changes, and the name before they do."""
+    for path, wrong, status in (
+        ("users/demo:alice", {"default_project_id": "nothing"}, 404),
+        ("users/demo:alice", {"password": ""}, 400),
+        ("users/demo:alice", {"name": "bob", "enabled": False}, 409),
+        ("projects/demo", {"tags": ["a/b"]}, 400),
+        ("projects/demo", {"name": "lab", "enabled": False}, 409),
+    ):
+        before = await root(f"GET {path}")
+        assert await root.status(f"PATCH {path}", **{"name": "other"} | wrong) == status
+        assert await root(f"GET {path}") == before
