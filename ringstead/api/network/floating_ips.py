@@ -86,9 +86,9 @@ async def create_floating_ip(call: Call) -> Json:
 
 @routes.put("/{floatingip}", Rule.MEMBER)
 async def update_floating_ip(call: Call) -> Json:
-    """A null port detaches it."""
+    """A null port detaches it. So does an empty update, which Cluster API's provider sends."""
     item, body = await FLOATING_IPS.change(call, "port_id", "fixed_ip_address")
-    port = given_text(body, "port_id")
+    port = given_text(body, "port_id") if body.values else ""
     await in_turn(call, routers.UpdateFloatingIp(*key_of(item), port, _fixed_address(body), update_notes(call, body)))
     return await FLOATING_IPS.answer(call)
 

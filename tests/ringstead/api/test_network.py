@@ -147,6 +147,8 @@ async def test_a_router_gets_its_cards_in_any_order(api: ServedApi, alice: Neutr
     await alice.update("router", router, 409, external_gateway_info={})
     await alice.send("PUT", f"routers/{router}/remove_router_interface", 409, {"subnet_id": subnet})
 
+    assert (await alice.update("floatingip", floating["id"], description="kept"))["port_id"] == port
+    assert (await alice.update("floatingip", floating["id"]))["port_id"] is None  # as Cluster API detaches it
     await alice.send("DELETE", f"floatingips/{floating['id']}", 204)
     assert (await alice.update("router", router, external_gateway_info=None))["external_gateway_info"] is None
     await alice.send("DELETE", f"routers/{router}", 409)
