@@ -46,6 +46,7 @@ from scheduler.records.types import (
     VolumeRecord,
 )
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.tasks import WaitForTask
 from scheduler.service.volumes import (
     CreateVolume,
     DeleteVolume,
@@ -53,9 +54,11 @@ from scheduler.service.volumes import (
     SetVolume,
     ShowVolume,
     VolumeDetails,
+    VolumeWork,
     image_metadata,
 )
 
+HOLD_S_MAX: Final = 10.0
 _STATUS_OF_TASK: Final = {
     "attach": "attaching",
     "detach": "detaching",
@@ -199,7 +202,15 @@ async def _create(call: Call) -> Json:
     )
     # Cinder answers 404 for its own kinds of source, and 400 for an image or a server.
     with wrong_state_is_400(), nullcontext() if snapshot or source or backup else references():
-        return {"volume": _view(call, (await call.ask(wanted)).volume)}
+        work = await call.ask(wanted)
+    if not image:
+        await _hold_answer(call, work)
+    return {"volume": _view(call, work.volume)}
+
+
+async def _hold_answer(call: Call, work: VolumeWork) -> None:
+    """Let short work end first. The CSI driver reports a volume as created or deleted as soon as it has the 202."""
+    await call.ask(WaitForTask(work.task_id, HOLD_S_MAX, work.volume.record.project))
 
 
 async def type_name(call: Call, wanted: str) -> str:
@@ -218,7 +229,8 @@ async def delete_volume(call: Call) -> None:
     """`force` changes nothing: a volume in any state can be deleted, unless it is attached or reserved."""
     volume = (await find_volume(call)).record
     with wrong_state_is_400():
-        await call.ask(DeleteVolume(volume.id, volume.project, with_snapshots=call.query.flag("cascade", False)))
+        work = await call.ask(DeleteVolume(volume.id, volume.project, with_snapshots=call.query.flag("cascade", False)))
+    await _hold_answer(call, work)
 
 
 async def _metadata(call: Call) -> Mapping[str, str]:

@@ -161,3 +161,14 @@ async def test_a_type_is_any_storage_until_it_names_a_tag(cinder):
     await cinder("POST", "/volumes", wanted, 409)
     assert (await cinder("GET", path))["description"] == "NVMe"
     await root("DELETE", path, status=400)
+
+
+async def test_a_client_that_does_not_poll_can_use_what_it_has_created(cinder):
+    """The CSI driver grows and clones a volume right after its creation, and expects a deleted one to be gone."""
+    client, volumes = cinder.client, "/volume/v3/volumes"
+    made = (await client.post(volumes, json={"volume": {"size": 1}})).json()["volume"]
+    assert made["status"] == "creating"
+    assert (await client.get(f"{volumes}/{made['id']}")).json()["volume"]["status"] == "available"
+    clone = (await client.post(volumes, json={"volume": {"source_volid": made["id"]}})).json()["volume"]
+    await client.delete(f"{volumes}/{made['id']}")
+    assert [each["id"] for each in (await client.get(volumes)).json()["volumes"]] == [clone["id"]]
