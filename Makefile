@@ -31,6 +31,7 @@ help:
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
 	@echo "make interop         Tempest's OpenStack Powered lists, on simulated pools and on libvirt hosts; for root"
+	@echo "make kubernetes      Cluster API, the cloud provider and Cinder CSI against real guests; for root, needs Go"
 	@echo "make long            client and fault tests and crash points at full size"
 	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
@@ -115,6 +116,16 @@ build/debian/.complete:
 	command -v debootstrap >/dev/null || apt-get install -y -qq --no-install-recommends debootstrap
 	sh tests/scheduler/first_boot/debootstrap.sh $(@D)
 
+# More than a thousand packages, so they are compiled without optimization.
+build/kubernetes-clients/providers: $(wildcard tests/clients/kubernetes/go.* tests/clients/kubernetes/*/*.go)
+	cd tests/clients/kubernetes && \
+		CGO_ENABLED=0 go build -gcflags="all=-N -l -dwarf=false" -ldflags=-s -o $(CURDIR)/$(@D)/ ./...
+	@touch $@
+
+.PHONY: kubernetes
+kubernetes: $(DEV_STAMP) libvirt build/demo.qcow2 build/kubernetes-clients/providers
+	RINGSTEAD_LIBVIRT_TESTS=all .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_kubernetes.py $(ARGS)
+
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
@@ -152,7 +163,8 @@ ceph:
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
 long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
-		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed
+		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
+		build/kubernetes-clients/providers
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \
