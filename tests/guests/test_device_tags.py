@@ -13,7 +13,8 @@ from scheduler.first_boot import keys
 from scheduler.images.prepare import prepare
 from scheduler.service import changes, images
 from scheduler.service.consoles import ShowConsoleLog
-from scheduler.service.hosts import DisableHost
+from scheduler.service.hosts import DisableHost, EnableHost
+from scheduler.service.servers import MigrateServer
 from scheduler.service.shelving import OffloadServer, UnshelveServer
 from tests.ringstead.api.support import served_api
 from tests.scheduler.libvirt.test_cloud import VERSION, bridge_network, create, libvirt_cloud
@@ -77,4 +78,7 @@ async def test_a_guest_finds_what_its_drive_names(hosts: TestHosts, tmp_path: Pa
         await cloud.do(UnshelveServer("web", "demo"))
         await check_guest()
         assert ((await cloud.server("web")).host != first.host, await ssh("cat file")) == (True, "kept")
+        await cloud.ask(EnableHost(first.host))
+        await cloud.do(MigrateServer("web", "demo", first.host))
+        assert await ssh("cat /sys/class/dmi/id/product_serial") == server_id
         assert await cloud.differences() == []
