@@ -191,12 +191,14 @@ def image_metadata_of(image: ImageRecord | None) -> dict[str, str]:
     file = image.as_uploaded
     return {
         **image.properties,
+        **({"hw_firmware_type": "uefi"} if image.firmware in (Firmware.UEFI, Firmware.SECURE_BOOT) else {}),
+        **({"os_secure_boot": "required"} if image.firmware is Firmware.SECURE_BOOT else {}),
         "image_id": image.id,
         "image_name": displayed(image),
         "checksum": file.checksum,
         "container_format": "bare",
         "disk_format": file.format,
-        "min_disk": str(-(-image.min_disk_bytes >> 30) if image.min_disk_bytes else 0),
+        "min_disk": str(-(-image.min_disk_bytes >> 30)),
         "min_ram": str(image.min_ram_mib),
         "size": str(file.size_bytes),
     }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import ClassVar, Final
 
@@ -13,7 +14,7 @@ from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.task_data import VolumeUploadData
 from scheduler.lifecycle.volume_operations import idle_volume, image_metadata_of
 from scheduler.records import store
-from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility, VolumeRecord, VolumeState
+from scheduler.records.types import Firmware, ImageRecord, ImageState, Sharing, Visibility, VolumeRecord, VolumeState
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.images import ImageWork
 from scheduler.service.project_images import IMAGES_MAX
@@ -30,6 +31,12 @@ _NOT_INHERITED: Final = frozenset(
 """These keys of a volume's image metadata are fields of an image, and not its properties."""
 
 
+def _firmware(properties: Mapping[str, str]) -> Firmware:
+    if properties.get("os_secure_boot") == "required":
+        return Firmware.SECURE_BOOT
+    return Firmware.UEFI if properties.get("hw_firmware_type") == "uefi" else Firmware.DEFAULT
+
+
 @dataclass(frozen=True)
 class UploadVolume(InProject[ImageWork]):
     """Save the volume as the project's image `new_name`, which need not be unique. `force` allows an attached one."""
@@ -40,6 +47,7 @@ class UploadVolume(InProject[ImageWork]):
     force: bool = False
     visibility: Visibility = Visibility.PRIVATE
     protected: bool = False
+    sharing: Sharing = Sharing.NONE
 
     async def perform(self, context: Context) -> ImageWork:
         if self.visibility is Visibility.PUBLIC:
@@ -84,7 +92,6 @@ class UploadVolume(InProject[ImageWork]):
         properties = {key: value for key, value in volume.image_metadata.items() if key not in _NOT_INHERITED}
         check_labels(properties)
         origin = store.find(desk.connection, ImageRecord, volume.image_id)
-        is_uefi = properties.get("hw_firmware_type") == "uefi"
         return replace(
             _BLANK,
             id=image_id,
@@ -94,9 +101,10 @@ class UploadVolume(InProject[ImageWork]):
             upload_format=self.format,
             upload_object=shown,
             created_s=desk.now_s,
-            firmware=origin.firmware if origin else Firmware.UEFI if is_uefi else Firmware.DEFAULT,
+            firmware=origin.firmware if origin else _firmware(properties),
             project=self.project,
             visibility=self.visibility,
+            sharing=self.sharing,
             protected=self.protected,
             properties=properties,
             **names_for(desk.connection, ImageRecord, image_id, self.new_name, project=self.project),

@@ -17,7 +17,7 @@ from ringstead.api.volume.storage import DEFAULT_TYPE
 from ringstead.api.volume.volumes import delete_volume, find_volume, type_name
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
-from scheduler.records.types import Visibility, VolumeRecord
+from scheduler.records.types import Sharing, Visibility, VolumeRecord
 from scheduler.service.volume_images import UploadVolume
 from scheduler.service.volumes import (
     ExtendVolume,
@@ -88,10 +88,12 @@ async def _unset_image_metadata(call: Call, volume: VolumeRecord, body: Fields) 
 async def _upload(call: Call, volume: VolumeRecord, body: Fields) -> Json:
     body.only("image_name", "force", "disk_format", "visibility", "protected", container_format="bare")
     require_version(call, body, (3, 1), "visibility", "protected")
-    visibility = Visibility(body.choice("visibility", tuple(each.value for each in Visibility), "private"))
+    seen_by = body.choice("visibility", ("private", "shared", "community", "public"), "private")
+    visibility = Visibility.PUBLIC if seen_by == "public" else Visibility.PRIVATE
+    sharing = Sharing(seen_by) if seen_by in ("shared", "community") else Sharing.NONE
     name, disk_format = body.text("image_name"), body.text("disk_format", "raw")
     force, protected = body.flag("force", False), body.flag("protected", False)
-    wanted = UploadVolume(volume.id, volume.project, name, disk_format, force, visibility, protected)
+    wanted = UploadVolume(volume.id, volume.project, name, disk_format, force, visibility, protected, sharing)
     image = (await call.ask(wanted)).image
     answer = {
         "id": volume.id,
@@ -105,7 +107,7 @@ async def _upload(call: Call, volume: VolumeRecord, body: Fields) -> Json:
         "container_format": "bare",
         "disk_format": image.upload_format,
     }
-    return {"os-volume_upload_image": answer | since(call, 1, visibility=visibility.value, protected=protected)}
+    return {"os-volume_upload_image": answer | since(call, 1, visibility=seen_by, protected=protected)}
 
 
 async def _revert(call: Call, volume: VolumeRecord, body: Fields) -> None:

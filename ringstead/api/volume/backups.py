@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ringstead.api.core.call import Call, Json, time_us
-from ringstead.api.core.cloud import gibibytes, listed_project, searched_project, wanted_zone, zone_label
+from ringstead.api.core.cloud import ask_when_idle, gibibytes, listed_project, searched_project, wanted_zone, zone_label
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import (
@@ -123,9 +123,11 @@ async def _update(call: Call) -> Json:
 
 @routes.delete("/{backup}", Rule.MEMBER, 202)
 async def _delete(call: Call) -> None:
-    backup = (await _find(call)).record
-    with wrong_state_is_400():
-        await call.ask(DeleteBackup(backup.id, backup.project))
+    backup = await _find(call)
+    if backup.is_restoring or backup.record.state is BackupState.CREATING:
+        raise ApiError(400, "the backup is being created or restored; wait until that is done")
+    with wrong_state_is_400():  # a backup is available a moment before its task ends
+        await ask_when_idle(call, DeleteBackup(backup.record.id, backup.record.project))
 
 
 @routes.post("/{backup}/action", Rule.ADMIN, 202)

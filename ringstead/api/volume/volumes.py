@@ -16,6 +16,7 @@ from ringstead.api.core.call import Call, Json, json_response, time_us
 from ringstead.api.core.cloud import (
     GIB,
     add_metadata_routes,
+    ask_when_idle,
     gibibytes,
     listed_project,
     references,
@@ -202,7 +203,7 @@ async def _create(call: Call) -> Json:
     )
     # Cinder answers 404 for its own kinds of source, and 400 for an image or a server.
     with wrong_state_is_400(), nullcontext() if snapshot or source or backup else references():
-        work = await call.ask(wanted)
+        work = await ask_when_idle(call, wanted)
     if not image:
         await _hold_answer(call, work)
     return {"volume": _view(call, work.volume)}

@@ -50,7 +50,7 @@ for _command in storage.COMMANDS:
 @click.option("--type", "volume_type", metavar="TYPE", help="A volume type, or a tag that its SR must have.")
 @storage_option
 @click.option("--image", metavar="NAME", help="With the content of an image.")
-@click.option("--source", metavar="VOLUME", help="A copy of this volume, which is detached; in its pool.")
+@click.option("--source", metavar="VOLUME", help="A copy of this volume, in its pool.")
 @owner_option
 @wait_option
 @cloud_command

@@ -18,8 +18,10 @@ from scheduler.lifecycle.backups.operations import snapshot_id
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import TASKS
-from scheduler.records.types import Firmware, ServerRecord, VolumeRecord
+from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.service import backups, images, servers, volumes
+from scheduler.service.volume_backups import BackUpVolume
+from scheduler.service.volume_images import UploadVolume
 from tests.scheduler.libvirt.idle import MIB, domains_of, until, write_through_qemu
 from tests.scheduler.site import Site, running_site
 from tests.support.exports import exported
@@ -219,3 +221,26 @@ async def test_a_guest_is_frozen_for_its_backup_and_boots_in_the_test(
 def root_offset(disk: bytes) -> int:
     """Where its ext4 file system begins."""
     return next(at for at in range(0, len(disk), MIB) if disk[at + 1080 : at + 1082] == b"\x53\xef")
+
+
+async def test_an_attached_volume_is_grown_and_copied_and_then_reverted(site: Site, hosts: TestHosts) -> None:
+    """A clone and an image have the present content; the snapshot's backup and the reverted volume have the earlier one."""
+    await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, zone="z3"))
+    await site.server("web", image="idle", zone="z3", volumes=["data"])
+    write(site, hosts, "web", 1, 3, 1)
+    await site.do(volumes.SnapshotVolume("data", "demo", "kept"))
+    kept = site.records(SnapshotRecord)[0].id
+    await site.do(volumes.ExtendVolume("data", "demo", 16 * MIB))
+    write(site, hosts, "web", 1, 12, 2)
+    await site.do(volumes.CreateVolume("clone", "demo", source="data"))
+    await site.do(UploadVolume("data", "demo", "saved", "qcow2", force=True))
+    await site.do(volumes.CreateVolume("from-image", "demo", image="saved", zone="z3"))
+    backup = await site.ask(BackUpVolume("data", "demo", snapshot=kept))
+    await site.settle()
+    await site.do(volumes.CreateVolume("from-backup", "demo", 32 * MIB, backup=backup.record.id, zone="z3"))
+    await site.do(servers.DeleteServer("web", "demo"))
+    await site.do(volumes.RevertVolume("data", "demo", kept))
+    await site.do(volumes.CreateVolume("from-snapshot", "demo", snapshot=kept))
+    await site.do(volumes.DeleteVolumeSnapshot("data", "demo", kept))
+    assert [await holds(site, name) for name in ("clone", "from-image")] == [{3: 1, 12: 2}] * 2
+    assert [await holds(site, name) for name in ("data", "from-backup", "from-snapshot")] == [{3: 1}] * 3
