@@ -16,6 +16,7 @@ from ringstead.api.app import make_app
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.rights import may
 from ringstead.api.core.server import Server
+from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from tests.scheduler.served import ServedCloud, served_cloud
 from tests.support.small_cluster import small_cluster
@@ -52,6 +53,8 @@ async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served
     async with AsyncExitStack() as stack:
         small = await stack.enter_async_context(small_cluster(3))
         cloud = await stack.enter_async_context(make_cloud(folder, may)) if with_cloud else None
+        if cloud is not None and cloud.controller.tools.backups is None:
+            object.__setattr__(cloud.controller.tools, "backups", StoreBackups(small.store))
         sockets = open_listeners("127.0.0.1", 0)
         port = sockets[0].getsockname()[1]
         backend = Backend(

@@ -6,7 +6,7 @@ import pytest
 
 from scheduler.records.types import TaskState
 from scheduler.service.volumes import AttachVolume, CreateVolume
-from tests.ringstead.api.answers.volume import serve
+from tests.ringstead.api.support import served_api
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +34,7 @@ class Cinder:
 
 @pytest.fixture
 async def cinder(tmp_path):
-    async with serve(tmp_path) as api:
+    async with served_api(tmp_path) as api:
         yield Cinder(api, await api.user())
 
 

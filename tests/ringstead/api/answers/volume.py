@@ -1,14 +1,11 @@
 """Block Storage, after Cinder's api-ref for v3 and its history of microversions."""
 
-from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from ringstead.api.volume.api import API
-from ringstead.services.controller.backup_store import StoreBackups
 from scheduler.service.volumes import AttachVolume, CreateVolume, RevertVolume
 from tests.ringstead.api.answers.shapes import TIME_US, URL, UUID, by_version, for_admins, optional, since
 from tests.ringstead.api.answers.tour import Answer, Reference, Tour
-from tests.ringstead.api.support import served_api
 
 TEXT, TIME, ID, MAP = str | None, (TIME_US, None), (UUID, None), {str: str}
 LINKS = [{"rel": ("self", "bookmark"), "href": URL}]
@@ -329,12 +326,4 @@ async def tour(t: Tour) -> None:
             await t.call(route, admin=True)
 
 
-@asynccontextmanager
-async def serve(folder):
-    """With the object store as the place for backups."""
-    async with served_api(folder) as api:
-        object.__setattr__(api.cloud.controller.tools, "backups", StoreBackups(api.backend.store))
-        yield api
-
-
-REFERENCE = Reference(API, ANSWERS, tour, ERROR, lambda path: path.replace("/{scope}", ""), serve)
+REFERENCE = Reference(API, ANSWERS, tour, ERROR, lambda path: path.replace("/{scope}", ""))
