@@ -16,8 +16,6 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.backups.notes import restorable
-from scheduler.lifecycle.backups.operations import queue_of
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.image_catalog import check_minimums
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
@@ -45,6 +43,7 @@ from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
 from scheduler.records import store
+from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.deleted_images import DeletedImageRecord
 from scheduler.records.tables import VOLUMES
 from scheduler.records.templates import Template, data_images
@@ -104,17 +103,17 @@ def create_volume(
     id_: str = "",
     snapshot: str = "",
     notes: Notes | None = None,
-    backup: str = "",
+    saved: BackupNotesRecord | None = None,
     with_others: bool = False,
 ) -> tuple[VolumeRecord, TaskRecord]:
     """A volume; `near` names a server whose host must reach it, `storage` is `local`, `shared` or empty, `id_` the id
     that it is to have. `copied` names the volume that it is to be a copy of, in whose pool the copy will be;
-    `snapshot` is the id of a snapshot to copy instead, and `backup` names a volume's backup. A name in `notes` replaces
+    `snapshot` is the id of a snapshot to copy instead, and `saved` is a backup to restore. A name in `notes` replaces
     `name`. `with_others` prefers the zone of the project's oldest volume, if nothing else says where it goes."""
     check_name("project", project)
     if sum(map(bool, (image, copied, snapshot))) > 1:
         raise RequestError("a volume has the content of an image or of another volume, not of both")
-    if backup and (image or copied or snapshot):
+    if saved and (image or copied or snapshot):
         raise RequestError("a volume that is restored from a backup has no other source")
     source, parent = None, None
     original: VolumeRecord | SnapshotRecord | None = None
@@ -138,7 +137,6 @@ def create_volume(
             raise RequestError(
                 f"image {source.name} holds a disk of {source.disk_bytes} bytes; {size_bytes} are too few"
             )
-    saved = restorable(desk.connection, backup, project, size_bytes) if backup else None
     size_bytes = check_disk_bytes(size_bytes or (saved.size_bytes if saved else 0))
     origin = parent or saved
     host = references.owned(desk.connection, ServerRecord, near, project).host_id if near else ""
@@ -367,8 +365,8 @@ def delete_snapshot(
         if snapshot in (known.name, known.id):
             if store.count_of(desk.connection, VolumeRecord, source_snapshot_id=known.id, state=VolumeState.CREATING):
                 raise InUse(f"snapshot {known.name} is being copied to a new volume; wait until that is done")
-            queued = store.all_of(desk.connection, TaskRecord, subject=queue_of(volume.id), state=TaskState.OPEN)
-            if any(Uses.of(task.data).snapshot == known.id for task in queued):
+            running = store.all_of(desk.connection, TaskRecord, project=volume.project, state=TaskState.OPEN)
+            if any(task.kind == "snapshot-backup" and Uses.of(task.data).snapshot == known.id for task in running):
                 raise InUse(f"snapshot {known.name} is being backed up; wait until that is done")
             return volume, desk.submit("snapshot-delete", volume.id, volume.project, **SnapshotData(snapshot=known.id))
     raise store.NoSuchRecord(f"volume {volume.name} has no snapshot {snapshot!r}")

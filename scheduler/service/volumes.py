@@ -14,6 +14,7 @@ from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations, tasks, volume_operations
+from scheduler.lifecycle.backups.notes import restorable
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
 from scheduler.lifecycle.task_data import VolumeRevertData
@@ -130,6 +131,9 @@ class CreateVolume(InProject[VolumeWork]):
             known = references.repeated(transaction.connection, VolumeRecord, chosen, self.project, pools)
             if known is not None and (begun := operations.first_task(transaction, known.id)):
                 return known, begun
+            saved = (
+                restorable(transaction.connection, self.backup, self.project, self.size_bytes) if self.backup else None
+            )
             return volume_operations.create_volume(
                 transaction,
                 self.name,
@@ -144,7 +148,7 @@ class CreateVolume(InProject[VolumeWork]):
                 id_=self.id,
                 snapshot=self.snapshot,
                 notes=self.notes,
-                backup=self.backup,
+                saved=saved,
                 with_others=self.with_others,
             )
 
