@@ -47,20 +47,18 @@ async def user_data_of(call: Call, server: ServerRecord) -> str | None:
     return base64.b64encode(await call.ask(ShowUserData(server.id, server.project))).decode() or None
 
 
+def _host_status(state: str, *, is_down: bool) -> str:
+    """Nova says DOWN only of a host that was forced down."""
+    if is_down:
+        return "DOWN" if state == "fenced" else "UNKNOWN"
+    return "UP" if state == "up" else "MAINTENANCE"
+
+
 async def _with_host_status(call: Call, views: list[Json]) -> list[Json]:
     """For administrators, from 2.16 on. It changes without the server, so it is no part of the views that are kept."""
     if not call.admin or not at_least(call, 16):
         return views
-    status = {
-        host.name: "DOWN"
-        if host.state == "fenced"
-        else "UNKNOWN"
-        if host.is_down
-        else "UP"
-        if host.state == "up"
-        else "MAINTENANCE"
-        for host in await call.ask(ListHostStates())
-    }
+    status = {host.name: _host_status(host.state, is_down=host.is_down) for host in await call.ask(ListHostStates())}
     return [view | {"host_status": status.get(view["OS-EXT-SRV-ATTR:host"], "")} for view in views]
 
 

@@ -6,7 +6,10 @@ import trio
 
 from ringstead.api.compute.api import API
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.lifecycle.tools import LostLease
+from scheduler.records import store
 from scheduler.records.networks import Protection
+from scheduler.records.types import TaskRecord
 from scheduler.service.images import CreateFlavor
 from scheduler.service.networks import CreateNetwork
 from scheduler.service.volumes import CreateVolume
@@ -144,10 +147,13 @@ async def migration(t: Tour) -> None:
     """The pool is held at the start of the move, which is then aborted or let go."""
     hypervisor = t.api.cloud.controller.tools.pools.hypervisor("p1")
     began, go_on, migrate = trio.Event(), trio.Event(), type(hypervisor).migrate
+    one = f"{SERVER_PATH}/migrations/{{migration}}"
 
     async def held(*arguments, **more):
         began.set()
         await go_on.wait()
+        if t.has(f"DELETE {one}"):
+            raise LostLease("the move was aborted")
         return await migrate(*arguments, **more)
 
     with patch.object(type(hypervisor), "migrate", held):
@@ -156,11 +162,14 @@ async def migration(t: Tour) -> None:
             await began.wait()
         listed = await t.call("GET /v2.1/os-migrations", admin=True)
         t.ids["migration"] = max(each["id"] for each in listed["migrations"])
-        one = f"{SERVER_PATH}/migrations/{{migration}}"
         await read(t, f"{SERVER_PATH}/migrations", one, admin=True)
         await t.call(f"POST {one}/action", {"force_complete": None}, admin=True)
         await t.call(f"DELETE {one}", admin=True)
         go_on.set()
+        if t.has(f"DELETE {one}"):  # the way back begins when the lease ends, which is ten minutes here
+            await t.api.cloud.controller.request(
+                lambda desk: store.change(desk.connection, TaskRecord, t.ids["migration"], lease_until_s=0.0)
+            )
         await t.settle()
 
 
