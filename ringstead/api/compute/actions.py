@@ -110,7 +110,7 @@ async def _migrate(call: Call, server: ServerRecord, body: Fields) -> None:
 
 async def _create_image(call: Call, server: ServerRecord, body: Fields) -> Response:
     name, properties = body.only("name", "metadata").text("name"), body.text_map("metadata")
-    properties |= {"image_type": "snapshot", "instance_uuid": server.id}
+    properties = {"image_type": "snapshot", **properties, "instance_uuid": server.id}
     image = (await call.ask(CaptureImage(name, server.project, server.id, "vhd", properties=properties))).image
     if at_least(call, 45):
         return json_response({"image_id": image.id}, 202)
