@@ -13,7 +13,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
 import orjson
@@ -223,7 +223,7 @@ def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
     row, cards, groups, reported, volumes, tasks, traits = rows
     *_, own_zone, region, zone, host, flavor_id, key_pairs, hostname = row
     _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
-    allocated = _allocated(cards)
+    allocated = _allocated(tuple(cards))
     macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}
     others = [ServerAddress(names.get(mac, net), mac, address) for net, mac, address in reported if mac not in macs]
     return ServerSummary(
@@ -243,7 +243,8 @@ def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
     )
 
 
-def _allocated(cards: Sequence[Row]) -> list[ServerAddress]:
+@lru_cache(1 << 14)
+def _allocated(cards: tuple[Row, ...]) -> tuple[ServerAddress, ...]:
     """By card: IPv4, IPv6, floating."""
     found = {
         (position, is_floating, ":" in address, network, mac, address)
@@ -251,4 +252,4 @@ def _allocated(cards: Sequence[Row]) -> list[ServerAddress]:
         for address, is_floating in ((fixed, False), (floating, True))
         if address
     }
-    return [ServerAddress(network, mac, address, floating) for _, floating, _, network, mac, address in sorted(found)]
+    return tuple(ServerAddress(net, mac, address, floating) for _, floating, _, net, mac, address in sorted(found))

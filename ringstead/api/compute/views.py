@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -78,6 +79,10 @@ WORK: Final = {
     PowerAction.SUSPEND.name: Work("suspend", "suspending"),
     PowerAction.RESUME.name: Work("resume", "resuming"),
 }
+_REMEMBERED_MAX: Final = 1 << 14
+"""Of each kind of value that is slow to make and stays the same when its server changes."""
+_hostname_for: Final = lru_cache(_REMEMBERED_MAX)(hostname_for)
+_NO_WORK: Final = Work("")
 _rendered: Final[WeakKeyDictionary[ServerSummary, dict[object, Json]]] = WeakKeyDictionary()
 
 
@@ -89,7 +94,11 @@ def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
         if form not in forms:
             if len(forms) >= FORMS_MAX:
                 del forms[next(iter(forms))]
-            forms[form] = _view(call, server) | _state(server) | (_for_admins(call, server) if form[1] else {})
+            view = _view(call, server)
+            view |= _state(server)
+            if form[1]:
+                view |= _for_admins(call, server)
+            forms[form] = view
         views.append(forms[form])
     return views
 
@@ -112,19 +121,20 @@ def changed_server_view(call: Call, server: ServerSummary) -> Json:
 def _view(call: Call, server: ServerSummary) -> Json:
     record = server.record
     host_id = "" if record.is_offloaded else record.host_id
-    return {
+    created, launched = _creation_times(record.created_s)
+    view: Json = {
         "id": record.id,
         "name": displayed(record),
         "tenant_id": record.project,
         "user_id": record.creator,
         "metadata": record.metadata,
-        "hostId": host_id and hashlib.sha224((record.project + host_id).encode()).hexdigest(),
+        "hostId": host_id and _host_id(record.project, host_id),
         "image": reference(call, "images", record.image_id) if record.image_id else "",
         "flavor": _flavor(record)
         if at_least(call, 47)
         else reference(call, "flavors", server.flavor_id or record.flavor),
-        "created": time_z(record.created_s),
-        "updated": time_z(record.updated_s or record.created_s),
+        "created": created,
+        "updated": time_z(record.updated_s) if record.updated_s else created,
         "addresses": addresses_view(server),
         "accessIPv4": record.access_ipv4,
         "accessIPv6": record.access_ipv6,
@@ -134,21 +144,38 @@ def _view(call: Call, server: ServerSummary) -> Json:
         "security_groups": [{"name": name} for name in server.security_groups],
         "OS-DCF:diskConfig": "AUTO" if record.auto_disk_config else "MANUAL",
         "OS-EXT-AZ:availability_zone": zone_label(server.zone),
-        "OS-SRV-USG:launched_at": time_us(record.created_s) if record.vm_uuid else None,
+        "OS-SRV-USG:launched_at": launched if record.vm_uuid else None,
         "OS-SRV-USG:terminated_at": None,
         "os-extended-volumes:volumes_attached": [
             {"id": key} | since(call, 3, delete_on_termination=deleted) for key, deleted in server.volumes.items()
         ],
-        **since(call, 9, locked=bool(record.locked_by)),
-        **since(call, 19, description=record.description or None),
-        **since(call, 26, tags=record.tags),
-        **since(call, 63, trusted_image_certificates=None),
-        **since(call, 73, locked_reason=record.locked_reason or None),
     }
+    minor = call.version[1]
+    if minor >= 9:
+        view["locked"] = bool(record.locked_by)
+    if minor >= 19:
+        view["description"] = record.description or None
+    if minor >= 26:
+        view["tags"] = record.tags
+    if minor >= 63:
+        view["trusted_image_certificates"] = None
+    if minor >= 73:
+        view["locked_reason"] = record.locked_reason or None
+    return view
+
+
+@lru_cache(_REMEMBERED_MAX)
+def _creation_times(created_s: float) -> tuple[str, str]:
+    return time_z(created_s), time_us(created_s)
+
+
+@lru_cache(_REMEMBERED_MAX)
+def _host_id(project: str, host_id: str) -> str:
+    return hashlib.sha224((project + host_id).encode()).hexdigest()
 
 
 def _state(server: ServerSummary) -> Json:
-    record, work = server.record, WORK.get(server.work) or Work(server.work)
+    record, work = server.record, WORK.get(server.work, _NO_WORK)
     status, vm_state, power_state = _STATES[record.state]
     if record.state in (ServerState.ACTIVE, ServerState.STOPPED):
         if record.rescue_image and server.work != "rescue":
@@ -174,18 +201,22 @@ def _state(server: ServerSummary) -> Json:
 
 def _for_admins(call: Call, server: ServerSummary) -> Json:
     record, host = server.record, server.host or None
-    found: Json = {"host": host, "hypervisor_hostname": host, "instance_name": record.name}
+    found: Json = {
+        "OS-EXT-SRV-ATTR:host": host,
+        "OS-EXT-SRV-ATTR:hypervisor_hostname": host,
+        "OS-EXT-SRV-ATTR:instance_name": record.name,
+    }
     if at_least(call, 3):
         found |= {
-            "hostname": server.hostname or hostname_for(record.name),
-            "root_device_name": server.traits.root_device,
-            "kernel_id": "",
-            "ramdisk_id": "",
-            "launch_index": record.launch_index,
-            "reservation_id": record.reservation_id or None,
-            "user_data": None,  # it often holds secrets, so only the answer for one server has it
+            "OS-EXT-SRV-ATTR:hostname": server.hostname or _hostname_for(record.name),
+            "OS-EXT-SRV-ATTR:root_device_name": server.traits.root_device,
+            "OS-EXT-SRV-ATTR:kernel_id": "",
+            "OS-EXT-SRV-ATTR:ramdisk_id": "",
+            "OS-EXT-SRV-ATTR:launch_index": record.launch_index,
+            "OS-EXT-SRV-ATTR:reservation_id": record.reservation_id or None,
+            "OS-EXT-SRV-ATTR:user_data": None,  # it often holds secrets, so only the answer for one server has it
         }
-    return {f"OS-EXT-SRV-ATTR:{name}": value for name, value in found.items()}
+    return found
 
 
 def _flavor(record: ServerRecord) -> Json:
@@ -197,7 +228,7 @@ def _flavor(record: ServerRecord) -> Json:
         "disk": 0 if record.boots_from_volume else gibibytes(record.disk_bytes),
         "ephemeral": 0,
         "swap": 0,
-        "extra_specs": extra_specs(*wanted),
+        "extra_specs": extra_specs(*wanted) if any(wanted) else {},
     }
 
 

@@ -27,6 +27,8 @@ Version = tuple[int, int]
 BODY_BYTES_MAX: Final = 1 << 20
 """Of a request that is read whole. User data, the largest field, has 64 KiB."""
 BODY_S_MAX: Final = 60.0
+_TO_THE_SECOND: Final = orjson.OPT_OMIT_MICROSECONDS | orjson.OPT_UTC_Z
+"""orjson writes a time several times faster than `isoformat`, and a list has thousands."""
 
 
 @dataclass
@@ -112,7 +114,7 @@ def json_response(content: object, status: int = 200, headers: Mapping[str, str]
 
 def time_z(time_s: float) -> str:
     """2026-12-17T00:00:00Z, as servers, images and networks have it. gophercloud rejects the other form."""
-    return datetime.fromtimestamp(time_s, UTC).isoformat(timespec="seconds")[:-6] + "Z"
+    return orjson.dumps(datetime.fromtimestamp(time_s, UTC), option=_TO_THE_SECOND)[1:-1].decode()
 
 
 def time_us(time_s: float) -> str:
