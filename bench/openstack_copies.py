@@ -11,6 +11,7 @@ import sys
 import time
 import uuid
 from dataclasses import replace
+from ipaddress import IPv4Address
 from pathlib import Path
 
 from scheduler.database import open_engine
@@ -19,6 +20,8 @@ from scheduler.records import store
 from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord
 
+FIRST_ADDRESS = IPv4Address("10.77.0.16")
+"""Naming each address saves the search for a free one. The built servers have the lowest."""
 COPIES_AT_ONCE = 100
 """The controller waits for each transaction."""
 
@@ -33,7 +36,8 @@ def add_copies(database: Path, total: int) -> None:
             for number in range(first, min(first + COPIES_AT_ONCE, total)):
                 copy = replace(model, id=str(uuid.uuid4()), name=f"copy-{number}", created_s=time.time())
                 store.add(connection, copy)
-                add_cards(connection, lambda: str(uuid.uuid4()), copy, [NewCard("bench")], ())
+                card = NewCard("bench", (str(FIRST_ADDRESS + number),))
+                add_cards(connection, lambda: str(uuid.uuid4()), copy, [card], ())
     engine.dispose()
 
 

@@ -90,7 +90,7 @@ async def exchange(line: socket.socket, request: bytes, bytes_max: int) -> Answe
 
 def _check_end(answer: Answer) -> None:
     if answer.status < 200:
-        raise http.client.RemoteDisconnected
+        raise http.client.RemoteDisconnected("no answer")
     if not answer.ends_with_connection:
         raise http.client.IncompleteRead(b"")
     answer.keeps_connection = False
