@@ -47,6 +47,7 @@ def generate(user: str, now_s: float) -> tuple[str, str]:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric.rsa import generate_private_key
+    from cryptography.x509.oid import ExtendedKeyUsageOID
 
     short = user.encode()[:64].decode(errors="ignore")  # the limit of a common name
     key, start = generate_private_key(65537, 3072), datetime.fromtimestamp(now_s, UTC) - timedelta(days=1)
@@ -59,7 +60,7 @@ def generate(user: str, now_s: float) -> tuple[str, str]:
         x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
         .not_valid_before(start)
         .not_valid_after(start + timedelta(days=VALID_DAYS))
-        .add_extension(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
         .add_extension(x509.SubjectAlternativeName([other]), critical=False)
         .sign(key, hashes.SHA256())
     )
