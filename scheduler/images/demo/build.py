@@ -39,12 +39,13 @@ GUEST_PACKAGES: Final = (
     "linux-image-cloud-amd64",
     "busybox-static",
     "dropbear-bin",
+    "openssh-client",
     "qemu-guest-agent",
     "e2fsprogs",
     "util-linux",
 )
 TOOL_PACKAGES: Final = ("grub-common", "grub-pc-bin", "grub-efi-amd64-bin", "kmod", "lz4", "mtools", "zstd")
-GUEST_PROGRAMS: Final = ("dropbear", "dropbearkey", "qemu-ga", "mkfs.ext4", "e2fsck", "resize2fs", "lsblk")
+GUEST_PROGRAMS: Final = ("dropbear", "dropbearkey", "scp", "qemu-ga", "mkfs.ext4", "e2fsck", "resize2fs", "lsblk")
 DISK_MODULES: Final = ("virtio_pci", "virtio_blk", "xen-blkfront")
 OTHER_MODULES: Final = (
     "virtio_net",
