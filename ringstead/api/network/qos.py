@@ -81,7 +81,7 @@ async def create_policy(call: Call) -> Json:
         notes=notes_of(body),
         any_name=True,
     )
-    return {"policy": _policy(await call.ask(create))}
+    return await POLICIES.answer(call, (await call.ask(create)).record.id)
 
 
 @routes.put("/{policy}", Rule.ADMIN)
@@ -92,7 +92,8 @@ async def update_policy(call: Call) -> Json:
     update = qos.UpdateQosPolicy(
         *key_of(item), given_text(body, "name"), shared, is_default, notes=update_notes(call, body)
     )
-    return {"policy": _policy(await call.ask(update))}
+    await call.ask(update)
+    return await POLICIES.answer(call)
 
 
 @routes.delete("/{policy}", Rule.ADMIN, 204)

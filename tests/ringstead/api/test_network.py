@@ -117,7 +117,8 @@ async def test_a_port_outlives_its_servers(api: ServedApi, alice: Neutron) -> No
     await alice.update("port", port["id"], 409, fixed_ips=[{"ip_address": "10.1.0.9"}])
 
     await cloud.do(servers.DeleteServer("web", "demo"))
-    assert await alice.update("port", port["id"], security_groups=[default["id"]]) == port
+    freed = await alice.update("port", port["id"], security_groups=[default["id"]])
+    assert freed == port | {name: freed[name] for name in ("updated_at", "revision_number")}
     await alice.update("port", port["id"], fixed_ips=[{"ip_address": "10.1.0.9"}])
     await cloud.create("second", cards=[card])
     assert b"10.1.0.9" in cloud.disk("second config drive")

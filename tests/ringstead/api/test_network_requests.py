@@ -102,6 +102,8 @@ async def test_each_address_of_a_port_can_have_a_floating_ip(api, hosts):
     }
     await connect(neutron, router, "remove", 409, subnet_id=subnet["id"])
     await connect(neutron, router, "remove", subnet_id=first)
+    two = {"network_id": api.public, "external_fixed_ips": [{"ip_address": f"203.0.113.{each}"} for each in (8, 9)]}
+    assert "at most one IPv4" in message(await neutron.update("router", router, 400, external_gateway_info=two))
 
 
 async def test_a_port_has_the_mac_and_the_device_that_are_chosen(api):
