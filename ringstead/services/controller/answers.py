@@ -16,6 +16,7 @@ from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.task_data import MovesProgress
 from scheduler.records.json_fields import JsonFields
+from scheduler.records.stamps import without_stamps
 from scheduler.records.templates import data_images
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
 from scheduler.service import (
@@ -56,7 +57,7 @@ Writers = Mapping[type[Request[Any]], Writer]
 
 def plain(record: Any) -> Answer:
     """A record's fields, enums as their words."""
-    values: Answer = asdict(record)
+    values: Answer = asdict(record, dict_factory=without_stamps)
     values |= {key: dict(value) for key in values if isinstance(value := getattr(record, key), JsonFields)}
     return {key: value.value if isinstance(value, Enum) else value for key, value in values.items()}
 
@@ -310,7 +311,8 @@ def statistics(found: Statistics) -> Answer:
 
 def _flat(details: Any) -> Answer:
     """The fields of a record beside those of its details."""
-    return plain(details.record) | {k: value for k, value in asdict(details).items() if k not in ("record", "task_id")}
+    values = asdict(details, dict_factory=without_stamps)
+    return plain(details.record) | {k: value for k, value in values.items() if k not in ("record", "task_id")}
 
 
 def _network(details: networks.NetworkDetails) -> Answer:

@@ -201,4 +201,11 @@ def test_a_port_that_is_down_carries_no_frame(hosts: NetworkHosts):
         hosts.apply(hosts.plan(lan))
         if not up:
             a, b = hosts[0].guest(lan, "a"), hosts[0].guest(lan, "b")
-        assert (delivered(a, b, out), delivered(b, a, back)) == ((set(out), set(back)) if up else (set(), set()))
+            with packet_socket(a) as at_a, packet_socket(b) as at_b:
+                for sending, frames in ((at_a, out), (at_b, back)):
+                    for frame in frames.values():
+                        sending.send(frame)
+                assert not pings(a, "10.0.0.3", timeout_s=SILENCE_S)
+                assert not {*waiting_frames(at_b)} & {*out.values()}
+                assert not {*waiting_frames(at_a)} & {*back.values()}
+    assert (delivered(a, b, out), delivered(b, a, back)) == (set(out), set(back))
