@@ -191,7 +191,9 @@ def check(connection: Connection, router_id: str) -> None:
             if subnet in external and routed.overlaps(block) and routed.prefixlen >= block.prefixlen:
                 raise RequestError(f"the route to {destination} collides with subnet {subnet.name} ({subnet.cidr})")
     if outside and sum("." in each.address for each in outside.fixed) > 1:
-        raise RequestError(f"router {router.name} has at most one IPv4 address outside; use floating addresses for more")
+        raise RequestError(
+            f"router {router.name} has at most one IPv4 address outside; use floating addresses for more"
+        )
     _check_floating(connection, router, inside, outside)
 
 
