@@ -14,10 +14,10 @@ import contextlib
 from dataclasses import replace
 
 from scheduler.drivers.changes import change_verbs
-from scheduler.drivers.hypervisor import Gone, HostFacts, PowerAction, Refused
+from scheduler.drivers.hypervisor import Gone, PowerAction, Refused
 from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.drive import refresh_after_move
-from scheduler.lifecycle.actions.servers import apply_size, read_server, switch
+from scheduler.lifecycle.actions.servers import apply_size, has_traits, read_server, switch
 from scheduler.lifecycle.actions.unshelve import claim_again
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import MIB
@@ -27,7 +27,6 @@ from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.placement.claim import Size
 from scheduler.records import store
-from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.types import ServerRecord, ServerState, TaskData
 
 
@@ -56,9 +55,7 @@ async def claim_size(job: Job) -> Outcome:
     server, wanted = await _before_and_after(job)
     change_verbs(job.tools.pools.hypervisor(server.pool_id))
     host = job.tools.pools.host(server.host_id)
-    aggregates = await job.tools.database.transact(lambda c: store.all_of(c, AggregateRecord))
-    host = replace(host, tags=host.tags | aggregate_tags(host.uuid, aggregates))
-    if wanted.flavor != server.flavor and not _suits(host, wanted):
+    if wanted.flavor != server.flavor and (wanted.vcpus > host.vcpu_count or not await has_traits(job, host, wanted)):
         return await _elsewhere(job, wanted, f"host {host.name} lacks processors or traits for flavor {wanted.flavor}")
     try:
         await _claim(job, _size(server, wanted))
@@ -69,12 +66,6 @@ async def claim_size(job: Job) -> Outcome:
             return await _elsewhere(job, wanted, str(error).replace(host.uuid, host.name))
         return Outcome(Event.NO_ROOM, str(error), TaskData(lacks=CAPACITY))
     return Outcome()
-
-
-def _suits(host: HostFacts, server: ServerRecord) -> bool:
-    required = {*server.options.required_traits, *server.options.required_tags}
-    forbidden = server.options.forbidden_traits
-    return server.vcpus <= host.vcpu_count and required <= host.tags and host.tags.isdisjoint(forbidden)
 
 
 async def _elsewhere(job: Job, wanted: ServerRecord, why: str) -> Outcome:

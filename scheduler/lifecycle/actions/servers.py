@@ -19,6 +19,7 @@ from scheduler.drivers.hypervisor import (
     DiskFacts,
     DiskSpec,
     Gone,
+    HostFacts,
     Hypervisor,
     ImageFormat,
     NextHost,
@@ -60,6 +61,7 @@ from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.networks import ports
 from scheduler.networks.guest_services import read_services
 from scheduler.records import store
+from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.types import (
     GroupRecord,
     ImageRecord,
@@ -491,6 +493,13 @@ async def _finish_failed_revert(job: Job, server: ServerRecord) -> None:
     reverts = [task for task in earlier if task.kind == "revert"]
     if reverts and reverts[-1].state is TaskState.FAILED:
         await _put_cards_after_revert(job, server, RevertData.of(reverts[-1].data))
+
+
+async def has_traits(job: Job, host: HostFacts, server: ServerRecord) -> bool:
+    """Whether the host has the traits and the aggregates that the server asks for, and no trait that it forbids."""
+    aggregates = await job.tools.database.transact(lambda c: store.all_of(c, AggregateRecord))
+    tags, options = host.tags | aggregate_tags(host.uuid, aggregates), server.options
+    return {*options.required_traits, *options.required_tags} <= tags and tags.isdisjoint(options.forbidden_traits)
 
 
 async def apply_size(job: Job, server: ServerRecord) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.networks import unfit_for
-from scheduler.lifecycle.actions.servers import read_server
+from scheduler.lifecycle.actions.servers import has_traits, read_server
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.offloading import claim_host
 from scheduler.lifecycle.requests import move_request_of, parse_zone
@@ -29,6 +29,8 @@ async def claim_again(job: Job) -> Outcome:
     host, zone = pools.host(held.host.host_id), parse_zone(data.to_zone)
     if zone not in (None, pools.zone_of_host(host.uuid)):
         why = f"host {host.name} is not in zone {data.to_zone}"
+    elif not await has_traits(job, host, server):
+        why = f"host {host.name} lacks traits or aggregates that the server needs"
     else:
         try:
             await claim_host(job.tools, server, job.fenced)

@@ -7,12 +7,15 @@ from collections.abc import AsyncIterator
 import pytest
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.observed.repair import compare, repair
 from scheduler.placement.claim import Quota
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service import changes, images, servers
+from scheduler.service.aggregates import CreateAggregate, SetAggregate
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.flavors import SetFlavor
 from scheduler.service.hosts import DisableHost, EvacuateHost
 from scheduler.service.shelving import OffloadServer, UnshelveServer
 from tests.scheduler.lifecycle.invariants import check_settled
@@ -63,6 +66,21 @@ async def test_it_returns_where_there_is_room(cloud: SpanningCloud, full, zone, 
     web = cloud.world.server("web")
     assert (web.state, web.offloaded, web.zone[2:], held(cloud)) == (ServerState.ACTIVE, False, zone, (host, 2))
     check_settled(cloud.world)
+
+
+@pytest.mark.parametrize("is_disabled", [False, True], ids=["left the aggregate", "disabled"])
+async def test_it_leaves_a_host_that_would_not_get_it_now(cloud: SpanningCloud, is_disabled: bool) -> None:
+    """An operator sees no server on the host, and may have given it another purpose."""
+    await cloud.ask(CreateAggregate("fast"))
+    for host in ("h2", "h3"):
+        await cloud.ask(SetAggregate("fast", add_host=host, labels=Labels(metadata={"ssd": "yes"})))
+    await cloud.ask(SetFlavor("big", aggregate_metadata={"ssd": "yes"}))
+    await cloud.create("db", flavor="big", zone="", host="h2", storage="local")
+    for asked in (changes.ShelveServer, OffloadServer):
+        await cloud.do(asked("db", "demo"))
+    await cloud.ask(DisableHost("h2") if is_disabled else SetAggregate("fast", remove_host="h2"))
+    await cloud.do(UnshelveServer("db", "demo"))
+    assert cloud.world.server("db").host_id == "h3"
 
 
 async def test_without_room_or_quota_it_stays_offloaded(cloud: SpanningCloud) -> None:
