@@ -134,6 +134,12 @@ def forget_pending(connection: Connection, server_id: str) -> None:
     store.remove(connection, FirstBootRecord, _pending_id(server_id))
 
 
+def forget_password(connection: Connection, server_id: str) -> None:
+    """Also that of its rescue system."""
+    for key in (server_id, _pending_id(server_id)):
+        store.change(connection, FirstBootRecord, key, sealed_password="")
+
+
 def _pending_id(server_id: str) -> str:
     return server_id + PENDING_SUFFIX
 

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import base64
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import ClassVar
 
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.first_boot.servers import first_boot_of, newest_first_boot
+from scheduler.first_boot.servers import first_boot_of, forget_password, newest_first_boot
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import ServerRecord
 from scheduler.service.service import Context, InProject
 
@@ -50,8 +49,9 @@ class ShowEncryptedPassword(InProject[str]):
         password = context.secrets.open_guest_password(record.sealed_password).encode()
         for line in record.public_keys if password else ():
             key = load_ssh_public_key(line.encode())
-            if isinstance(key, rsa.RSAPublicKey) and len(password) <= key.key_size // 8 - 11:
-                return base64.b64encode(key.encrypt(password, padding.PKCS1v15())).decode()
+            if isinstance(key, rsa.RSAPublicKey):
+                with suppress(ValueError):  # the key is too short for the password, or OpenSSL refuses its numbers
+                    return base64.b64encode(key.encrypt(password, padding.PKCS1v15())).decode()
         return ""
 
 
@@ -66,6 +66,6 @@ class ForgetPassword(InProject[None]):
             server = references.owned(desk.connection, ServerRecord, self.name, self.project, lock=True)
             desk.not_locked(server)
             desk.not_busy("server", server.name, server.id)  # a build may not have written the drive yet
-            store.change(desk.connection, FirstBootRecord, server.id, sealed_password="")
+            forget_password(desk.connection, server.id)
 
         await context.request(forget)

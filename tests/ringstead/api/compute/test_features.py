@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 import yaml
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import padding
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from ringstead.api.compute.passwords import password_field, wanted_password
 from ringstead.api.core.call import Call
@@ -70,6 +70,20 @@ async def test_a_password_and_a_certificate_reach_the_guest(demo: Demo) -> None:
     call = Call(None, generating, "")
     first, second, given = (wanted_password(call, Fields(body)) for body in ({}, {}, {"adminPass": "mine"}))
     assert (len(first), first == second, password_field(call, given)) == (16, False, {"adminPass": "mine"})
+
+
+async def test_a_password_is_forgotten_during_a_rescue(demo: Demo) -> None:
+    """The rescue system's record has a copy. A key that nothing can be encrypted for is passed over."""
+    even = rsa.RSAPublicNumbers(65537, (1 << 2047) + 2).public_key()
+    line = even.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH).decode()
+    await demo.call("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": "odd", "public_key": line}})
+    path = await demo.server(adminPass="secret", key_name="odd")
+    await demo.call("POST", f"{path}/action", {"rescue": {}})
+    await demo.settle()
+    assert await demo.call("GET", f"{path}/os-server-password") == {"password": ""}
+    await demo.call("DELETE", f"{path}/os-server-password")
+    records = await demo.api.cloud.controller.read(lambda c: store.all_of(c, FirstBootRecord))
+    assert [each.sealed_password for each in records] == ["", ""]
 
 
 def test_cloud_init_gets_the_password_as_it_was_given() -> None:
