@@ -14,9 +14,9 @@ finds its pool "not seen yet" would only wait.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import structlog
 import trio
@@ -274,7 +274,7 @@ class Controller:
 
     async def records(self, kind: type[T], project: str = "") -> Sequence[T]:
         """All of a kind, or those of a project. For lists that clients poll: see `Database.read_cached`."""
-        return await self.tools.database.read_cached(store.of_project, kind, project)
+        return await self.tools.database.read_cached(store.of_project, cast("Hashable", kind), project)
 
     async def await_task(self, task_id: int, within_s: float) -> TaskRecord:
         """The task, once it has ended or the time is over. NoSuchRecord."""
