@@ -20,12 +20,14 @@ import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.errors import RequestError
 from scheduler.images.allow_list import AllowList
 from scheduler.images.formats import BadImage, truncated
+
+Connected: TypeAlias = Callable[[socket.socket], None]
 
 STALL_S: Final = 60.0
 _PIECE_BYTES: Final = 1 << 20
@@ -77,9 +79,10 @@ def public_part(url: str) -> str:
 class _ListedOnly(urllib.request.AbstractHTTPHandler):
     """Opens the first URL and each redirect, if the allow list admits it."""
 
-    def __init__(self, allowed: AllowList) -> None:
+    def __init__(self, allowed: AllowList, connected: Connected) -> None:
         super().__init__()
         self._allowed = allowed
+        self._connected = connected
 
     def default_open(self, request: urllib.request.Request) -> http.client.HTTPResponse:
         if not self._allowed.admits_url(request.full_url):
@@ -101,9 +104,12 @@ class _ListedOnly(urllib.request.AbstractHTTPHandler):
         for *_, (address, *_) in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
             if self._allowed.admits_address(host.lower(), port, str(address)):
                 try:
-                    return socket.create_connection((str(address), port), timeout_s)
+                    made = socket.create_connection((str(address), port), timeout_s)
                 except OSError as error:
                     failure = error
+                else:
+                    self._connected(made)
+                    return made
         raise failure
 
 
@@ -115,23 +121,33 @@ class _Redirects(urllib.request.HTTPRedirectHandler):
         return super().redirect_request(request, body, *rest)
 
 
-def _opener(allowed: AllowList | None) -> urllib.request.OpenerDirector:
+def _opener(allowed: AllowList | None, connected: Connected) -> urllib.request.OpenerDirector:
     if allowed is None:
         return urllib.request.build_opener()
     opener, stock = urllib.request.OpenerDirector(), urllib.request
-    for handler in (_ListedOnly(allowed), _Redirects(), stock.HTTPErrorProcessor(), stock.HTTPDefaultErrorHandler()):
+    listed = _ListedOnly(allowed, connected)
+    for handler in (listed, _Redirects(), stock.HTTPErrorProcessor(), stock.HTTPDefaultErrorHandler()):
         opener.add_handler(handler)
     return opener
 
 
-def download(url: str, target: Path, progress: Callable[[float], None], allowed: AllowList | None = None) -> None:
-    """Write what a URL serves to a file, following redirects. BadImage, OSError."""
+def download(
+    url: str,
+    target: Path,
+    progress: Callable[[float], None],
+    allowed: AllowList | None = None,
+    connected: Connected = lambda made: None,
+) -> None:
+    """Write what a URL serves to a file, following redirects. BadImage, OSError.
+
+    With an allow list, `connected` gets each new socket, so that another thread can end the download.
+    """
     if not is_url(url) or re.match(r"[^/]*//[^/]*@", url):
         raise BadImage("only http and https URLs without a user and password are downloaded")
     room_bytes = min(DISK_BYTES_MAX, shutil.disk_usage(target.parent).free)
     try:
         request = urllib.request.Request(url.strip().replace(" ", "%20"), headers={"User-Agent": "ringstead"})
-        with _opener(allowed).open(request, timeout=STALL_S) as answer, target.open("wb") as file:
+        with _opener(allowed, connected).open(request, timeout=STALL_S) as answer, target.open("wb") as file:
             promised = int(answer.headers.get("Content-Length", 0))
             while max(promised, file.tell()) <= room_bytes and (piece := answer.read1(_PIECE_BYTES)):
                 file.write(piece)

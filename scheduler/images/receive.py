@@ -10,8 +10,11 @@ import contextlib
 import hashlib
 import os
 import shutil
+import socket
 import tempfile
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -21,7 +24,7 @@ import trio
 from scheduler.errors import SchedulerError
 from scheduler.images import formats
 from scheduler.images.allow_list import AllowList
-from scheduler.images.download import download
+from scheduler.images.download import Connected, download
 from scheduler.images.library import ImageLibrary, ImageUnreadable
 from scheduler.images.prepare import Prepared, identify, may_be_raw, prepare
 
@@ -75,23 +78,45 @@ async def receive(
     return await _receive(library, name, fill, declared, bytes_max)
 
 
+class _Connections:
+    """Those of a download. Closing wakes its thread, which a server that sends endless headers would otherwise keep."""
+
+    def __init__(self) -> None:
+        self._lock, self._is_closed = threading.Lock(), False
+        self._open: list[socket.socket] = []
+
+    def add(self, made: socket.socket) -> None:
+        with self._lock:
+            self._open.append(made.dup())  # TLS takes the original's descriptor
+        if self._is_closed:
+            self.close()
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            while self._open:
+                with self._open.pop() as each, suppress(OSError):
+                    each.shutdown(socket.SHUT_RDWR)
+
+
 async def receive_url(
     library: ImageLibrary, name: str, url: str, allowed: AllowList, declared: str, bytes_max: int
 ) -> Received:
     """As `receive`, for the file that a URL serves."""
 
-    def fetch(path: Path) -> str:
+    def fetch(path: Path, connected: Connected) -> str:
         def watch(done: float) -> None:
             trio.from_thread.check_cancelled()
             _check_room(path.parent, bytes_max)
 
-        download(url, path, watch, allowed)
+        download(url, path, watch, allowed, connected)
         watch(1.0)
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha512").hexdigest()
 
     async def fill(path: Path) -> str:
-        return await trio.to_thread.run_sync(fetch, path, abandon_on_cancel=True)
+        with closing(_Connections()) as connections:
+            return await trio.to_thread.run_sync(fetch, path, connections.add, abandon_on_cancel=True)
 
     return await _receive(library, name, fill, declared, bytes_max)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import socket
 import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -18,11 +19,13 @@ import trustme
 
 from ringstead.api.image.images import FILE_TYPE
 from scheduler.images.allow_list import AllowList
+from scheduler.images.receive import receive_url
 from scheduler.lifecycle.image_transfers import INTERRUPTED, SILENT_ROUNDS_MAX, ImageTransfers
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.service import image_imports
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.ringstead.api.test_image import DISK, IMAGES, patch, queue, upload
+from tests.scheduler.lifecycle.world import Shelf
 
 pytestmark = pytest.mark.slow
 
@@ -219,6 +222,20 @@ async def test_an_import_whose_controller_is_silent_is_given_up(
         with trio.fail_after(60):
             await deleted.wait()
     assert ((await alice.get(f"{image}/file")).content, len(library.objects)) == (b"instead", 2)
+
+
+async def test_a_cancelled_import_closes_its_connection() -> None:
+    """Otherwise servers that never finish their headers would keep all of the controller's worker threads."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive_url, Shelf({}), "image", url, AllowList.parse([url]), "", 1 << 20)
+            connection, _ = await trio.to_thread.run_sync(listener.accept)
+            await trio.lowlevel.wait_readable(connection)
+            nursery.cancel_scope.cancel()
+        with connection, connection.makefile("rb") as sent:
+            connection.settimeout(10)
+            assert sent.read().startswith(b"GET /")
 
 
 async def test_a_staged_file_is_usable_only_after_its_import(api: ServedApi) -> None:
