@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from scheduler.errors import RequestError
-from scheduler.records.types import ImageRecord
+from scheduler.records.types import Firmware, ImageRecord
 from scheduler.references import find_image as find_image  # released versions have these two here
 from scheduler.references import usable as usable
 
@@ -16,6 +16,7 @@ LABELS_MAX: Final = 128
 """Of properties, and of tags."""
 KEY_CHARACTERS_MAX: Final = 255
 VALUE_CHARACTERS_MAX: Final = 4096
+FIRMWARE_KEYS: Final = ("hw_firmware_type", "os_secure_boot")
 _NO_TEXT: Final = re.compile("[\0\ud800-\udfff]")
 
 
@@ -38,3 +39,10 @@ def check_minimums(image: ImageRecord, disk_bytes: int, memory_mib: int | None =
         raise RequestError(
             f"image {image.name} needs at least {image.min_ram_mib:,} MiB of memory; use a larger flavor"
         )
+
+
+def firmware_named(properties: Mapping[str, str]) -> Firmware:
+    """What an image's properties, or a volume's image metadata, ask for."""
+    if properties.get("os_secure_boot") == "required":
+        return Firmware.SECURE_BOOT
+    return Firmware.UEFI if properties.get("hw_firmware_type") == "uefi" else Firmware.DEFAULT

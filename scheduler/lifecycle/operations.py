@@ -29,7 +29,7 @@ from scheduler.first_boot.devices import tag_devices
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.image_catalog import check_minimums
+from scheduler.lifecycle.image_catalog import check_minimums, firmware_named
 from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
@@ -318,7 +318,8 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         member_index=index,
         network="" if ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
         options=options,
-        firmware=wanted.firmware or (origin.firmware if origin else Firmware.DEFAULT),
+        firmware=wanted.firmware
+        or (origin.firmware if origin else firmware_named(boot.image_metadata if boot else {})),
         iso=image.name if image and image.is_iso else "",
         description=check_description(wanted.description),
         creator=desk.user,

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import ClassVar, Final
 
 from scheduler.errors import RequestError
 from scheduler.images import export, qemu
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.image_catalog import check_labels
+from scheduler.lifecycle.image_catalog import check_labels, firmware_named
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.task_data import VolumeUploadData
 from scheduler.lifecycle.volume_operations import idle_volume, image_metadata_of
 from scheduler.records import store
-from scheduler.records.types import Firmware, ImageRecord, ImageState, Sharing, Visibility, VolumeRecord, VolumeState
+from scheduler.records.types import ImageRecord, ImageState, Sharing, Visibility, VolumeRecord, VolumeState
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.images import ImageWork
 from scheduler.service.project_images import IMAGES_MAX
@@ -29,12 +28,6 @@ _NOT_INHERITED: Final = frozenset(
     )
 )  # fmt: skip
 """These keys of a volume's image metadata are fields of an image, and not its properties."""
-
-
-def _firmware(properties: Mapping[str, str]) -> Firmware:
-    if properties.get("os_secure_boot") == "required":
-        return Firmware.SECURE_BOOT
-    return Firmware.UEFI if properties.get("hw_firmware_type") == "uefi" else Firmware.DEFAULT
 
 
 @dataclass(frozen=True)
@@ -101,7 +94,7 @@ class UploadVolume(InProject[ImageWork]):
             upload_format=self.format,
             upload_object=shown,
             created_s=desk.now_s,
-            firmware=origin.firmware if origin else _firmware(properties),
+            firmware=origin.firmware if origin else firmware_named(properties),
             project=self.project,
             visibility=self.visibility,
             sharing=self.sharing,

@@ -14,7 +14,8 @@ from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations, tasks, volume_operations
-from scheduler.lifecycle.backups.notes import restorable
+from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwritable, restorable
+from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
 from scheduler.lifecycle.task_data import VolumeRevertData
@@ -236,9 +237,9 @@ def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
 def _changed_image_metadata(volume: VolumeRecord, change: Labels) -> dict[str, str]:
     before = image_metadata(volume)
     after = changed_metadata(before, change)
-    for key in ("hw_firmware_type", "os_secure_boot"):
+    for key in FIRMWARE_KEYS:
         if before.get(key) != after.get(key):
-            raise RequestError(f"{key} cannot be changed on a volume, where it has no effect; set it on an image")
+            raise RequestError(f"{key} cannot be changed on a volume; set it on an image")
     return after
 
 
@@ -394,10 +395,12 @@ class DeleteVolume(InProject[VolumeWork]):
     with_snapshots: bool = True
 
     async def perform(self, context: Context) -> VolumeWork:
-        return await _begin(
-            context,
-            lambda d: volume_operations.delete_volume(d, self.name, self.project, with_snapshots=self.with_snapshots),
-        )
+        def delete(desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
+            volume = references.owned(desk.connection, VolumeRecord, self.name, self.project, lock=True)
+            check_not_backing_up(desk.connection, volume)
+            return volume_operations.delete_volume(desk, volume.id, self.project, with_snapshots=self.with_snapshots)
+
+        return await _begin(context, delete)
 
 
 @dataclass(frozen=True)
@@ -410,6 +413,7 @@ class RevertVolume(InProject[VolumeWork]):
     async def perform(self, context: Context) -> VolumeWork:
         def revert(desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
             volume = volume_operations.idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE)
+            check_overwritable(desk.connection, volume)
             snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
             newest = max(snapshots, key=lambda each: each.created_s, default=None)
             if newest is None or newest.id != self.snapshot:

@@ -40,6 +40,7 @@ from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.lifecycle.volume_operations import delete_volume
 from scheduler.records import store
+from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import SourceKind
 from scheduler.records.types import Firmware, ServerRecord, ServerState, TaskData, VolumeRecord, VolumeState
 
@@ -94,7 +95,12 @@ async def exchange_disks(job: Job) -> Outcome:
     for disk_id, index in job.data(RestoreData).targets.items():
         await verbs.replace_disk(disk_id, scratch_id(job.task, index))
     await apply_limits(job.tools, job.task.data.pool, job.data(RestoreData).targets)
-    return Outcome(data=RestoreProgress(boot={}))
+
+    def describe(connection: Connection) -> None:
+        for notes in store.all_of(connection, BackupNotesRecord, id=job.data(RestoreData).backup, bootable=True):
+            store.change(connection, VolumeRecord, job.task.subject, bootable=True, image_metadata=notes.image_metadata)
+
+    return Outcome(data=RestoreProgress(boot={}), changes=[describe])
 
 
 async def exchange_server_disks(job: Job) -> Outcome:

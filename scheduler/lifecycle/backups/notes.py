@@ -7,11 +7,13 @@ from dataclasses import replace
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
-from scheduler.lifecycle.backups.operations import named_backup
-from scheduler.lifecycle.operations import WrongStateForThis
+from scheduler.lifecycle.backups.operations import named_backup, queue_of
+from scheduler.lifecycle.operations import InUse, WrongStateForThis
+from scheduler.lifecycle.task_data import Uses
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+from scheduler.records.types import TaskRecord, TaskState, VolumeRecord, VolumeState
 
 
 def volume_backup(connection: Connection, name: str, project: str) -> BackupRecord:
@@ -42,3 +44,18 @@ def restorable(connection: Connection, name: str, project: str, size_bytes: int)
     if 0 < size_bytes < needed_bytes:
         raise RequestError(f"backup {backup.name} holds a disk of {needed_bytes} bytes; {size_bytes} are too few")
     return replace(notes_of(connection, backup), size_bytes=needed_bytes)
+
+
+def check_not_backing_up(connection: Connection, volume: VolumeRecord) -> None:
+    """InUse until the backups that Block Storage has accepted are made. Its clients count on that, as in Cinder."""
+    for task in store.all_of(connection, TaskRecord, subject=queue_of(volume.id), state=TaskState.OPEN):
+        for backup in store.all_of(connection, BackupRecord, id=Uses.of(task.data).backup, state=BackupState.CREATING):
+            if store.find(connection, BackupNotesRecord, backup.id):
+                raise InUse(f"volume {volume.name} is being backed up; wait until that is done")
+
+
+def check_overwritable(connection: Connection, volume: VolumeRecord) -> None:
+    """InUse while a backup or clone is being made. Those do not keep the volume busy, and would get its new content."""
+    check_not_backing_up(connection, volume)
+    if store.count_of(connection, VolumeRecord, source_volume_id=volume.id, state=VolumeState.CREATING):
+        raise InUse(f"volume {volume.name} is being copied to a new volume; wait until that is done")

@@ -22,9 +22,9 @@ from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.tables import TASKS
-from scheduler.records.types import ImageRecord, ImageState, SnapshotRecord, TaskRecord, VolumeRecord
-from scheduler.service import backups, volumes
+from scheduler.records.tables import TASKS, VOLUMES
+from scheduler.records.types import Firmware, ImageRecord, ImageState, SnapshotRecord, TaskRecord, VolumeRecord
+from scheduler.service import backups, images, volumes
 from scheduler.service.volume_backups import BackUpVolume, RestoreVolumeBackup
 from scheduler.service.volume_images import UploadVolume
 from tests.scheduler.site import MIB, Site
@@ -106,6 +106,22 @@ async def test_an_overwrite_survives_a_death_at_every_call(
     assert (site.read("copy"), await site.leftovers()) == (content, [])
 
 
+async def test_an_upload_survives_a_death_at_every_call(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The image has the volume's bytes, and no snapshot is left over."""
+    await site.do(volumes.CreateVolume("data", "demo", MIB, zone="z1"))
+    site.write("data", 0)
+    content, death = content_of(site.sim, site.vdi("data")), Death(site, monkeypatch, "volume-upload")
+    for at in itertools.count(1):
+        death.at, death.struck = at, False
+        await site.do(UploadVolume("data", "demo", f"saved{at}"))
+        (image,) = site.records(ImageRecord, name=f"saved{at}")
+        assert hash(site.tools.images.objects.pop(image.object_name)) == hash(content), at
+        assert not any(vdi["is_a_snapshot"] for vdi in site.rows("VDI")), at
+        if not death.struck:
+            break
+    assert at > 3
+
+
 async def test_a_revert_is_not_repeated_when_the_database_goes_back(site: Site) -> None:
     """The task is held, and what was written after the revert stays."""
     await site.volume("data")
@@ -134,6 +150,65 @@ async def test_a_revert_that_is_refused_or_fails_changes_nothing(site: Site) -> 
     assert int(site.vdi("data")["virtual_size"]) == 16 * MIB
     await site.server("web", volumes=["data"])
     assert "is in-use" in await site.refused(volumes.RevertVolume("data", "demo", newer))
+
+
+@pytest.mark.parametrize("saved_as", ["backup", "clone"])
+async def test_a_volume_is_not_overwritten_before_its_accepted_copy_is_made(
+    site: Site, monkeypatch: pytest.MonkeyPatch, saved_as: str
+) -> None:
+    """Whoever saves a volume and then reverts, restores or deletes it must not lose what it held."""
+    await site.volume("data")
+    kept, backup = await snapshot(site, "kept"), await back_up(site)
+    later, go = site.write("data", 0), trio.Event()
+    name = "create_volume" if saved_as == "clone" else "snapshot_for_backup"
+    action = ACTIONS[name]
+
+    async def delayed(job: Job) -> Outcome:
+        await go.wait()
+        return await action(job)
+
+    monkeypatch.setitem(ACTIONS, name, delayed)
+    requests = [volumes.RevertVolume("data", "demo", kept), RestoreVolumeBackup(backup, "demo", "data")]
+    if saved_as == "backup":
+        made = await site.ask(BackUpVolume("data", "demo"))
+        requests.append(volumes.DeleteVolume("data", "demo"))
+    else:
+        await site.ask(volumes.CreateVolume("copy", "demo", source="data"))
+    for request in requests:
+        assert "wait until" in await site.refused(request)
+    go.set()
+    await site.settle()
+    await site.do(requests[0])
+    if saved_as == "backup":
+        await site.do(volumes.CreateVolume("copy", "demo", backup=made.record.id))
+    assert site.read("copy") == later != site.read("data")
+
+
+async def test_only_a_restore_that_succeeds_makes_a_volume_bootable(site: Site) -> None:
+    """The flag and the image metadata change together with the content."""
+    await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, image="debian", zone="z1"))
+    await site.volume("target")
+    request = RestoreVolumeBackup(await back_up(site), "demo", "target")
+    site.sim.fault("VDI.create", error=["OPERATION_NOT_ALLOWED", "no"], count=1)
+    assert (await site.attempt(request)).error
+    (target,) = site.records(VolumeRecord, name="target")
+    assert (target.bootable, target.image_metadata) == (False, {})
+    await site.do(request)
+    (target,) = site.records(VolumeRecord, name="target")
+    assert (target.bootable, target.image_metadata["image_name"]) == (True, "debian")
+
+
+@pytest.mark.parametrize("described", [True, False])
+async def test_a_restored_boot_volume_keeps_its_firmware(site: Site, described: bool) -> None:
+    """Also if the volume knew only its image's id, as those do that a server's build has made."""
+    await site.ask(images.RegisterImage("efi", "raw", MIB, MIB, "debian", "md5", Firmware.UEFI))
+    await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, image="efi", zone="z1"))
+    if not described:
+        with site.engine.begin() as connection:
+            connection.execute(update(VOLUMES).values(image_metadata={}))
+    await site.do(volumes.CreateVolume("copy", "demo", backup=await back_up(site), zone="z1"))
+    await site.server("web", image="", boot_volume="copy")
+    assert site.vm("web")["HVM_boot_params"].get("firmware") == "uefi"
 
 
 async def test_a_backup_of_a_snapshot_has_the_snapshots_content(site: Site) -> None:
