@@ -161,7 +161,7 @@ class Layout:
             _member(other)
             for other in (self.all_ports() if named else ())
             if other is not port and other.network.id == port.network.id and named.intersection(other.record.group_ids)
-            if _member(other).address
+            if _member(other).address and not other.record.member_mac  # a flow for a MAC holds on every VLAN
         )
 
 

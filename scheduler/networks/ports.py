@@ -58,7 +58,7 @@ CARDS_MAX: Final = 7
 GROUPS_MAX: Final = 100
 """Of one port, in a cluster with libvirt hosts. It bounds what a project adds to a shared network's part of the plan."""
 ADDRESSES_MAX: Final = 16
-"""That can be asked for on one port."""
+"""Of one port. They share a line of dnsmasq's leases, and each is in every host's plan."""
 ADVISORY_LOCK: Final = 0x4E455453
 """`NETS`."""
 DEFAULT_GROUP: Final = "default"
@@ -318,7 +318,7 @@ def allocate(
 ) -> list[AddressRecord]:
     """One address of each IP version that the network has: the fixed one, or the lowest free one.
 
-    Without a fixed IPv6 address, a port also gets those that its guest will give itself by SLAAC.
+    Without a fixed IPv6 address, a port also gets those that its guest will give itself by SLAAC, up to ADDRESSES_MAX.
     """
     subnets = [s for s in store.all_of(connection, SubnetRecord, network_id=network.id) if version_of(s) in versions]
     named = {parse_address(each).version for each in fixed}
@@ -329,7 +329,7 @@ def allocate(
         own = {each: _own_address(connection, each, owner_id) for each in subnets if version_of(each) == version}
         if managed := [subnet for subnet, address in own.items() if not address]:
             chosen.append(_free(connection, network, managed, owner_id))
-        chosen += [(subnet, address) for subnet, address in own.items() if address]
+        chosen += [(subnet, address) for subnet, address in own.items() if address][: ADDRESSES_MAX - len(chosen)]
     return [take(connection, subnet, address, owner_id) for subnet, address in chosen]
 
 

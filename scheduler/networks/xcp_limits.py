@@ -93,10 +93,12 @@ def port_obstacle(connection: Connection, port: PortRecord, *, in_server: bool =
     """
     if in_server and not port.up:
         return "XCP-ng pools cannot keep a port down (admin_state_up); that needs libvirt hosts"
+    network = store.get(connection, NetworkRecord, port.network_id)
+    if in_server and port.member_mac and network.protection is Protection.SECURITY_GROUPS:
+        return "XCP-ng's rules for a MAC hold on all VLANs; leave the MAC out, or have an administrator create the port"
     if store.count_of(connection, RouterRecord, id=port.server_id):
         return ""
     addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]
-    network = store.get(connection, NetworkRecord, port.network_id)
     if in_server and network.protection is Protection.SECURITY_GROUPS and sum("." in each for each in addresses) > 1:
         return "XCP-ng filters by one address for each card; several addresses need an anti-spoofing network"
     return settings_obstacle(port, network, addresses) or groups_obstacle(connection, port.group_ids)

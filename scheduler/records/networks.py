@@ -167,6 +167,8 @@ class PortRecord(Stamped):
     device_id: str = ""
     device_owner: str = ""
     """What a client says uses the port, while nothing of Ringstead's does. No server takes a port with a `device_id`."""
+    member_mac: bool = False
+    """A member has chosen its MAC, which may thus be that of a machine on another network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -372,6 +374,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("up", Boolean, nullable=False, server_default=true()),
         Column("device_id", _NAME, nullable=False, server_default=""),
         Column("device_owner", _NAME, nullable=False, server_default=""),
+        Column("member_mac", Boolean, nullable=False, server_default=false()),
         Column("qos_policy_id", _ID, nullable=False, server_default=""),
         *_notes(),
     ),

@@ -23,6 +23,8 @@ T = TypeVar("T")
 
 BATCH_MAX: Final = 250
 """All other changes of networking wait for a batch."""
+BATCH_ADDRESSES_MAX: Final = 2 * BATCH_MAX
+"""The search for each reads all addresses of its subnet."""
 
 
 def _admit(context: Context, requests: Sequence[Request[Any]]) -> None:
@@ -76,6 +78,8 @@ class CreatePorts(Request[tuple[PortRecord, ...]]):
 
     async def perform(self, context: Context) -> tuple[PortRecord, ...]:
         _admit(context, self.wanted)
+        if sum(len(each.addresses) for each in self.wanted) > BATCH_ADDRESSES_MAX:
+            raise RequestError(f"one request asks for at most {BATCH_ADDRESSES_MAX} addresses; send several")
         return await _together(context, [partial(each.record, context) for each in self.wanted])
 
 

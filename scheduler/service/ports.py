@@ -150,14 +150,13 @@ class CreatePort(InProject[PortRecord]):
         connection = transaction.connection
         ports.lock(connection)
         network = references.joinable_network(connection, self.network, self.project)
-        if (
-            self.mac and network.project != self.project
-        ):  # it could be the MAC of a machine that Ringstead does not know
+        if self.mac and network.project != self.project:  # a machine that Ringstead does not know could have it
             context.require_operator("choose a MAC address on another project's network")
         names = self.security_groups
         if names is None:
             names = () if self.protected is False else ports.default_groups(network)
         port = ports.add_standalone_port(connection, transaction.new_id(), self.project, network, (), self.mac)
+        port = changed(connection, port, member_mac=bool(self.mac) and not context.is_operator)
         context.check_addresses(connection, network.id, self.project, *(each.address for each in self.addresses))
         ports.assign(connection, network, port.id, self.addresses)
         wanted = _Settings(names, self.protected, self.address_pairs, self.qos_policy)

@@ -619,6 +619,8 @@ class UpdateFloatingIp(InProject[FloatingIpRecord]):
     async def perform(self, context: Context) -> FloatingIpRecord:
         def update(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
             annotate(transaction.connection, floating, self.notes)
+            if self.port == floating.port_id and not self.fixed_address:
+                return  # it stays with the address that it has, which may not be the port's first
             if self.port:
                 routers.attach_to_port(transaction, floating, self.port, self.fixed_address)
             elif self.port is not None and floating.port_id:

@@ -9,7 +9,7 @@ configures them; but no user data, which has run on these disks already.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import takewhile
 from typing import Any, Final
@@ -116,6 +116,9 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
         "options": dict(options),
         "restart": server.restart.value,
         "cards": [asdict(card) for card in cards.values()],
+        # Not in the cards, because earlier releases fail on other fields there.
+        "on_own_networks": [port.record.mac for port in own_ports if port.network.project == server.project],
+        "member_macs": [port.record.mac for port in own_ports if port.record.member_mac],
         "first_boot": _first_boot_fields(first_boot) if has_drive else None,
         **({"certificates": first_boot.certificates} if first_boot.certificates else {}),
     }
@@ -151,7 +154,8 @@ def add_server(
         **saved["fields"],
     )
     store.add(connection, server)
-    notices = [notice for card in cards if card.has_port and (notice := _add_port(desk, server, card, same=replaces))]
+    with_port = (card for card in cards if card.has_port)
+    notices = [notice for card in with_port if (notice := _add_port(desk, server, card, saved, same=replaces))]
     if first_boot := saved_first_boot(manifest, server.id):
         if notices or not replaces:
             first_boot = replace(first_boot, instance_id=server.id, hostname=hostname_for(server.name), user_data=b"")
@@ -206,7 +210,9 @@ def _is_gone(connection: Connection, server_id: str, macs: set[str], macs_in_poo
     return store.find(connection, ServerRecord, server_id) is None and not macs & in_use
 
 
-def _add_port(desk: TransactionContext, server: ServerRecord, card: SavedCard, *, same: bool) -> str:
+def _add_port(
+    desk: TransactionContext, server: ServerRecord, card: SavedCard, saved: Mapping[str, Any], *, same: bool
+) -> str:
     """With `same`, it gets its old MAC and addresses; returns a notice if the addresses cannot be had."""
     connection, notice = desk.connection, ""
     if same:
@@ -216,9 +222,13 @@ def _add_port(desk: TransactionContext, server: ServerRecord, card: SavedCard, *
                 chosen = [each for each in card.addresses if ":" not in each or each != autoconfigured(each, card.mac)]
                 wanted = NewCard(card.network, tuple({":" in each: each for each in chosen}.values()))
                 (port,) = ports.add_cards(connection, desk.new_id, server, [wanted], card.groups)
-                store.change(connection, PortRecord, port.id, mac=card.mac)
-                ports.release_addresses(connection, port.id)
                 network = store.get(connection, NetworkRecord, port.network_id)
+                # On its own network, the project could choose any MAC and any address.
+                if network.project != server.project and card.mac in saved.get("on_own_networks", ()):
+                    raise RequestError("that is now the name of another project's network")
+                member_mac = card.mac in saved.get("member_macs", ())
+                store.change(connection, PortRecord, port.id, mac=card.mac, member_mac=member_mac)
+                ports.release_addresses(connection, port.id)
                 for address in card.addresses:
                     ports.assign(connection, network, port.id, [ports.WantedAddress(address=address)])
                 held = {6 if ":" in each else 4 for each in card.addresses}

@@ -251,20 +251,6 @@ def assign_router(connection: Connection, floating: FloatingIpRecord, router: Ro
     store.change(connection, FloatingIpRecord, floating.id, port_id=port_id, router_id=router.id)
 
 
-def route_to(
-    layout: Layout,
-    floating: FloatingIpRecord,
-    owner: str,
-    candidates: Sequence[Port],
-    fixed: str,
-    *,
-    stay: bool = False,
-) -> tuple[Port, RouterRecord]:
-    """As `route_to_address`, without the address."""
-    port, _, router = route_to_address(layout, floating, owner, candidates, fixed, stay=stay)
-    return port, router
-
-
 def route_to_address(
     layout: Layout,
     floating: FloatingIpRecord,
