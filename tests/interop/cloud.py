@@ -22,6 +22,7 @@ def prepare(cluster: TestCluster, folder: Path) -> None:
     """Two images, two flavors, an external network, and tempest.conf in the folder."""
     real = isinstance(cluster, GuestCluster)
     login = cluster.credentials
+    _switch_passwords_on(cluster)
     with httpx.Client(base_url=cluster.api_url, timeout=300, trust_env=False) as client:
         client.headers["X-Auth-Token"] = _token(client, login)
         disk = ("qcow2", demo_image().read_bytes()) if real else ("raw", b"no guest".ljust(1 << 20, b"\0"))
@@ -49,7 +50,7 @@ def prepare(cluster: TestCluster, folder: Path) -> None:
             },
             "compute-feature-enabled": {"console_output": real},
             "network": {"public_network_id": outside},
-            "network-feature-enabled": {"api_extensions": ",".join(extensions)},
+            "network-feature-enabled": {"api_extensions": ",".join(extensions), "ipv6_subnet_attributes": real},
             "validation": {"run_validation": real},
         }
     )
@@ -66,6 +67,14 @@ def join_switch(cluster: GuestCluster) -> None:
         cluster.host_command(0, "ip", "link", "set", "tempest", "master", switch.BRIDGE, "up"),
     ):
         subprocess.run(command, check=True)
+
+
+def _switch_passwords_on(cluster: TestCluster) -> None:
+    """One test needs Compute to answer with the server's password."""
+    cluster.stop()
+    with (cluster.data / "config/api.toml").open("a") as settings:
+        settings.write("enable_instance_password = true\n")
+    cluster.start()
 
 
 def _token(client: httpx.Client, login: dict[str, str]) -> str:
