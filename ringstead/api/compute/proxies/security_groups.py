@@ -136,7 +136,7 @@ async def _delete(call: Call) -> None:
     if group.name == DEFAULT_GROUP and not call.admin:
         raise ApiError(400, "only administrators may delete the default security group")
     with _conflicts():
-        await call.ask(groups.DeleteSecurityGroup(group.id, group.project))
+        await call.ask(groups.DeleteSecurityGroup(group.id, group.project, with_referring_rules=True))
 
 
 def _new_rule(body: Fields) -> NewRule:
