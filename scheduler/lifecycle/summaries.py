@@ -17,7 +17,7 @@ from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
 import orjson
-from sqlalchemy import Connection, Select, Text, bindparam, cast, select
+from sqlalchemy import Connection, Select, Text, bindparam, cast, func, select
 
 from scheduler.database import Database
 from scheduler.drivers.hypervisor import PoolInventory
@@ -201,8 +201,9 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
         .outerjoin(FIRST_BOOTS, FIRST_BOOTS.c.id == SERVERS.c.id)
         .where(SERVERS.c.id.not_in(select(routers.c.id)))
     )
+    network_name = func.coalesce(func.nullif(nets.c.display_name, ""), nets.c.name)  # as the Network API shows it
     cards = (
-        select(ports.c.server_id, ports.c.position, nets.c.name, ports.c.mac, fixed.c.address, floating.c.name)
+        select(ports.c.server_id, ports.c.position, network_name, ports.c.mac, fixed.c.address, floating.c.name)
         .add_columns(cast(ports.c.group_ids, Text))
         .join_from(ports, nets, nets.c.id == ports.c.network_id)
         .outerjoin(fixed, fixed.c.owner_id == ports.c.id)

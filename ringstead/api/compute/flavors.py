@@ -137,7 +137,10 @@ async def _change_access(call: Call) -> Json:
         raise ApiError(400, "the action must be one of addTenantAccess, removeTenantAccess")
     (action,) = body.values
     project = body.part(action).only("tenant").text("tenant")
-    return _access(await call.ask(SetFlavorAccess(flavor.id, project, offered=action == "addTenantAccess")))
+    offered = action == "addTenantAccess"
+    if offered and not await call.backend.identity.users.has_project(project):  # a later project could get that ID
+        raise ApiError(400, f"there is no project with the ID {project!r}")
+    return _access(await call.ask(SetFlavorAccess(flavor.id, project, offered=offered)))
 
 
 async def _change_specs(call: Call, specs: Mapping[str, str | None]) -> None:

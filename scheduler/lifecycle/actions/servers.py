@@ -217,7 +217,8 @@ async def attach_volumes(job: Job) -> Outcome:
 
     def note(connection: Connection) -> None:
         for volume_id, disk in attached.items():
-            store.change(connection, VolumeRecord, volume_id, device=disk.device, disk_uuid=disk.disk)
+            device = disk.device or disk.next_device
+            store.change(connection, VolumeRecord, volume_id, device=device, disk_uuid=disk.disk)
 
     return Outcome(changes=[note])
 

@@ -173,7 +173,11 @@ async def attach_volume(job: Job) -> Outcome:
     attached = await hypervisor.attach_disk(server.id, volume.id, read_only=job.data(AttachData).read_only)
 
     def note(connection: Connection) -> None:
-        values = {"state": VolumeState.IN_USE, "server_id": server.id, "device": attached.device}
+        values = {
+            "state": VolumeState.IN_USE,
+            "server_id": server.id,
+            "device": attached.device or attached.next_device,
+        }
         values["delete_with_server"] = job.data(AttachData).delete_with_server
         store.change(connection, VolumeRecord, volume.id, reserved=False, reserved_for="", **values)
 

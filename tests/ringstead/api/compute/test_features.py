@@ -22,7 +22,7 @@ from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.service.networks import CreateNetwork
 from scheduler.service.projects import ClearProject
-from tests.ringstead.api.compute.conftest import SERVERS, Demo, new_server
+from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_server
 
 pytestmark = pytest.mark.slow
 
@@ -105,6 +105,8 @@ async def test_a_private_flavor_is_for_its_projects(demo: Demo) -> None:
     async def names(client, query: str = "") -> set[str]:
         return {each["name"] for each in (await client.get(f"{COMPUTE}/flavors{query}")).json()["flavors"]}
 
+    assert await access("addTenantAccess", "other") == 400
+    await demo.api.user("other", "bob")
     assert [await access("addTenantAccess", "other") for _ in range(2)] == [200, 409]
     assert await names(demo.alice, "?is_public=None") == await names(demo.root) == {"small"}
     assert await names(demo.root, "?is_public=false") == {"ours"}
@@ -117,6 +119,30 @@ async def test_a_private_flavor_is_for_its_projects(demo: Demo) -> None:
     await demo.call("POST", f"{path}/action", {"resize": {"flavorRef": "own"}})
     await demo.api.cloud.ask(ClearProject("other"))
     assert [await access("removeTenantAccess", project) for project in ("other", "demo")] == [404, 200]
+
+
+async def test_addresses_are_listed_by_the_name_that_the_network_api_shows(demo: Demo) -> None:
+    """Clients look the network up by it, also if it is too long for commands."""
+    name = "n" * 255
+    (network,) = (await demo.call("GET", "/network/v2.0/networks"))["networks"]
+    path = await demo.server()
+    await demo.call("PUT", f"/network/v2.0/networks/{network['id']}", {"network": {"name": name}})
+    assert list((await demo.call("GET", path))["server"]["addresses"]) == [name]
+
+
+async def test_a_volume_that_joins_a_halted_server_has_a_device(demo: Demo) -> None:
+    """An XCP-ng pool names the device only at the next start, but its position tells the name."""
+    volume = {"volume": {"size": 1, "availability_zone": "z1"}}
+    first, second = [(await demo.call("POST", VOLUMES, volume))["volume"]["id"] for _ in range(2)]
+    await demo.settle()
+    mapping = {"uuid": first, "source_type": "volume", "destination_type": "volume", "boot_index": -1}
+    path = await demo.server(block_device_mapping_v2=[mapping])
+    await demo.call("POST", f"{path}/action", {"os-stop": None})
+    await demo.settle()
+    await demo.call("POST", f"{path}/os-volume_attachments", {"volumeAttachment": {"volumeId": second}})
+    await demo.settle()
+    attachments = (await demo.call("GET", f"{path}/os-volume_attachments"))["volumeAttachments"]
+    assert {each["volumeId"]: each["device"] for each in attachments} == {first: "/dev/xvdc", second: "/dev/xvdd"}
 
 
 async def test_the_proxies_show_what_the_other_apis_have(demo: Demo) -> None:
