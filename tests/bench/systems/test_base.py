@@ -23,9 +23,9 @@ class Workers(System):
 
     def start(self) -> None:
         """See System."""
-        self.server = self.spawn(
-            [sys.executable, "-c", "import os, signal; print(os.fork(), flush=True); signal.pause()"], "server"
-        )
+        # One write for each line: unbuffered, `print` makes two, and the two processes' numbers could run together.
+        program = "import os, signal; os.write(1, b'%d\\n' % os.fork()); signal.pause()"
+        self.server = self.spawn([sys.executable, "-c", program], "server")
 
 
 def test_a_killed_node_is_dead_with_its_workers(tmp_path: Path) -> None:
