@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from ringstead.api.compute.creation import NOTES, server_notes
 from ringstead.api.compute.filters import SORT_KEYS, matching, matching_views, needs_views
 from ringstead.api.compute.versions import PREFIX, at_least, offered
-from ringstead.api.compute.views import changed_server_view, plain_addresses_view, server_answer, server_views
+from ringstead.api.compute.views import (
+    brief_view,
+    changed_server_view,
+    plain_addresses_view,
+    server_answer,
+    server_texts,
+    server_views,
+)
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     finish,
@@ -54,11 +62,17 @@ def _host_status(state: str, *, is_down: bool) -> str:
     return "UP" if state == "up" else "MAINTENANCE"
 
 
-async def _with_host_status(call: Call, views: list[Json]) -> list[Json]:
-    """For administrators, from 2.16 on. It changes without the server, so it is no part of the views that are kept."""
+async def _host_statuses(call: Call) -> dict[str, str] | None:
+    """By the host's name; for administrators, from 2.16 on."""
     if not call.admin or not at_least(call, 16):
+        return None
+    return {host.name: _host_status(host.state, is_down=host.is_down) for host in await call.ask(ListHostStates())}
+
+
+async def _with_host_status(call: Call, views: list[Json]) -> list[Json]:
+    """It changes without the server, so it is no part of the views that are kept."""
+    if (status := await _host_statuses(call)) is None:
         return views
-    status = {host.name: _host_status(host.state, is_down=host.is_down) for host in await call.ask(ListHostStates())}
     return [view | {"host_status": status.get(view["OS-EXT-SRV-ATTR:host"], "")} for view in views]
 
 
@@ -77,14 +91,19 @@ async def changed_server(call: Call, server: ServerSummary) -> Json:
 
 @routes.get("/servers/detail", Rule.READER)
 async def _list_details(call: Call) -> Json:
-    found = await _page(call)
+    if not needs_views(call):
+        return await _plain_page(call, partial(server_texts, call, await _host_statuses(call)))
+    found = await _page_by_views(call)
     return found | {"servers": await _with_host_status(call, found["servers"])}
 
 
-async def _page(call: Call) -> Json:
+async def _plain_page(call: Call, render: Callable[[list[ServerSummary]], Sequence[object]]) -> Json:
     servers = matching(call, await call.ask(SummarizeServers(listed_project(call))))
-    if not needs_views(call):
-        return listing_of(call, "servers", servers, lambda server: server.record.id, partial(server_views, call))
+    return listing_of(call, "servers", servers, lambda server: server.record.id, render)
+
+
+async def _page_by_views(call: Call) -> Json:
+    servers = matching(call, await call.ask(SummarizeServers(listed_project(call))))
     views = matching_views(call, server_views(call, servers))
     if call.query.text("sort_dir", "") == "asc":
         views.reverse()  # without a sort key, and for ties, the order is that of creation
@@ -93,7 +112,9 @@ async def _page(call: Call) -> Json:
 
 @routes.get("/servers", Rule.READER)
 async def _list(call: Call) -> Json:
-    found = await _page(call)
+    if not needs_views(call):
+        return await _plain_page(call, lambda servers: [brief_view(call, server.record) for server in servers])
+    found = await _page_by_views(call)
     return found | {"servers": [{key: view[key] for key in ("id", "name", "links")} for view in found["servers"]]}
 
 

@@ -3,16 +3,18 @@
 Nova has a status, a VM state, a task state and a power state. All four follow from the record and its open task.
 
 The service returns the same summary object while a server does not change, so its JSON is kept as long as that object
-lives. Callers must not modify it.
+lives. Callers must not modify it. A plain list keeps only the text, which is smaller and needs no encoding again.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
+
+from orjson import Fragment, dumps
 
 from ringstead.api.compute.flavors import extra_specs
 from ringstead.api.compute.versions import at_least, links, reference, since
@@ -30,7 +32,9 @@ from scheduler.records.types import (
     ServerState,
 )
 
-FORMS_MAX: Final = 3
+T = TypeVar("T")
+
+FORMS_MAX: Final = 4
 """Kept for one server; they differ by microversion, role and URL."""
 _WITH_PROGRESS: Final = frozenset(("ACTIVE", "BUILD", "REBUILD", "RESIZE", "VERIFY_RESIZE", "MIGRATING"))
 _EXTENDED: Final = ("OS-EXT-", "OS-SRV-USG:", "os-extended-volumes:", "config_drive", "key_name", "security_groups")
@@ -83,24 +87,52 @@ _REMEMBERED_MAX: Final = 1 << 14
 """Of each kind of value that is slow to make and stays the same when its server changes."""
 _hostname_for: Final = lru_cache(_REMEMBERED_MAX)(hostname_for)
 _NO_WORK: Final = Work("")
-_rendered: Final[WeakKeyDictionary[ServerSummary, dict[object, Json]]] = WeakKeyDictionary()
+_rendered: Final[WeakKeyDictionary[ServerSummary, dict[object, Any]]] = WeakKeyDictionary()
 
 
 def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
     """As in /servers/detail."""
-    form, views = (call.version, call.admin, call.url), []
+    form = (call.version, call.admin, call.url)
+    return [_kept(server, form, _whole_view, call) for server in servers]
+
+
+def server_texts(call: Call, host_status: Mapping[str, str] | None, servers: Iterable[ServerSummary]) -> list[Fragment]:
+    """The same as JSON text. `host_status` is by the host's name, if the answer has that field."""
+    form, texts = (call.version, call.admin, call.url), []
     for server in servers:
-        forms = _rendered.get(server) or _rendered.setdefault(server, {})
-        if form not in forms:
-            if len(forms) >= FORMS_MAX:
-                del forms[next(iter(forms))]
-            view = _view(call, server)
-            view |= _state(server)
-            if form[1]:
-                view |= _for_admins(call, server)
-            forms[form] = view
-        views.append(forms[form])
-    return views
+        status = None if host_status is None else host_status.get(server.host, "")
+        texts.append(_kept(server, (form, status), _text, call, status))
+    return texts
+
+
+def _kept(server: ServerSummary, form: object, render: Callable[..., T], *arguments: object) -> T:
+    forms = _rendered.setdefault(server, {})
+    if form not in forms:
+        if len(forms) >= FORMS_MAX:
+            del forms[next(iter(forms))]
+        forms[form] = render(server, *arguments)
+    found: T = forms[form]
+    return found
+
+
+def _whole_view(server: ServerSummary, call: Call) -> Json:
+    view = _view(call, server)
+    view |= _state(server)
+    if call.admin:
+        view |= _for_admins(call, server)
+    return view
+
+
+def _text(server: ServerSummary, call: Call, host_status: str | None) -> Fragment:
+    view = _whole_view(server, call)
+    if host_status is not None:
+        view["host_status"] = host_status
+    return Fragment(dumps(view))
+
+
+def brief_view(call: Call, record: ServerRecord) -> Json:
+    """As in /servers."""
+    return {"id": record.id, "name": displayed(record), "links": links(call, f"servers/{record.id}")}
 
 
 def server_answer(call: Call, server: ServerSummary) -> Json:

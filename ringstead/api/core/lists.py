@@ -100,7 +100,7 @@ def listing(call: Call, name: str, items: list[Json], key: str = "id") -> Json:
 
 
 def listing_of(
-    call: Call, name: str, things: Sequence[T], id_of: Callable[[T], str], views: Callable[[list[T]], list[Json]]
+    call: Call, name: str, things: Sequence[T], id_of: Callable[[T], str], views: Callable[[list[T]], Sequence[object]]
 ) -> Json:
     """`listing` for things that are in order already. Only those of the page are rendered."""
     found, following = _page_of(call, things, id_of)
