@@ -63,7 +63,9 @@ def set_service_address(connection: Connection, subnet: SubnetRecord, *, require
     elif not (reason := obstacle(connection, network, block)):
         address = ports.choose(connection, network, ports.WantedAddress(subnet.id))
         ports.take(connection, subnet, address, subnet.id)
-    elif required or has_modes or network.vni:
+    elif has_modes:
+        raise Unenforceable(f"{reason}: leave out the subnet's IPv6 modes, and switch DHCP off")
+    elif required or network.vni:
         raise Unenforceable(f"{reason}: switch DHCP off for this subnet")
 
 
