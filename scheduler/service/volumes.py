@@ -411,17 +411,18 @@ class RevertVolume(InProject[VolumeWork]):
     snapshot: str
 
     async def perform(self, context: Context) -> VolumeWork:
-        def revert(desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
-            volume = volume_operations.idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE)
-            check_overwritable(desk.connection, volume)
-            snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
-            newest = max(snapshots, key=lambda each: each.created_s, default=None)
-            if newest is None or newest.id != self.snapshot:
-                raise RequestError(f"{self.snapshot[:60]!r} is not the newest snapshot of volume {volume.name}")
-            data = VolumeRevertData(snapshot=newest.id, scratch=desk.new_id(), pool=volume.pool_id)
-            return volume, desk.submit("volume-revert", volume.id, volume.project, **data)
+        return await _begin(context, self.submit)
 
-        return await _begin(context, revert)
+    def submit(self, desk: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
+        """Check the request and store its task."""
+        volume = volume_operations.idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE)
+        check_overwritable(desk.connection, volume)
+        snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
+        newest = max(snapshots, key=lambda each: each.created_s, default=None)
+        if newest is None or newest.id != self.snapshot:
+            raise RequestError(f"{self.snapshot[:60]!r} is not the newest snapshot of volume {volume.name}")
+        data = VolumeRevertData(snapshot=newest.id, scratch=desk.new_id(), pool=volume.pool_id)
+        return volume, desk.submit("volume-revert", volume.id, volume.project, **data)
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ active one runs the real scheduler on pools in memory. An operator makes request
 standby, restores, runs `reconcile --fix`, and decides on held tasks.
 
 Invariants:
-- A revert destroys a guest's writes at most once for each request.
+- A revert of a server or volume destroys a guest's writes at most once for each request.
 - No acknowledged server, volume or snapshot is destroyed without a request.
 - At most one controller is active, and one that was replaced never acts.
 - No controller starts without a database.
@@ -49,6 +49,8 @@ from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.records import store
 from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
+from scheduler.service.volumes import RevertVolume
+from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.lifecycle.world import World as Cloud
 from tests.sim.area import MILD, Area, Canary, small
@@ -77,8 +79,9 @@ HABITS = {
     "restores": {"revert": 4, "decide": 2, "restore": 3},
     "repairs": {"create": 5, "snapshot": 1, "delete": 1, "decide": 1, "restore": 3, "reconcile": 4},
     "failovers": {"revert": 2, "decide": 2, "fail over": 2},
+    "volume reverts": {"revert volume": 5, "decide": 3, "fail over": 1, "restore": 3, "reconcile": 1},
 }
-"""What the operator does, with weights. Half of the seeds draw "all"."""
+"""What the operator does, with weights. Three seeds in eight draw "all"."""
 
 
 @dataclass
@@ -95,6 +98,24 @@ class Node:
     """Set when its process has closed the database."""
 
 
+class Exchanges:
+    """The verbs of `BackupVerbs` that a volume's revert needs. `replaced` hears of each disk that loses its content."""
+
+    def __init__(self, hypervisor: MemoryHypervisor, replaced: Callable[[str], None]) -> None:
+        self._hypervisor = hypervisor
+        self._replaced = replaced
+        self.discard = hypervisor.delete_disk
+
+    async def replace_disk(self, disk_id: str, scratch_id: str) -> None:
+        pool = self._hypervisor._pool
+        await self._hypervisor._begin("replace_disk", disk_id)
+        if scratch := pool.disk_of(scratch_id):
+            del pool.disks[pool.disk_of(disk_id).uuid]
+            pool.disks[scratch.uuid] = replace(scratch, disk_id=disk_id)
+            self._replaced(disk_id)
+        await self._hypervisor._answer("replace_disk", disk_id, None)
+
+
 class Controllers(Clients):
     """The controllers, the operator, and what the guests would notice."""
 
@@ -103,7 +124,7 @@ class Controllers(Clients):
         self._random = random
         self._automatic = self._world.choice("automatic failover", random.random() < 0.4)
         self._keeps_marks = self._world.choice("pools keep marks", random.random() < 0.7)
-        self._habit = self._world.choice("habit", random.choice((*HABITS, *3 * ["all"])))
+        self._habit = self._world.choice("habit", random.choice((*HABITS, *2 * ["all"])))
         self._copy_is_late = self._world.choice("first copy is late", random.random() < 0.3) and not self._automatic
         self._nodes = [Node(number, cluster.folder / f"controller{number}" / "controller.db") for number in (0, 1)]
         self._holder = self._nodes[0]
@@ -118,7 +139,7 @@ class Controllers(Clients):
         self._doomed: set[str] = set()
         """Disk ids whose deletion was requested."""
         self._reverts: Counter[str] = Counter()
-        """By server: requested and not carried out."""
+        """By server or volume: requested and not carried out."""
         self._written: set[str] = set()
         """Servers that have run since their last revert."""
 
@@ -133,6 +154,11 @@ class Controllers(Clients):
         await executor.run_until_idle()
         cloud.ask(lambda desk: operations.snapshot_server(desk, "db", "demo", "monday"))
         await executor.run_until_idle()
+        if self._habit == "volume reverts":
+            cloud.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB))
+            await executor.run_until_idle()
+            cloud.ask(lambda desk: volume_operations.snapshot_volume(desk, "data", "demo", "kept"))
+            await executor.run_until_idle()
         SqliteFile(self._holder.path).install(cloud.save())
         self._engines = [open_engine(sqlite_url(node.path)) for node in self._nodes]
 
@@ -210,6 +236,8 @@ class Controllers(Clients):
         tools, chooser = cloud.tools(self._step)
         for link in () if self._keeps_marks else tools.pools.links.values():
             link.hypervisor.task_marks = None
+        for link in tools.pools.links.values():
+            link.hypervisor.backups = Exchanges(link.hypervisor, partial(self._count_revert, "volume"))
         self._tools, self._has_started = tools, True
         try:
             async with trio.open_nursery() as nursery:
@@ -246,6 +274,7 @@ class Controllers(Clients):
     def _actions(self) -> list[tuple[int, Action]]:
         requests = {
             "revert": self._revert,
+            "revert volume": self._revert_volume,
             "create": self._create,
             "snapshot": self._snapshot,
             "delete": self._delete,
@@ -275,6 +304,10 @@ class Controllers(Clients):
     def _revert(self, random: Random, desk: TransactionContext) -> None:
         self._reverts[operations.revert_server(desk, "db", "demo", "monday")[0].id] += 1
 
+    def _revert_volume(self, random: Random, desk: TransactionContext) -> None:
+        snapshot = _any(random, desk, SnapshotRecord, lambda each: bool(each.volume_id))
+        self._reverts[RevertVolume("data", "demo", snapshot.id).submit(desk)[0].id] += 1
+
     def _create(self, random: Random, desk: TransactionContext) -> None:
         if random.random() < 0.4:
             operations.create_server(desk, operations.NewServer(next(self._names), "demo", "small", "debian"))
@@ -293,7 +326,7 @@ class Controllers(Clients):
         """On a held task. To run a revert again is a new request for it."""
         assert self._tools is not None
         task = _any(random, desk, TaskRecord, holds.is_held)
-        if task.kind in ("revert", "volume-delete") and random.random() < 0.5:
+        if task.kind in ("revert", "volume-revert", "volume-delete") and random.random() < 0.5:
             held_operations.run_task(desk, task.id, seen_marks(self._tools.pools))
             self._reverts[task.subject] = max(1, self._reverts[task.subject])
         else:
@@ -342,13 +375,16 @@ class Controllers(Clients):
         self._acknowledged |= {each.id for each in records(VolumeRecord) if each.state is VolumeState.AVAILABLE}
         self._acknowledged |= {each.id for each in records(SnapshotRecord) if each.volume_id}
 
+    def _count_revert(self, noun: str, subject: str) -> None:
+        self._reverts[subject] -= 1
+        if self._reverts[subject] < 0:
+            self._world.fail(Violation(f"{noun} {subject} was reverted a second time for one request"))
+
     def _check_pools(self, verb: str = "", step: str = "", subject: str = "") -> None:
         pools = self._cloud.pools.values()
         if (verb, step) == ("revert_server", "answer") and subject in self._written:
             self._written.remove(subject)
-            self._reverts[subject] -= 1
-            if self._reverts[subject] < 0:
-                self._world.fail(Violation(f"server {subject} was reverted a second time for one request"))
+            self._count_revert("server", subject)
         self._written |= {vm.server_id for pool in pools for vm in pool.vms.values() if vm.power is PowerState.RUNNING}
         present = {disk.disk_id for pool in pools for disk in pool.disks.values()}
         if lost := sorted(self._acknowledged - self._doomed - present):
@@ -444,6 +480,13 @@ AREA = Area(
             replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard),
             kinds=MILD,
             focus={"habit": "restores", "pools keep marks": True},
+        ),
+        Canary(
+            "a volume's revert is not witnessed",
+            (1,),
+            replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard),
+            kinds=MILD,
+            focus={"habit": "volume reverts", "pools keep marks": True},
         ),
         Canary(
             "a restore holds nothing",
