@@ -28,6 +28,7 @@ import threading
 import time
 import xmlrpc.client
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, TypeAlias
 
 import trio
@@ -56,6 +57,8 @@ Value: TypeAlias = "str | int | float | bool | Sequence[Value] | Mapping[str, Va
 API_VERSION = "2.0"
 ORIGINATOR = "ringstead"
 """Sessions are counted by originator: a runaway of ours throws out no other tool's."""
+TRIES = 3
+"""Of a call that the pool refuses because of its session, or because it has another master."""
 GRACE_S = 1.0
 """What a call gets on top of its deadline before its connection is shut down from outside."""
 ADDRESSES_MAX = 64
@@ -138,9 +141,9 @@ class Worker:
         self._address: Address | None = None
         self._aborted = False
 
-    def call(self, method: str, args: Sequence[Any], deadline: float) -> Any:
+    def call(self, method: str, args: Sequence[Any], deadline: float, *, tries: int = TRIES) -> Any:
         """Call a message of the pool, wherever its master is; `deadline` is of `time.monotonic`."""
-        for _ in range(3):
+        for _ in range(tries):
             session = self._login(deadline)
             try:
                 return self._send(session, method, args, deadline)
@@ -442,14 +445,16 @@ class PoolSession:
         answered = False
         try:
             with trio.move_on_after(timeout_s) as timeout:
+                call = worker.call
                 if worker.is_ready:
+                    call = partial(worker.call, tries=TRIES - 1)
                     with contextlib.suppress(SessionLost, WrongMaster):
                         result = await worker.call_in_place(method, args)
                         answered = True
                         return worker, result
                 timeout.deadline += GRACE_S
                 result = await trio.to_thread.run_sync(
-                    worker.call, method, args, deadline, abandon_on_cancel=True, limiter=limit
+                    call, method, args, deadline, abandon_on_cancel=True, limiter=limit
                 )
                 answered = True
                 return worker, result

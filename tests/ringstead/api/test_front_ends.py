@@ -35,6 +35,7 @@ OWN = (
     "created_s",
     "updated_s",
     "revision",
+    "reservation_id",
     "server_id",
     "mac",
 )
