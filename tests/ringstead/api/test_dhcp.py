@@ -291,7 +291,7 @@ async def test_a_restored_server_gets_its_old_addresses_on_a_network_with_slaac(
     server = ServerRecord("a", "web", "demo", ServerState.BUILDING, 1, 1, 1, "a-disk", "small", 0.0)
 
     def restore(desk):
-        return description._add_port(desk, server, card, same=True), read_ports(desk.connection, server.id)
+        return description._add_port(desk, server, card, {}, same=True), read_ports(desk.connection, server.id)
 
     notice, [port] = await cloud.controller.request(restore)
     assert (notice, port.record.mac, [each.address for each in port.fixed]) == ("", mac, card.addresses)
