@@ -12,6 +12,7 @@ but a running domain cannot be renamed.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from typing import Final
@@ -67,13 +68,19 @@ def name_of(domain: Element) -> str:
     return (name.startswith(NAME_PREFIX) and domain.findtext("title")) or name
 
 
+def _is_own(extension: Element) -> bool:
+    """Whether these are only the arguments that give a server its SMBIOS UUID. A disowned server still has them."""
+    words = " ".join(each.get("value", "") for each in extension)
+    return len(extension) == 2 and bool(re.fullmatch(r"-smbios type=1,uuid=([0-9a-f-]{36}),serial=\1", words))
+
+
 def check(domain: Element) -> None:
     """Raises Refused for hardware that is tied to its host, or that Ringstead could not keep."""
     name = domain.findtext("name")
     if domain.get("type") not in ("kvm", "qemu") or attribute(domain, "os/type", "arch") != "x86_64":
         raise Refused(f"domain {name!r} cannot be adopted: only x86-64 guests of QEMU or KVM can")
     reasons = [reason for path, reason in _OBSTACLES.items() if domain.find(path) is not None]
-    reasons += ["passes arguments to QEMU" for child in domain if child.tag.startswith("{")]
+    reasons += ["passes arguments to QEMU" for child in domain if child.tag.startswith("{") and not _is_own(child)]
     if len(disks_of(domain)) > DISKS_MAX or len(domain.findall("devices/interface")) > NICS_MAX:
         reasons.append(f"has more than {DISKS_MAX} disks or {NICS_MAX} NICs")
     if reasons:
