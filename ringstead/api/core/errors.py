@@ -6,7 +6,8 @@ also go by the outer name or by Neutron's `type`, so each service keeps its own 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ from proxy.identity.users import (
     UnknownUser,
 )
 from proxy.store.model import Unavailable
-from scheduler.service.errors import ErrorKind, explain
+from scheduler.service.errors import ErrorKind, ServiceError, explain
 
 STATUS_OF_KIND: Final = {
     ErrorKind.INVALID: 400,
@@ -97,3 +98,14 @@ def neutron_body(error: ApiError) -> dict[str, Any]:
     """As Neutron writes it."""
     kind = error.code or "HTTP" + HTTPStatus(error.status).phrase.replace(" ", "")
     return {"NeutronError": {"type": kind, "message": str(error), "detail": ""}}
+
+
+@contextmanager
+def conflict_is_400() -> Iterator[None]:
+    """For Cinder and Nova's proxies, which answer 400 to what a resource's state forbids. Passing work stays a 409."""
+    try:
+        yield
+    except ServiceError as error:
+        if error.kind is not ErrorKind.CONFLICT:
+            raise
+        raise ApiError(400, str(error)) from None

@@ -9,10 +9,10 @@ from starlette.responses import Response
 
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.cloud import GIB, ask_when_idle, finish, gibibytes
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.forms import require_version, since, wrong_state_is_400
+from ringstead.api.volume.forms import require_version, since
 from ringstead.api.volume.storage import DEFAULT_TYPE
 from ringstead.api.volume.volumes import delete_volume, find_volume, type_name
 from scheduler.lifecycle.display_names import displayed
@@ -146,5 +146,5 @@ async def _act(call: Call) -> Json | Response | None:
     fields = body.part(name) if body.values[name] else Fields({}, name)
     if name == "revert":  # the one action that Cinder refuses with 409
         return await _ACTIONS[name](call, volume, fields)
-    with wrong_state_is_400():
+    with conflict_is_400():
         return await _ACTIONS[name](call, volume, fields)

@@ -10,9 +10,9 @@ from typing import Final
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import listed_project, references
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.forms import FILTERS, listed, wrong_state_is_400
+from ringstead.api.volume.forms import FILTERS, listed
 from ringstead.api.volume.volumes import find_volume, status_of
 from scheduler.lifecycle.task_data import Uses
 from scheduler.records.types import VolumeRecord
@@ -74,7 +74,7 @@ async def _create(call: Call) -> Json:
         if not body.text(name):
             raise body.wrong(name, "is required")
     volume = (await find_volume(call, body.text("volume_uuid"))).record
-    with wrong_state_is_400(), references():
+    with conflict_is_400(), references():
         return {
             "attachment": _view(await call.ask(ReserveVolume(volume.id, volume.project, body.text("instance_uuid"))))
         }

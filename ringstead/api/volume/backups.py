@@ -6,7 +6,7 @@ from typing import Final
 
 from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.cloud import ask_when_idle, gibibytes, listed_project, searched_project, wanted_zone, zone_label
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import (
     FILTERS,
@@ -17,7 +17,6 @@ from ringstead.api.volume.forms import (
     notes_of,
     require_version,
     since,
-    wrong_state_is_400,
 )
 from ringstead.api.volume.volumes import find_volume
 from scheduler.lifecycle.display_names import displayed
@@ -110,7 +109,7 @@ async def _create(call: Call) -> Json:
         force=body.flag("force", False),
         zone=wanted_zone(body),
     )
-    with wrong_state_is_400():
+    with conflict_is_400():
         return {"backup": _brief(call, (await call.ask(wanted)).notes)}
 
 
@@ -126,7 +125,7 @@ async def _delete(call: Call) -> None:
     backup = await _find(call)
     if backup.is_restoring or backup.record.state is BackupState.CREATING:
         raise ApiError(400, "the backup is being created or restored; wait until that is done")
-    with wrong_state_is_400():  # a backup is available a moment before its task ends
+    with conflict_is_400():  # a backup is available a moment before its task ends
         await ask_when_idle(call, DeleteBackup(backup.record.id, backup.record.project))
 
 
@@ -144,7 +143,7 @@ async def _restore(call: Call) -> Json:
     backup = await _find(call)
     record, body = backup.record, (await call.body()).only("restore").part("restore", required=False)
     body.only("volume_id", "name")
-    with wrong_state_is_400():
+    with conflict_is_400():
         if volume_id := body.text("volume_id", ""):
             target = (await find_volume(call, volume_id)).record
             work = await call.ask(RestoreVolumeBackup(record.id, record.project, target.id))

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -12,13 +11,11 @@ from ringstead.api.core.call import Call, Json, Version
 from ringstead.api.core.cloud import (
     PAGING,
 )
-from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import PAGE_ITEMS_MAX, filtered, ordered, page
 from ringstead.api.core.routes import dotted
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.volume_operations import Notes
-from scheduler.service.errors import ErrorKind, ServiceError
 
 NOTES: Final = ("name", "description", "display_name", "display_description", "metadata")
 FILTERS: Final[Mapping[str, tuple[str, ...]]] = {
@@ -70,17 +67,6 @@ def links(call: Call, collection: str, item_id: str) -> list[Json]:
         {"rel": "self", "href": f"{call.url}/volume/v3/{collection}/{item_id}"},
         {"rel": "bookmark", "href": f"{call.url}/volume/{collection}/{item_id}"},
     ]
-
-
-@contextmanager
-def wrong_state_is_400() -> Iterator[None]:
-    """Cinder answers most requests that a resource's state forbids with 400. Passing work stays a 409."""
-    try:
-        yield
-    except ServiceError as error:
-        if error.kind is not ErrorKind.CONFLICT:
-            raise
-        raise ApiError(400, str(error)) from None
 
 
 def listed(call: Call, name: str, views: list[Json], filters: tuple[str, ...], shown: tuple[str, ...] = ()) -> Json:

@@ -16,9 +16,9 @@ from ringstead.api.core.cloud import (
     searched_project,
     zone_label,
 )
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, since, wrong_state_is_400
+from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, since
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.task_data import NewSnapshotData, SnapshotData, Uses
@@ -124,7 +124,7 @@ async def _create(call: Call) -> Json:
     if "volume_id" in body and body.values["volume_id"] is None:  # Cinder looks it up like any other
         raise ApiError(404, "there is no volume with the ID null")
     volume = (await call.ask(ShowVolume(body.text("volume_id"), searched_project(call)))).record
-    with wrong_state_is_400():
+    with conflict_is_400():
         work = await ask_when_idle(call, SnapshotVolume(volume.id, volume.project, "", new_notes(body)))
     await finish(call, work.task_id, volume.project)
     assert work.volume.task is not None
@@ -141,7 +141,7 @@ async def _update(call: Call) -> Json:
 @routes.delete("/{snapshot}", Rule.MEMBER, 202)
 async def _delete(call: Call) -> None:
     record, project, *_ = await _find(call)
-    with wrong_state_is_400():
+    with conflict_is_400():
         work = await ask_when_idle(call, DeleteVolumeSnapshot(record.volume_id, project, record.id))
     await finish(call, work.task_id, project)
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from ringstead.api.core.call import Call, Json
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.volume.forms import wrong_state_is_400
 from ringstead.api.volume.storage import BACKEND, DEFAULT_TYPE, find_type
 from scheduler.service.volume_types import DeleteVolumeType, SetVolumeType
 
@@ -52,7 +51,7 @@ async def _update(call: Call) -> Json:
 
 @routes.delete("/{volume_type}", Rule.ADMIN, 202)
 async def _delete(call: Call) -> None:
-    with wrong_state_is_400():
+    with conflict_is_400():
         await call.ask(DeleteVolumeType((await _changeable(call))["id"]))
 
 

@@ -24,7 +24,7 @@ from ringstead.api.core.cloud import (
     wanted_zone,
     zone_label,
 )
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import (
     FILTERS,
@@ -35,7 +35,6 @@ from ringstead.api.volume.forms import (
     notes_of,
     require_version,
     since,
-    wrong_state_is_400,
 )
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, stored_type
 from scheduler.lifecycle.display_names import displayed
@@ -202,7 +201,7 @@ async def _create(call: Call) -> Json:
         with_others=True,
     )
     # Cinder answers 404 for its own kinds of source, and 400 for an image or a server.
-    with wrong_state_is_400(), nullcontext() if snapshot or source or backup else references():
+    with conflict_is_400(), nullcontext() if snapshot or source or backup else references():
         work = await ask_when_idle(call, wanted)
     if not image:
         await _hold_answer(call, work)
@@ -229,7 +228,7 @@ async def _update(call: Call) -> Json:
 async def delete_volume(call: Call) -> None:
     """`force` changes nothing: a volume in any state can be deleted, unless it is attached or reserved."""
     volume = (await find_volume(call)).record
-    with wrong_state_is_400():
+    with conflict_is_400():
         work = await call.ask(DeleteVolume(volume.id, volume.project, with_snapshots=call.query.flag("cascade", False)))
     await _hold_answer(call, work)
 

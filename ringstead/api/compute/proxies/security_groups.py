@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final
 
@@ -12,7 +10,7 @@ from ringstead.api.compute.servers import find_server
 from ringstead.api.compute.versions import PREFIX
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import listed_project, searched_project
-from ringstead.api.core.errors import ApiError
+from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import page
 from ringstead.api.core.routes import Routes, Rule
@@ -23,7 +21,6 @@ from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule
 from scheduler.records.networks import Direction
 from scheduler.service import security_groups as groups
-from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.ports import ListPorts
 
 _ALL_PORTS: Final = (1, 65535)
@@ -78,17 +75,6 @@ def _name(body: Fields) -> str:
     return body.text("name")
 
 
-@contextmanager
-def _conflicts() -> Iterator[None]:
-    """These routes answer 400 where Neutron answers 409."""
-    try:
-        yield
-    except ServiceError as error:
-        if error.kind is not ErrorKind.CONFLICT:
-            raise
-        raise ApiError(400, str(error)) from None
-
-
 @server_routes.get("/servers/{server}/os-security-groups", Rule.READER)
 async def _list_of_server(call: Call) -> Json:
     server = await find_server(call)
@@ -107,7 +93,7 @@ async def _list(call: Call) -> Json:
 @routes.post("/os-security-groups", Rule.MEMBER)
 async def _create(call: Call) -> Json:
     body = (await call.body("security_group")).only("name", "description")
-    with _conflicts():
+    with conflict_is_400():
         made = await call.ask(
             groups.CreateSecurityGroup(_name(body), call.project, Notes(body.text("description", "")), any_name=True)
         )
@@ -125,7 +111,7 @@ async def _update(call: Call) -> Json:
     body = (await call.body("security_group")).only("name", "description")
     name = _name(body) if "name" in body else None
     description = body.text("description") if "description" in body else None
-    with _conflicts():
+    with conflict_is_400():
         await call.ask(groups.UpdateSecurityGroup(group.id, group.project, name, Notes(description), any_name=True))
     return await _show(call)
 
@@ -135,7 +121,7 @@ async def _delete(call: Call) -> None:
     group = (await _find(call, call.path("security_group"))).record
     if group.name == DEFAULT_GROUP and not call.admin:
         raise ApiError(400, "only administrators may delete the default security group")
-    with _conflicts():
+    with conflict_is_400():
         await call.ask(groups.DeleteSecurityGroup(group.id, group.project, with_referring_rules=True))
 
 
@@ -161,7 +147,7 @@ async def _create_rule(call: Call) -> Json:
     body = await call.body("security_group_rule")
     body.only("parent_group_id", "ip_protocol", "from_port", "to_port", "cidr", "group_id")
     group = (await _find(call, body.text("parent_group_id"))).record
-    with _conflicts():
+    with conflict_is_400():
         rule = await call.ask(groups.AddRule(group.id, group.project, _new_rule(body)))
     return {"security_group_rule": _rule(rule, group.project)}
 
