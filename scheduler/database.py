@@ -11,28 +11,29 @@ changed under them. `postgresql.py` limits how long a transaction may wait or be
 
 Asynchronous code runs its transactions through `Database`, in worker threads: one that waits for a disk or for PostgreSQL
 must not stop the timers by which leases are renewed. Cancelling waits for the transaction to end, so that it is either
-committed or not, and never forgotten half-way.
+committed or not, and never forgotten half-way. Only `look_up` needs no thread with SQLite.
 """
 
 from __future__ import annotations
 
-import json
 import sqlite3
 import threading
 import time
 from collections.abc import Callable, Hashable, Mapping
+from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from sqlite3 import SQLITE_BUSY, OperationalError
 from sqlite3 import Connection as SqliteConnection
 from typing import Any, Final, TypeVar, cast
 
-import orjson
 import trio
 from sqlalchemy import Connection, Engine, PoolProxiedConnection, create_engine, event, make_url
+from sqlalchemy.exc import DBAPIError
 
 from scheduler.postgresql import open_postgresql
 from scheduler.serial_thread import SerialThread
+from scheduler.sqlite_reader import SqliteReader
+from scheduler.statements import STATEMENTS_MAX, parse_json
 
 T = TypeVar("T")
 
@@ -77,9 +78,8 @@ def sqlite_write_counts(connection: Connection) -> tuple[int, ...]:
 
 def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
     # `isolation_level` None: the driver begins nothing by itself.
-    engine = create_engine(
-        url, connect_args={"isolation_level": None, "timeout": LOCK_TIMEOUT_S}, json_deserializer=_parse_json, **pool
-    )
+    options = {"isolation_level": None, "timeout": LOCK_TIMEOUT_S, "cached_statements": STATEMENTS_MAX}
+    engine = create_engine(url, connect_args=options, json_deserializer=parse_json, **pool)
 
     @event.listens_for(engine, "connect")
     def set_pragmas(connection: SqliteConnection, _: Any) -> None:
@@ -96,14 +96,6 @@ def _begin_writing(dbapi_connection: PoolProxiedConnection) -> None:
     dbapi_connection.cursor().execute("BEGIN IMMEDIATE")
 
 
-def _parse_json(text: str) -> Any:
-    """orjson is several times faster, but refuses some of what `json` has written: Infinity, and lone surrogates."""
-    try:
-        return orjson.loads(text)
-    except orjson.JSONDecodeError:
-        return json.loads(text)
-
-
 def _use_write_ahead_log(connection: SqliteConnection) -> None:
     """Switch the journal, waiting for others: this is the one statement that SQLite refuses at once where it has to wait."""
     deadline_s = time.monotonic() + LOCK_TIMEOUT_S
@@ -117,32 +109,6 @@ def _use_write_ahead_log(connection: SqliteConnection) -> None:
         threading.Event().wait(LOCK_LOOK_S)
 
 
-class _CommitWatch:
-    """Notices commits to a SQLite file through a connection of its own, which only reads. With a write-ahead log that is a
-    look into shared memory, so it needs no thread."""
-
-    def __init__(self, engine: Engine) -> None:
-        self._uri = f"{Path(engine.url.database or ':memory:').absolute().as_uri()}?mode=rw"
-        self._connection: SqliteConnection | None = None
-        self._opened_count = 0
-        event.listen(engine, "engine_disposed", self._close)
-
-    def version(self) -> tuple[int, int] | None:
-        """Changes with every commit; None if SQLite cannot tell without waiting."""
-        try:
-            if self._connection is None:
-                self._connection = sqlite3.connect(self._uri, uri=True, timeout=0, check_same_thread=False)
-                self._opened_count += 1
-            return self._opened_count, self._connection.execute("PRAGMA data_version").fetchall()[0][0]
-        except sqlite3.Error:
-            return None
-
-    def _close(self, _engine: Engine) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
-
-
 class Database:
     """Transactions on one engine. `in_threads` False runs them in place: with each a single step of the schedule, a test
     repeats a history of two controllers from its seed."""
@@ -152,13 +118,24 @@ class Database:
         self._limiter = trio.CapacityLimiter(THREADS_MAX) if in_threads else None
         is_sqlite = engine.dialect.name == "sqlite"
         self._serial = SerialThread() if in_threads and is_sqlite else None
-        self._commits = _CommitWatch(engine) if is_sqlite else None
+        self._reader = SqliteReader(engine) if is_sqlite else None
         self._results: dict[Hashable, object] = {}
         self._results_version: object = None
 
     async def transact(self, work: Callable[[Connection], T]) -> T:
         """Run `work` in one transaction, committed when it returns, rolled back when it raises."""
         return await self.block_briefly(partial(self._transact, work))
+
+    async def look_up(self, read: Callable[[Connection], T]) -> T:
+        """`transact` for a function that reads a few rows and changes nothing, in memory either. It may be called twice.
+
+        With SQLite it runs in the event loop and does not queue behind writers. It sees all that was committed before.
+        """
+        if self._reader is not None and self._serial is not None:
+            await trio.lowlevel.checkpoint()
+            with suppress(DBAPIError, sqlite3.Error):  # the ordinary way can wait, and reports what lasts
+                return self._reader.read(read)
+        return await self.transact(read)
 
     async def read_cached(self, read: Callable[..., T], *arguments: Hashable) -> T:
         """`transact` for `read(connection, *arguments)`: a function that only reads, depends on nothing else, and whose
@@ -171,7 +148,7 @@ class Database:
 
     async def _cached(self, key: Hashable, read: Callable[[], T]) -> T:
         # The version is taken before the read, so a result is never older than the version that it is kept under.
-        version = self._commits.version() if self._commits else None
+        version = self._reader.version() if self._reader else None
         if version is None or version != self._results_version or len(self._results) >= RESULTS_MAX:
             self._results, self._results_version = {}, version
         results = self._results

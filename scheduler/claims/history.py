@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, Connection, bindparam, func, insert, or_, select, update
 
+from scheduler import statements
 from scheduler.claims.tables import SPANS
 from scheduler.placement.claim import Claim, Role
 from scheduler.records.tables import SERVERS
@@ -58,10 +59,10 @@ def record_change(connection: Connection, gone: Sequence[Claim], come: Sequence[
     before, after = _sizes(gone), _sizes(come)
     for owner, size in before.items():
         if after.get(owner) != size:
-            connection.execute(_CLOSE, {"of_owner": owner, "now_s": now_s})
+            statements.write(connection, _CLOSE, {"of_owner": owner, "now_s": now_s})
     for owner, size in after.items():
         if before.get(owner) != size:
-            connection.execute(_OPEN, {"owner": owner, "start_s": now_s, **size})
+            statements.write(connection, _OPEN, {"owner": owner, "start_s": now_s, **size})
 
 
 def _sizes(claims: Sequence[Claim]) -> dict[str, dict[str, object]]:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any
 
-from sqlalchemy import Column, Connection, Row, Select, bindparam, select
+from sqlalchemy import Connection, Row, Select, select
 
 from scheduler.claims.tables import CLAIMS, DISKS, GROUPS, HOSTS, PROJECTS, SRS
 from scheduler.placement.claim import (
@@ -24,33 +24,15 @@ from scheduler.placement.claim import (
     SrUsage,
 )
 from scheduler.placement.request import Membership, Policy
+from scheduler.statements import IDS_MAX, Lookup
 
 USAGE_FIELDS = ("servers", "vcpus", "memory_mib", "volumes", "disk_bytes")
-IDS_MAX = 500
-"""Ids in one IN (…): SQLite of old takes 999 parameters."""
 
 _CLAIM_COLUMNS: Select[Any] = select(*CLAIMS.c, DISKS.c.disk_id, DISKS.c.sr_id, DISKS.c.size_bytes).select_from(
     CLAIMS.outerjoin(DISKS, (CLAIMS.c.owner == DISKS.c.owner) & (CLAIMS.c.role == DISKS.c.role))
 )
 _IN_ORDER = (CLAIMS.c.owner, CLAIMS.c.role, DISKS.c.position)
 SELECT_CLAIMS = _CLAIM_COLUMNS.order_by(*_IN_ORDER)
-
-
-class Lookup:
-    """A question about rows by id. For one id it is put with `=`: an IN of any length is rendered anew each time."""
-
-    def __init__(self, statement: Select[Any], column: Column[Any]) -> None:
-        self._one = statement.where(column == bindparam("id"))
-        self._many = statement.where(column.in_(bindparam("ids", expanding=True)))
-
-    def rows(self, connection: Connection, ids: Collection[str]) -> Iterator[Row[Any]]:
-        """The rows of these ids; rows of one id come in the statement's order."""
-        if len(ids) == 1:
-            yield from connection.execute(self._one, {"id": next(iter(ids))})
-            return
-        ordered = sorted(ids)
-        for start in range(0, len(ordered), IDS_MAX):
-            yield from connection.execute(self._many, {"ids": ordered[start : start + IDS_MAX]})
 
 
 _CLAIMS_OF = Lookup(SELECT_CLAIMS, CLAIMS.c.owner)
@@ -131,6 +113,11 @@ class Picture:
             self.keys[claim.owner, claim.role] = key
             found[claim.owner] = (*found.get(claim.owner, ()), claim)
         self.claims.update(found)
+
+
+def read_claims(connection: Connection, owner: str) -> tuple[Claim, ...]:
+    """What an owner holds, the held claim first."""
+    return tuple(claim for claim, _ in claims_of(_CLAIMS_OF.rows(connection, [owner])))
 
 
 def parts(ids: Sequence[str]) -> Iterable[Sequence[str]]:

@@ -33,10 +33,21 @@ from typing import TypeVar
 from sqlalchemy import Connection, Engine, bindparam, delete, insert, select, update
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
+from scheduler import statements
 from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized
 from scheduler.claims.claim import Guard
 from scheduler.claims.history import record_change
-from scheduler.claims.rows import SELECT_CLAIMS, USAGE_FIELDS, Picture, asked_digest, claims_of, host_of, parts, sr_of
+from scheduler.claims.rows import (
+    SELECT_CLAIMS,
+    USAGE_FIELDS,
+    Picture,
+    asked_digest,
+    claims_of,
+    host_of,
+    parts,
+    read_claims,
+    sr_of,
+)
 from scheduler.claims.tables import CLAIMS, HOSTS, KEYS, PROJECTS, SRS
 from scheduler.claims.write import Raced, write
 from scheduler.database import with_snapshots
@@ -244,10 +255,8 @@ class SqlClaims:
 
     def of(self, owner: str) -> tuple[Claim, ...]:
         """What an owner holds: nothing, one claim, or (moving) two, the held one first."""
-        picture = Picture(self._default_quota)
         with self._engine.connect() as connection:
-            picture.read_owners(connection, [owner])
-        return picture.of(owner)
+            return read_claims(connection, owner)
 
     def all(self) -> Iterator[Claim]:
         """Every claim, in the order of owners, the held one of an owner first."""
@@ -354,7 +363,7 @@ class SqlClaims:
                 waiting.answer = answer
 
     def _commit(self, connection: Connection, batch: Batch) -> Change:
-        known = connection.execute(_SELECT_KEY, {"key": batch.key}).one_or_none()
+        known = next(iter(statements.rows(connection, _SELECT_KEY, {"key": batch.key})), None)
         if known is not None:
             if bytes(known.asked) != asked_digest(batch):
                 raise KeyReused(f"idempotency key {batch.key} was used for another claim; take a new key")
@@ -367,7 +376,7 @@ class SqlClaims:
         picture.read_owners(connection, [*owners, *batch.same_host_as, *batch.different_host_from])
         outcome = check_batch(batch, picture)
         row = {"key": batch.key, "asked": asked_digest(batch), "owners": json.dumps(owners), "used_at_s": self._now_s()}
-        connection.execute(_INSERT_KEY, row)
+        statements.write(connection, _INSERT_KEY, row)
         return self._write(connection, picture, outcome, (), batch.claims, [batch.key] * len(batch.claims))
 
     def _made(self, connection: Connection, key: str, owners: Sequence[str]) -> Change:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from sqlalchemy import Connection, Insert, Update, bindparam, delete, insert, update
 
+from scheduler import statements
 from scheduler.claims.check import Outcome
 from scheduler.claims.rows import USAGE_FIELDS, Picture, claim_row, disk_rows
 from scheduler.claims.tables import CLAIMS, DISKS, GROUPS, HOSTS, PROJECTS, SRS
@@ -97,11 +98,11 @@ def _write_projects(connection: Connection, picture: Picture, outcome: Outcome) 
 
 def _insert(connection: Connection, statement: Insert, rows: Sequence[dict[str, object]]) -> None:
     if len(rows) == 1:
-        connection.execute(statement, rows[0])
+        statements.write(connection, statement, rows[0])
     elif rows:
         connection.execute(statement, rows)
 
 
 def _swap(connection: Connection, statement: Update, values: dict[str, object]) -> None:
-    if not connection.execute(statement, values).rowcount:
+    if not statements.write(connection, statement, values):
         raise Raced

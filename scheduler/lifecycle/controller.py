@@ -296,7 +296,7 @@ class Controller:
         return await self._task(task_id)
 
     async def _task(self, task_id: int) -> TaskRecord:
-        task = await self.read(lambda connection: store.find(connection, TaskRecord, task_id))
+        task = await self.tools.database.look_up(lambda connection: store.find(connection, TaskRecord, task_id))
         if task is None:
             raise store.NoSuchRecord(f"there is no task {task_id}")
         return task

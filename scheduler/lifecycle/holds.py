@@ -21,6 +21,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Final
 
 from scheduler.drivers.hypervisor import PowerAction
@@ -77,17 +78,21 @@ class Mark:
 
 def parse_marks(texts: Iterable[str]) -> set[Mark]:
     """Text that is no mark is left out."""
-    found = (_MARK.fullmatch(text) for text in texts)
-    return {Mark(int(each[1]), int(each[2]), int(each[3]), each[4]) for each in found if each}
+    return set(filter(None, map(_parse_mark, texts)))
+
+
+@lru_cache(1024)  # every stage looks at the marks of all running tasks
+def _parse_mark(text: str) -> Mark | None:
+    found = _MARK.fullmatch(text)
+    return Mark(int(found[1]), int(found[2]), int(found[3]), found[4]) if found else None
 
 
 def next_mark(task: TaskRecord, nonce: str, earlier: Iterable[Mark]) -> Mark:
     """A mark that covers this task and all that the earlier marks cover."""
-    mark = Mark(task.id, task.id, _created_ms(task), nonce)
+    id_max, created_ms_max = task.id, _created_ms(task)
     for each in earlier:
-        created_ms_max = max(mark.created_ms_max, each.created_ms_max)
-        mark = replace(mark, id_max=max(mark.id_max, each.id_max), created_ms_max=created_ms_max)
-    return mark
+        id_max, created_ms_max = max(id_max, each.id_max), max(created_ms_max, each.created_ms_max)
+    return Mark(task.id, id_max, created_ms_max, nonce)
 
 
 def is_known(mark: Mark, writer: TaskRecord | None) -> bool:

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final
 
 import trio
-from sqlalchemy import Connection, bindparam, select
+from sqlalchemy import Connection
 
 from scheduler.drivers.capabilities import MarkVerbs, mark_verbs
 from scheduler.drivers.hypervisor import HypervisorError
@@ -30,13 +30,11 @@ from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.tools import Job, Tools
 from scheduler.records import store
-from scheduler.records.tables import TASKS
 from scheduler.records.types import ServerRecord, TaskData, TaskRecord, TaskState, VolumeRecord
 
 NONCES_KEPT: Final = 16
 """Beside those that a pool still shows. A stage that is retried for days must not grow its task."""
 LAST_MARK_S_MAX: Final = 5.0
-_TASKS_BY_NUMBER: Final = select(TASKS).where(TASKS.c.id.in_(bindparam("numbers", expanding=True)))
 _CHANGE_NO_POOL: Final = frozenset(
     (
         "claim_server", "claim_target", "claim_size", "claim_volume", "claim_volume_target", "trim_claim",
@@ -92,8 +90,7 @@ def _of_closed_tasks(marks: Collection[Mark], connection: Connection) -> set[Mar
 
 def _writers(connection: Connection, marks: Collection[Mark]) -> dict[int, TaskRecord]:
     """The database's tasks of the marks' numbers."""
-    rows = connection.execute(_TASKS_BY_NUMBER, {"numbers": sorted({mark.task_id for mark in marks})})
-    return {row.id: store.from_row(TaskRecord, row) for row in rows.all()}
+    return {task.id: task for task in store.find_all(connection, TaskRecord, {mark.task_id for mark in marks})}
 
 
 class TaskGuard:
@@ -122,7 +119,8 @@ class TaskGuard:
             nonces = task.data.marks
             kept = [nonce for nonce in nonces if nonce in shown or nonce in nonces[-NONCES_KEPT:]]
             self.data = TaskData(marks=(*kept, mark.nonce))
-        needed = await job.tools.database.transact(lambda connection: self._commit(connection, marks))
+        run = job.tools.database.transact if self.data else job.tools.database.look_up
+        needed = await run(lambda connection: self._commit(connection, marks))
         for pool, earlier in present.items():
             await pool.write(str(mark), [str(each) for each in sorted(earlier - needed)])
         self._pools, self._mark = list(present), mark
@@ -139,7 +137,7 @@ class TaskGuard:
         task, tools = self._job.task, self._job.tools
         if MACHINES[task.kind].stages[task.stage].action in _CHANGE_NO_POOL:
             return []
-        ids = [task.data.pool, task.data.from_pool, await tools.database.transact(self._recorded_pool)]
+        ids = [task.data.pool, task.data.from_pool, await tools.database.look_up(self._recorded_pool)]
         links = [link for pool_id, link in tools.pools.links.items() if pool_id in ids]
         return [verbs for link in links if (verbs := mark_verbs(link.hypervisor)) is not None]
 

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
+from scheduler import statements
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.task_data import RestartData, Uses
 from scheduler.records import store
@@ -117,9 +118,9 @@ def take(
     """Take up the oldest task that can be worked on now; None if there is none. `lease_now_s`: the time by the
     leases' clock, where that is another one."""
     lease_now_s = now_s if lease_now_s is None else lease_now_s
-    for number in connection.scalars(_DUE, {"now_s": now_s, "lease_now_s": lease_now_s}).all():
+    for (number,) in statements.stored_rows(connection, _DUE, {"now_s": now_s, "lease_now_s": lease_now_s}):
         lease = {"lease_owner": owner, "lease_until_s": lease_now_s + lease_s}
-        if connection.execute(_TAKE, {**lease, "number": number, "lease_now_s": lease_now_s}).rowcount == 1:
+        if statements.write(connection, _TAKE, {**lease, "number": number, "lease_now_s": lease_now_s}) == 1:
             return store.find(connection, TaskRecord, number)
     return None
 
@@ -143,12 +144,12 @@ def carry_on(connection: Connection, held: TaskRecord, after: TaskRecord, *, kee
     changes |= {"state": after.state.value, "data": dict(after.data), "lease_until_s": keep_until_s}
     if not keep_until_s:
         changes["lease_owner"] = ""
-    return connection.execute(_CARRY_ON, {**changes, **_held(held)}).rowcount == 1
+    return statements.write(connection, _CARRY_ON, {**changes, **_held(held)}) == 1
 
 
 def is_held(connection: Connection, task: TaskRecord) -> bool:
     """Whether the task's fence is still the one that it was taken with; until the transaction ends nobody can take it."""
-    return connection.execute(_LOCK, _held(task)).one_or_none() is not None
+    return bool(statements.stored_rows(connection, _LOCK, _held(task)))
 
 
 def give_back_all(connection: Connection, owner: str) -> int:

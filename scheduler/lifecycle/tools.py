@@ -16,6 +16,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from scheduler.claims.claim import Claims, Guard
+from scheduler.claims.rows import read_claims
 from scheduler.database import Database
 from scheduler.drivers.hypervisor import (
     HypervisorError,
@@ -153,7 +154,11 @@ class Job:
 
     async def holds(self, owner: str) -> tuple[Claim | None, Claim | None]:
         """What an owner holds, and what it moves to."""
-        claims = await self.tools.database.block_briefly(lambda: self.tools.claims.of(owner))
+        database = self.tools.database
+        if getattr(self.tools.claims, "engine", None) is database.engine:
+            claims = await database.look_up(lambda connection: read_claims(connection, owner))
+        else:
+            claims = await database.block_briefly(lambda: self.tools.claims.of(owner))
         held = next((claim for claim in claims if claim.role is Role.HELD), None)
         return held, next((claim for claim in claims if claim.role is Role.TARGET), None)
 

@@ -5,12 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Final
 
 from sqlalchemy import Connection, select
 
+from scheduler import statements
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.networks import AddressRecord, SubnetRecord
+
+_USED: Final = store.TABLES[AddressRecord].c
+_SERVICE_ADDRESSES: Final = select(_USED.owner_id, _USED.address).where(
+    _USED.owner_id.in_(select(store.TABLES[SubnetRecord].c.id))
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,9 +30,7 @@ class GuestServices:
 
 def read_services(connection: Connection) -> GuestServices:
     """With two queries."""
-    subnets, used = store.TABLES[SubnetRecord].c, store.TABLES[AddressRecord].c
-    rows = connection.execute(select(used.owner_id, used.address).where(used.owner_id.in_(select(subnets.id)))).all()
-    return GuestServices(read_settings(connection), {row.owner_id: row.address for row in rows})
+    return GuestServices(read_settings(connection), dict(statements.rows(connection, _SERVICE_ADDRESSES, {})))
 
 
 def read_settings(connection: Connection) -> GuestServicesRecord:

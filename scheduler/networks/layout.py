@@ -108,6 +108,11 @@ class Layout:
     routers: Mapping[str, RouterRecord]
     forwardings: Sequence[tuple[FloatingIpRecord, PortForwardingRecord]] = ()
 
+    @property
+    def depends_on_others(self) -> bool:
+        """Whether these ports' cards need the whole layout. Only those of routers and in security groups do."""
+        return bool(self.routers) or any(port.groups for port in self.all_ports())
+
     def all_ports(self) -> list[Port]:
         """With and without a server."""
         return [port for ports in self.ports.values() for port in ports]
@@ -197,9 +202,9 @@ def read_own_layout(connection: Connection, server_id: str) -> Layout:
 
 
 def read_layout_for(connection: Connection, server_id: str) -> Layout:
-    """Enough of the layout for one server's cards. Only routers and security groups depend on other ports."""
+    """Enough of the layout for one server's cards."""
     own = read_own_layout(connection, server_id)
-    return read_layout(connection) if own.routers or any(port.groups for port in own.all_ports()) else own
+    return read_layout(connection) if own.depends_on_others else own
 
 
 def read_layout(connection: Connection) -> Layout:

@@ -18,9 +18,9 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from typing import Final
 
-from sqlalchemy import Connection, select, text
+from sqlalchemy import Connection, bindparam, func, select, text
 
-from scheduler import references
+from scheduler import references, statements
 from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
 from scheduler.errors import RequestError
 from scheduler.networks import host_limits, quotas, xcp_limits
@@ -62,6 +62,9 @@ ADDRESSES_MAX: Final = 16
 ADVISORY_LOCK: Final = 0x4E455453
 """`NETS`."""
 DEFAULT_GROUP: Final = "default"
+_USED: Final = store.TABLES[AddressRecord].c
+_TAKEN: Final = select(func.aggregate_strings(_USED.address, " ")).where(_USED.subnet_id == bindparam("subnet_id"))
+"""As one text, because a row for each address takes several times as long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -363,9 +366,8 @@ def _free(
     for subnet in subnets:
         if own := _own_address(connection, subnet, owner_id):
             return subnet, own
-        used = store.TABLES[AddressRecord].c
-        taken = set(connection.scalars(select(used.address).where(used.subnet_id == subnet.id)).all())
-        if address := first_free(subnet, taken | {reserved}):
+        ((taken,),) = statements.stored_rows(connection, _TAKEN, {"subnet_id": subnet.id})
+        if address := first_free(subnet, {*(taken or "").split(), reserved}):
             return subnet, address
     raise SubnetExhausted(
         f"network {network.name} has no free address in {', '.join(each.cidr for each in subnets)}:"

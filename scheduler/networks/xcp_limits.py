@@ -16,9 +16,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from ipaddress import ip_network
+from typing import Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
+from scheduler import statements
 from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.networks.errors import Unenforceable
@@ -26,7 +28,10 @@ from scheduler.networks.flows import check_enforceable
 from scheduler.networks.protection import policy_of
 from scheduler.records import store
 from scheduler.records.networks import AddressRecord, NetworkRecord, PortRecord, Protection, RouterRecord, RuleRecord
-from scheduler.records.types import PoolRecord, ServerRecord
+from scheduler.records.tables import POOLS
+from scheduler.records.types import ServerRecord
+
+_POOL_URLS: Final = select(POOLS.c.id, POOLS.c.url)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +54,8 @@ class PoolKinds:
 
 def pool_kinds(connection: Connection) -> PoolKinds:
     """As this transaction sees them."""
-    pools = store.all_of(connection, PoolRecord)
-    xcp_ids = frozenset(pool.id for pool in pools if not is_own_nodes(pool.url))
+    pools = statements.stored_rows(connection, _POOL_URLS, {})
+    xcp_ids = frozenset(pool_id for pool_id, url in pools if not is_own_nodes(url))
     return PoolKinds(xcp_ids, len(xcp_ids) < len(pools))
 
 

@@ -12,13 +12,11 @@ Statements are built once for each shape and take their values as parameters: bu
 from __future__ import annotations
 
 import dataclasses
-import sys
 import typing
-from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
+from contextlib import nullcontext
 from enum import Enum
 from functools import cache
-from itertools import repeat
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import (
@@ -36,7 +34,9 @@ from sqlalchemy import (
     select,
     update,
 )
+from sqlalchemy.exc import IntegrityError
 
+from scheduler import statements
 from scheduler.errors import SchedulerError
 from scheduler.records import balancers, first_boot, networks, qos, tables
 from scheduler.records.aggregates import AGGREGATES, AggregateRecord
@@ -44,6 +44,7 @@ from scheduler.records.backup_notes import BACKUP_NOTES, BackupNotesRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.bmcs import HOST_BMCS, BmcRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
+from scheduler.records.decoding import converters, row_reader, stored_row_reader
 from scheduler.records.deleted_images import DELETED_IMAGES, DeletedImageRecord
 from scheduler.records.guest_services import GUEST_SERVICES, GuestServicesRecord
 from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
@@ -127,8 +128,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     **qos.NOUNS,
 }
 PREFIX_CHARACTERS_MIN: Final = 8
-_IDS_IN_QUERY_MAX: Final = 500
-"""Databases limit the parameters of a statement."""
+_UUID_CHARACTERS: Final = 36
 
 
 class NoSuchRecord(SchedulerError):
@@ -145,11 +145,10 @@ class NameTaken(SchedulerError):
 
 def add(connection: Connection, record: R) -> None:
     """Insert it. NameTaken where its name or id is in use."""
-    from sqlalchemy.exc import IntegrityError
-
     try:
-        with connection.begin_nested():
-            connection.execute(_insert(TABLES[type(record)]), _columns(record))
+        # In PostgreSQL a statement that fails ends the whole transaction.
+        with nullcontext() if statements.is_sqlite(connection) else connection.begin_nested():
+            statements.write(connection, _insert(TABLES[type(record)]), _columns(record))
     except IntegrityError:
         name = getattr(record, "name", "") or getattr(record, "id", "")
         raise NameTaken(f"there is a {NOUNS[type(record)]} {name!r} already") from None
@@ -168,7 +167,7 @@ def change(connection: Connection, kind: type[R], record_id: str | int, **change
     """Update these columns of a row; whether there is one."""
     table = TABLES[kind]
     values = {name: _plain(value) for name, value in changes.items()}
-    return bool(connection.execute(_update(table), {**values, "record_id": record_id}).rowcount)
+    return bool(statements.write(connection, _update(table), {**values, "record_id": record_id}))
 
 
 def remove(connection: Connection, kind: type[R], record_id: str | int) -> bool:
@@ -179,14 +178,20 @@ def remove(connection: Connection, kind: type[R], record_id: str | int) -> bool:
 
 def find(connection: Connection, kind: type[R], record_id: str | int, *, lock: bool = False) -> R | None:
     """The record of that id, or None. With `lock` nobody else changes it in this transaction's time."""
-    row = connection.execute(_select(TABLES[kind], "id", lock=lock), {"id": record_id}).one_or_none()
-    return None if row is None else from_row(kind, row)
+    found = _records(connection, kind, _select(TABLES[kind], "id", lock=lock), {"id": record_id})
+    return found[0] if found else None
+
+
+def find_all(connection: Connection, kind: type[R], ids: Collection[str | int]) -> list[R]:
+    """The records of those ids that exist, in any order."""
+    queries = _lookup(TABLES[kind]).queries(ids)
+    return [record for query, values in queries for record in _records(connection, kind, query, values)]
 
 
 def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
     """All records of a kind (with these values in these columns), in the order of names or ids."""
-    rows = connection.execute(_select(TABLES[kind], *where), {name: _plain(value) for name, value in where.items()})
-    return list(map(_reader(typing.cast("Any", kind), *rows.keys()), rows.all()))
+    values = {name: _plain(value) for name, value in where.items()}
+    return _records(connection, kind, _select(TABLES[kind], *where), values)
 
 
 def of_project(connection: Connection, kind: type[R], project: str = "") -> list[R]:
@@ -196,16 +201,13 @@ def of_project(connection: Connection, kind: type[R], project: str = "") -> list
 
 def names_of(connection: Connection, kind: type[R], ids: Collection[str]) -> dict[str, str]:
     """By id, for those of these ids that exist."""
-    table = TABLES[kind]
-    query = select(table.c.id, table.c.name)
-    rows = connection.execute(query.where(table.c.id.in_(ids)) if len(ids) <= _IDS_IN_QUERY_MAX else query)
-    return {key: name for key, name in rows if key in ids}
+    return dict(_lookup(TABLES[kind], "id", "name").rows(connection, ids))
 
 
 def count_of(connection: Connection, kind: type[R], **where: Any) -> int:
     """How many there are."""
     values = {name: _plain(value) for name, value in where.items()}
-    return int(connection.execute(_count(TABLES[kind], *where), values).scalar_one())
+    return int(statements.stored_rows(connection, _count(TABLES[kind], *where), values)[0][0])
 
 
 def get(connection: Connection, kind: type[R], record_id: str, *, lock: bool = False) -> R:
@@ -223,8 +225,7 @@ def matching(connection: Connection, kind: type[R], name: str, project: str = ""
     query = _select_named(
         TABLES[kind], by_prefix=len(name) >= PREFIX_CHARACTERS_MIN, in_project=bool(project), lock=lock
     )
-    rows = connection.execute(query, {"name": name, "length": len(name), "project": project})
-    return [from_row(kind, row) for row in rows]
+    return _records(connection, kind, query, {"name": name, "length": len(name), "project": project})
 
 
 def named(connection: Connection, kind: type[R], name: str, project: str = "", *, lock: bool = False) -> R:
@@ -232,6 +233,10 @@ def named(connection: Connection, kind: type[R], name: str, project: str = "", *
 
     What belongs to a project is looked up through `scheduler.references`.
     """
+    if len(name) == _UUID_CHARACTERS and name.isprintable():  # an id wins, and is found without reading the table
+        where = {"id": name, "project": project} if project and "project" in TABLES[kind].c else {"id": name}
+        for record in _records(connection, kind, _select(TABLES[kind], *where, lock=lock), where):
+            return record
     rows = matching(connection, kind, name, project, lock=lock)
     by_id, by_name = ([row for row in rows if getattr(row, key, None) == name] for key in ("id", "name"))
     found = by_id or by_name or rows
@@ -251,47 +256,26 @@ def lock_name(connection: Connection, name: str) -> None:
 
 def from_row(kind: type[R], row: Row[Any]) -> R:
     """The row as a value."""
-    record: R = _reader(typing.cast("Any", kind), *row._fields)(row)
+    record: R = row_reader(typing.cast("Any", kind), *row._fields)(row)
     return record
 
 
 def from_values(kind: type[R], values: dict[str, Any]) -> R:
     """The same from its columns by name."""
-    for name, convert in _converters(typing.cast("Any", kind)):
+    for name, convert in converters(typing.cast("Any", kind)).items():
         values[name] = convert(values[name])
     return kind(**values)
 
 
-@cache
-def _reader(kind: Any, *columns: str) -> Callable[[Iterable[Any]], Any]:
-    """Makes records from rows of these columns.
-
-    A frozen dataclass sets each field through `object.__setattr__`, which costs more than reading the row. So the fields
-    are set on an ordinary class with the same slots, and the object then changes its class.
-    """
-    names, converters = _keywords(*columns), _converters(kind)
-    if kind.__bases__ != (object,) or set(names) != set(getattr(kind, "__slots__", ())):
-        return lambda row: from_values(kind, dict(zip(names, row, strict=True)))
-    draft = type(kind.__name__, (), {"__slots__": kind.__slots__})
-    post_init = getattr(kind, "__post_init__", None)
-
-    def read(row: Iterable[Any]) -> Any:
-        record = draft()
-        deque(map(setattr, repeat(record), names, row), maxlen=0)
-        for name, convert in converters:
-            setattr(record, name, convert(getattr(record, name)))
-        record.__class__ = kind
-        if post_init is not None:
-            post_init(record)
-        return record
-
-    return read
+def _records(connection: Connection, kind: type[R], query: Executable, values: Mapping[str, Any]) -> list[R]:
+    rows = statements.stored_rows(connection, query, values)
+    read = stored_row_reader(typing.cast("Any", kind), TABLES[kind], statements.is_sqlite(connection))
+    return list(map(read, rows))
 
 
 @cache
-def _keywords(*columns: str) -> tuple[str, ...]:
-    """Python matches an interned keyword by its address. Any other is compared with each parameter's name in turn."""
-    return tuple(sys.intern("".join(name)) for name in columns)
+def _lookup(table: Table, *columns: str) -> statements.Lookup:
+    return statements.Lookup(select(*table.c[columns]) if columns else select(table), table.c.id)
 
 
 @cache
@@ -328,24 +312,6 @@ def _select_named(table: Table, *, by_prefix: bool, in_project: bool, lock: bool
     return query.with_for_update() if lock else query
 
 
-@cache
-def _converters(kind: Any) -> tuple[tuple[str, Any], ...]:
-    hints = typing.get_type_hints(kind)
-    found: list[tuple[str, Any]] = []
-    for field in dataclasses.fields(kind):
-        hint = hints[field.name]
-        if isinstance(hint, type) and issubclass(hint, Enum):
-            found.append((field.name, cache(hint)))
-        elif typing.get_origin(hint) is tuple:
-            is_nested = typing.get_origin(typing.get_args(hint)[0]) is tuple
-            found.append((field.name, _tuple_of_tuples if is_nested else tuple))
-    return tuple(found)
-
-
-def _tuple_of_tuples(rows: list[list[Any]]) -> tuple[tuple[Any, ...], ...]:
-    return tuple(map(tuple, rows))
-
-
 def _columns(record: Any) -> dict[str, Any]:
     return {field.name: _plain(getattr(record, field.name)) for field in dataclasses.fields(record)}
 
@@ -353,6 +319,8 @@ def _columns(record: Any) -> dict[str, Any]:
 def _plain(value: Any) -> Any:
     if isinstance(value, Enum):
         return value.value
+    if isinstance(value, (str, int, float)):
+        return value
     if isinstance(value, tuple):
         return list(value)
     if isinstance(value, Mapping):

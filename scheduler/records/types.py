@@ -359,7 +359,8 @@ class ServerRecord:
 
     def __post_init__(self) -> None:
         # The database passes JSON, and so do callers of released versions.
-        object.__setattr__(self, "options", ServerOptions.of(self.options))
+        if not isinstance(self.options, ServerOptions):
+            object.__setattr__(self, "options", ServerOptions.of(self.options))
 
     @property
     def is_offloaded(self) -> bool:

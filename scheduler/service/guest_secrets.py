@@ -23,7 +23,7 @@ class ShowUserData(InProject[bytes]):
     action: ClassVar[str] = "server.user-data"
 
     async def perform(self, context: Context) -> bytes:
-        return await context.controller.tools.database.read_cached(_user_data, self.name, self.project)
+        return await context.controller.tools.database.look_up(lambda c: _user_data(c, self.name, self.project))
 
 
 def _user_data(connection: Connection, name: str, project: str) -> bytes:

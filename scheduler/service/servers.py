@@ -128,7 +128,7 @@ async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str]
     RequestError, Unenforceable.
     """
     pools = context.controller.tools.pools
-    networks, obstacle = await context.controller.read(
+    networks, obstacle = await context.controller.tools.database.look_up(
         lambda c: (network_hosts.networks_wanted(c, pools, wanted), network_hosts.wanted_obstacle(c, wanted))
     )
     unfit = network_hosts.without_xcp(pools, obstacle) | await network_hosts.unfit_hosts(pools, networks)
@@ -157,7 +157,8 @@ async def _checked(context: Context, wanted: NewServer) -> NewServer:
                 references.check_pool_template(connection, wanted.template, wanted.project, pools)
         return whole
 
-    return await context.controller.read(read)
+    database = context.controller.tools.database
+    return await (database.look_up if wanted.cards or wanted.network else database.transact)(read)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from scheduler.lifecycle.task_data import CardData, VlanData
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
-from scheduler.networks.layout import Port, read_layout_for, read_ports
+from scheduler.networks.layout import Port, read_layout_for, read_own_layout, read_ports
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState, RouterRecord
 from scheduler.records.types import ServerRecord, TaskData
@@ -30,6 +30,8 @@ log = structlog.get_logger("scheduler.networks")
 
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
     """For each server, the hosts that cannot take its cards, with the reasons."""
+    server_ids = list(server_ids)
+    read = tools.database.look_up if len(server_ids) == 1 else tools.database.transact
 
     def needs_of(connection: Connection) -> dict[str, tuple[list[NetworkRecord], str]]:
         ports.lock(connection)
@@ -44,7 +46,7 @@ async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[s
 
     unfit = {
         each: hosts.without_xcp(tools.pools, obstacle) | await hosts.unfit_hosts(tools.pools, networks)
-        for each, (networks, obstacle) in (await tools.database.transact(needs_of)).items()
+        for each, (networks, obstacle) in (await read(needs_of)).items()
     }
     if libvirt_hosts := router_kinds.hosts_for(tools.pools, on_hosts=True):
         for router in await tools.database.transact(lambda connection: store.all_of(connection, RouterRecord)):
@@ -64,7 +66,9 @@ def read_ports_to_build(connection: Connection, server_id: str) -> list[Port]:
 
 async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = "") -> None:
     """Give a server's VM the cards of its ports, except the one with the MAC `remove`."""
-    layout = await tools.database.transact(lambda connection: read_layout_for(connection, server_id))
+    layout = await tools.database.look_up(lambda connection: read_own_layout(connection, server_id))
+    if layout.depends_on_others:
+        layout = await tools.database.transact(lambda connection: read_layout_for(connection, server_id))
     kept = [port for port in layout.ports.get(server_id, ()) if port.record.mac != remove]
     tools.pools.seen(pool_id)
     link = tools.pools.links[pool_id]

@@ -93,7 +93,7 @@ async def read_server(job: Job) -> tuple[ServerRecord, list[VolumeRecord], Group
         group = store.find(connection, GroupRecord, server.group_id) if server.group_id else None
         return server, volumes, group
 
-    server, volumes, group = await job.tools.database.transact(read)
+    server, volumes, group = await job.tools.database.look_up(read)
     if server is None:
         raise Gone(f"server {job.task.subject} has no record")
     return server, volumes, group
@@ -140,16 +140,16 @@ async def create_server(job: Job) -> Outcome:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     image = await from_image.read_image(job, server.image_id) if server.image_id else None
     pool_id = job.task.data.pool
-    managed = await job.tools.database.transact(lambda connection: read_ports_to_build(connection, server.id))
+    managed = await job.tools.database.look_up(lambda connection: read_ports_to_build(connection, server.id))
     nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
     images, srs = job.tools.images, {share.disk_id: share.sr_id for share in held.disks}
     srs.update({volume.id: volume.sr_id for volume in volumes})
     root = from_image.root_disk(images, server, image, srs[server.disk_id])
     if image is None:
         root = replace(root, image=await restored_image(job))
-    services = await job.tools.database.transact(read_services) if managed else None
+    services = await job.tools.database.look_up(read_services) if managed else None
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface(services) for port in managed]
-    guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces, secrets=job.tools.secrets))
+    guest = await job.tools.database.look_up(lambda c: guest_of(c, server, interfaces, secrets=job.tools.secrets))
     drive = () if guest is None else (drive_spec(server, guest, root.sr),)
     spec = ServerSpec(
         server.id,
