@@ -52,6 +52,7 @@ from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.secrets import PoolSecrets, login_stamp
+from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 
 T = TypeVar("T")
@@ -115,10 +116,11 @@ class Controller:
             vcpu_ratio=self._settings.vcpu_ratio,
             thin_ratio=self._settings.thin_ratio,
         )
-        self.watcher = Watcher(tools)
+        servers = ServerCache()
+        self.watcher = Watcher(tools, servers)
         self.image_transfers = ImageTransfers(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)
-        self.summaries = Summaries()
+        self.summaries = Summaries(servers)
         self.monitor = Monitor(tools.pools)
         """Measures only while somebody runs it."""
         self._scopes: dict[str, trio.CancelScope] = {}

@@ -33,6 +33,9 @@ class ServerState(Enum):
     DELETING = "deleting"
 
 
+_AWAKE: Final = (ServerState.ACTIVE, ServerState.PAUSED, ServerState.SUSPENDED)
+
+
 class Restart(Enum):
     """When a server that is off is started without being asked to."""
 
@@ -365,8 +368,7 @@ class ServerRecord:
     @property
     def is_offloaded(self) -> bool:
         """An earlier release, or another tool, may have started it since it was `offloaded`."""
-        awake = (ServerState.ACTIVE, ServerState.PAUSED, ServerState.SUSPENDED)
-        return self.offloaded and self.shelved and self.state not in awake
+        return self.offloaded and self.shelved and self.state not in _AWAKE
 
     @property
     def boots_from_volume(self) -> bool:

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from ringstead.api.compute.versions import at_least
+from ringstead.api.compute.views import states_of
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     PAGING,
@@ -66,21 +67,29 @@ def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSum
     """Those that pass the filters on their records."""
     for name in sorted(call.query.values.keys() - _NO_FILTERS - _EQUAL.keys()):
         servers = list(filter(_test(call.query, name), servers))
+    if "status" in call.query:
+        wanted = _wanted_statuses(call)
+        servers = [server for server in servers if states_of(server)[0] in wanted]
     return servers
+
+
+def _wanted_statuses(call: Call) -> set[str]:
+    texts = call.request.query_params.getlist("status")
+    if at_least(call, 38) and not all(map(_STATUSES.fullmatch, texts)):
+        raise call.query.wrong("status", "is no status of a server")
+    return {text.upper() for text in texts}
 
 
 def needs_views(call: Call) -> bool:
     """Whether the list is filtered or sorted by fields as clients see them."""
-    return any(name in _EQUAL or name.startswith("sort") for name in call.query.values)
+    return any(name in _EQUAL or name.startswith("sort") for name in call.query.values if name != "status")
 
 
 def matching_views(call: Call, views: list[Json]) -> list[Json]:
     """Those that pass the filters on fields as clients see them."""
     query = call.request.query_params
-    if at_least(call, 38) and not all(map(_STATUSES.fullmatch, query.getlist("status"))):
-        raise call.query.wrong("status", "is no status of a server")
     for name in _EQUAL.keys() & query.keys():
-        wanted = {text.upper() if name == "status" else text for text in query.getlist(name)}
+        wanted = _wanted_statuses(call) if name == "status" else set(query.getlist(name))
         views = [view for view in views if str(view.get(_EQUAL[name])) in wanted]
     return views
 

@@ -2,17 +2,17 @@
 
 Nova has a status, a VM state, a task state and a power state. All four follow from the record and its open task.
 
-The service returns the same summary object while a server does not change, so its JSON is kept as long as that object
-lives. Callers must not modify it. A plain list keeps only the text, which is smaller and needs no encoding again.
+A list keeps each server's JSON text with its summary. The text has two parts. The larger one says what the server is and
+where, and is used again when only its state, labels or lock have changed.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeVar
-from weakref import WeakKeyDictionary
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
 
 from orjson import Fragment, dumps
 
@@ -31,8 +31,6 @@ from scheduler.records.types import (
     ServerRecord,
     ServerState,
 )
-
-T = TypeVar("T")
 
 FORMS_MAX: Final = 4
 """Kept for one server; they differ by microversion, role and URL."""
@@ -83,51 +81,51 @@ WORK: Final = {
     PowerAction.SUSPEND.name: Work("suspend", "suspending"),
     PowerAction.RESUME.name: Work("resume", "resuming"),
 }
-_REMEMBERED_MAX: Final = 1 << 14
-"""Of each kind of value that is slow to make and stays the same when its server changes."""
-_hostname_for: Final = lru_cache(_REMEMBERED_MAX)(hostname_for)
 _NO_WORK: Final = Work("")
-_rendered: Final[WeakKeyDictionary[ServerSummary, dict[object, Any]]] = WeakKeyDictionary()
+_SETTLED: Final = (ServerState.ACTIVE, ServerState.STOPPED)
+_lasting_inputs: Final = attrgetter(
+    "id", "name", "project", "creator", "created_s", "host_id", "is_offloaded", "vm_uuid", "image_id", "flavor", "vcpus",
+    "memory_mib", "disk_bytes", "options", "access_ipv4", "access_ipv6", "auto_disk_config", "launch_index",
+    "reservation_id",
+)  # fmt: skip
+"""All that `_lasting_fields` reads of a record. A test changes each field in turn."""
+_NOTHING_KEPT: Final = (None, None, None, b"", 0, None)
 
 
 def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
-    """As in /servers/detail."""
-    form = (call.version, call.admin, call.url)
-    return [_kept(server, form, _whole_view, call) for server in servers]
+    """As in /servers/detail. Callers must not modify them."""
+    form, views = (dict, call.version, call.admin, call.url), []
+    for server in servers:
+        record, view = server.rendered.get(form, (None, None))
+        if record is not server.record:
+            view = _lasting_fields(call, server) | _changing_fields(server, call.version[1])
+            _keep(server.rendered, form, (server.record, view))
+        views.append(view)
+    return views
 
 
 def server_texts(call: Call, host_status: Mapping[str, str] | None, servers: Iterable[ServerSummary]) -> list[Fragment]:
     """The same as JSON text. `host_status` is by the host's name, if the answer has that field."""
-    form, texts = (call.version, call.admin, call.url), []
+    form, minor, fragments = (call.version, call.admin, call.url), call.version[1], []
     for server in servers:
+        record, forms = server.record, server.rendered
         status = None if host_status is None else host_status.get(server.host, "")
-        texts.append(_kept(server, (form, status), _text, call, status))
-    return texts
+        kept_record, kept_status, kept_inputs, text, lasting_bytes, fragment = forms.get(form, _NOTHING_KEPT)
+        if kept_record is not record or kept_status != status:
+            inputs, changing = _lasting_inputs(record), _changing_fields(server, minor)
+            lasting = text[:lasting_bytes] if inputs == kept_inputs else dumps(_lasting_fields(call, server))[:-1]
+            if status is not None:
+                changing["host_status"] = status
+            fragment = Fragment(text := b",".join((lasting, dumps(changing)[1:])))
+            _keep(forms, form, (record, status, inputs, text, len(lasting), fragment))
+        fragments.append(fragment)
+    return fragments
 
 
-def _kept(server: ServerSummary, form: object, render: Callable[..., T], *arguments: object) -> T:
-    forms = _rendered.setdefault(server, {})
-    if form not in forms:
-        if len(forms) >= FORMS_MAX:
-            del forms[next(iter(forms))]
-        forms[form] = render(server, *arguments)
-    found: T = forms[form]
-    return found
-
-
-def _whole_view(server: ServerSummary, call: Call) -> Json:
-    view = _view(call, server)
-    view |= _state(server)
-    if call.admin:
-        view |= _for_admins(call, server)
-    return view
-
-
-def _text(server: ServerSummary, call: Call, host_status: str | None) -> Fragment:
-    view = _whole_view(server, call)
-    if host_status is not None:
-        view["host_status"] = host_status
-    return Fragment(dumps(view))
+def _keep(forms: dict[object, Any], form: object, value: object) -> None:
+    forms[form] = value
+    if len(forms) > FORMS_MAX:
+        del forms[next(iter(forms))]
 
 
 def brief_view(call: Call, record: ServerRecord) -> Json:
@@ -150,23 +148,19 @@ def changed_server_view(call: Call, server: ServerSummary) -> Json:
     return basic | {"addresses": plain_addresses_view(server)}
 
 
-def _view(call: Call, server: ServerSummary) -> Json:
+def _lasting_fields(call: Call, server: ServerSummary) -> Json:
     record = server.record
     host_id = "" if record.is_offloaded else record.host_id
-    created, launched = _creation_times(record.created_s)
     view: Json = {
         "id": record.id,
-        "name": displayed(record),
         "tenant_id": record.project,
         "user_id": record.creator,
-        "metadata": record.metadata,
         "hostId": host_id and _host_id(record.project, host_id),
         "image": reference(call, "images", record.image_id) if record.image_id else "",
         "flavor": _flavor(record)
         if at_least(call, 47)
         else reference(call, "flavors", server.flavor_id or record.flavor),
-        "created": created,
-        "updated": time_z(record.updated_s) if record.updated_s else created,
+        "created": time_z(record.created_s),
         "addresses": addresses_view(server),
         "accessIPv4": record.access_ipv4,
         "accessIPv6": record.access_ipv6,
@@ -176,40 +170,56 @@ def _view(call: Call, server: ServerSummary) -> Json:
         "security_groups": [{"name": name} for name in server.security_groups],
         "OS-DCF:diskConfig": "AUTO" if record.auto_disk_config else "MANUAL",
         "OS-EXT-AZ:availability_zone": zone_label(server.zone),
-        "OS-SRV-USG:launched_at": launched if record.vm_uuid else None,
+        "OS-SRV-USG:launched_at": time_us(record.created_s) if record.vm_uuid else None,
         "OS-SRV-USG:terminated_at": None,
         "os-extended-volumes:volumes_attached": [
             {"id": key} | since(call, 3, delete_on_termination=deleted) for key, deleted in server.volumes.items()
         ],
     }
-    minor = call.version[1]
+    if at_least(call, 63):
+        view["trusted_image_certificates"] = None
+    if call.admin:
+        view |= _for_admins(call, server)
+    return view
+
+
+def _changing_fields(server: ServerSummary, minor: int) -> Json:
+    record = server.record
+    status, vm_state, task_state, power_state = states_of(server)
+    view: Json = {
+        "name": displayed(record),
+        "metadata": record.metadata,
+        "updated": time_z(record.updated_s or record.created_s),
+        "status": status,
+        "OS-EXT-STS:vm_state": vm_state,
+        "OS-EXT-STS:task_state": task_state,
+        "OS-EXT-STS:power_state": power_state,
+    }
+    if status in _WITH_PROGRESS:
+        view["progress"] = int(server.progress * 100)
+    if record.fault:
+        view["fault"] = {"code": 500, "message": record.fault, "created": view["updated"]}
     if minor >= 9:
         view["locked"] = bool(record.locked_by)
     if minor >= 19:
         view["description"] = record.description or None
     if minor >= 26:
         view["tags"] = record.tags
-    if minor >= 63:
-        view["trusted_image_certificates"] = None
     if minor >= 73:
         view["locked_reason"] = record.locked_reason or None
     return view
 
 
-@lru_cache(_REMEMBERED_MAX)
-def _creation_times(created_s: float) -> tuple[str, str]:
-    return time_z(created_s), time_us(created_s)
-
-
-@lru_cache(_REMEMBERED_MAX)
+@lru_cache(1 << 14)
 def _host_id(project: str, host_id: str) -> str:
     return hashlib.sha224((project + host_id).encode()).hexdigest()
 
 
-def _state(server: ServerSummary) -> Json:
+def states_of(server: ServerSummary) -> tuple[str, str, str | None, int]:
+    """Its status, VM state, task state and power state."""
     record, work = server.record, WORK.get(server.work, _NO_WORK)
     status, vm_state, power_state = _STATES[record.state]
-    if record.state in (ServerState.ACTIVE, ServerState.STOPPED):
+    if record.state in _SETTLED:
         if record.rescue_image and server.work != "rescue":
             status, vm_state = "RESCUE", "rescued"
         elif record.is_offloaded:
@@ -218,17 +228,7 @@ def _state(server: ServerSummary) -> Json:
             status, vm_state = "SHELVED", "shelved"
         elif record.resized_from:
             status, vm_state = "VERIFY_RESIZE", "resized"
-    found: Json = {
-        "status": work.status or status,
-        "OS-EXT-STS:vm_state": vm_state,
-        "OS-EXT-STS:task_state": work.task_state,
-        "OS-EXT-STS:power_state": power_state,
-    }
-    if found["status"] in _WITH_PROGRESS:
-        found["progress"] = int(server.progress * 100)
-    if record.fault:
-        found["fault"] = {"code": 500, "message": record.fault, "created": time_z(record.updated_s or record.created_s)}
-    return found
+    return work.status or status, vm_state, work.task_state, power_state
 
 
 def _for_admins(call: Call, server: ServerSummary) -> Json:
@@ -240,7 +240,7 @@ def _for_admins(call: Call, server: ServerSummary) -> Json:
     }
     if at_least(call, 3):
         found |= {
-            "OS-EXT-SRV-ATTR:hostname": server.hostname or _hostname_for(record.name),
+            "OS-EXT-SRV-ATTR:hostname": server.hostname or hostname_for(record.name),
             "OS-EXT-SRV-ATTR:root_device_name": server.traits.root_device,
             "OS-EXT-SRV-ATTR:kernel_id": "",
             "OS-EXT-SRV-ATTR:ramdisk_id": "",

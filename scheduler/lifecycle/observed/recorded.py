@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from operator import attrgetter
 
 from sqlalchemy import Connection
 
@@ -10,6 +11,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.observed.adoption import Identities
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
+from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import HostRecord, ServerRecord, SnapshotRecord, VolumeRecord
 
 
@@ -24,10 +26,11 @@ class Records:
     busy: frozenset[str]
 
 
-def read_records(connection: Connection) -> Records:
+def read_records(connection: Connection, cache: ServerCache | None = None) -> Records:
     """All servers, volumes and snapshots."""
+    servers = cache.read(connection) if cache else store.all_of(connection, ServerRecord)
     return Records(
-        tuple(store.all_of(connection, ServerRecord)),
+        tuple(sorted(servers, key=attrgetter("name", "id"))),
         tuple(store.all_of(connection, VolumeRecord)),
         tuple(store.all_of(connection, SnapshotRecord)),
         tuple(store.all_of(connection, HostRecord)),

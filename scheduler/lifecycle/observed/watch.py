@@ -36,6 +36,7 @@ from scheduler.lifecycle.offloading import claim_host
 from scheduler.lifecycle.task_data import RestartData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
+from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, SnapshotRecord, VolumeRecord
 
 Change: TypeAlias = tuple[type[Any], str, dict[str, Any]]
@@ -51,7 +52,8 @@ REBOOT_S: Final = 60.0
 class Watcher:
     """Watches the servers and volumes of all pools."""
 
-    def __init__(self, tools: Tools) -> None:
+    def __init__(self, tools: Tools, servers: ServerCache | None = None) -> None:
+        self._servers = servers or ServerCache()
         self._tools = tools
         self._unclear: set[str] = set()
         self._seen: dict[str, tuple[ServerRecord, ServerChange]] = {}
@@ -65,7 +67,7 @@ class Watcher:
     async def look(self) -> None:
         """Take in what the last look at the pools has shown."""
         tools = self._tools
-        records = await tools.database.read_cached(read_records)
+        records = await tools.database.read_cached(read_records, self._servers)
         known = identities(tools, records)
         found, unclear = adoptions(known)
         for pool_id, adoption in found:
