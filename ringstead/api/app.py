@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from starlette.routing import Router
 from starlette.types import ASGIApp
 
 from ringstead.api.balancer.api import API as BALANCER
@@ -13,6 +12,7 @@ from ringstead.api.compute.api import API as COMPUTE
 from ringstead.api.compute.placement import API as PLACEMENT
 from ringstead.api.console.app import console_routes
 from ringstead.api.core.backend import Backend
+from ringstead.api.core.router import IndexedRouter
 from ringstead.api.ec2.api import ec2_routes
 from ringstead.api.identity.api import API as IDENTITY
 from ringstead.api.image.api import API as IMAGE
@@ -26,4 +26,4 @@ OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACE
 def make_app(backend: Backend) -> ASGIApp:
     """The application for one cluster."""
     routes = [route for api in OPENSTACK_APIS for route in api.mounted(backend)]
-    return Router([*console_routes(backend), *routes, *ec2_routes(backend)], redirect_slashes=False)
+    return IndexedRouter([*console_routes(backend), *routes, *ec2_routes(backend)])

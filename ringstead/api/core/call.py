@@ -67,7 +67,7 @@ class Call:
     @cached_property
     def query(self) -> Fields:
         """The query's parameters; of repeated ones the last."""
-        return Fields(self.request.query_params)
+        return Fields(self.request.query_params if self.request.scope["query_string"] else {})
 
     def path(self, name: str) -> str:
         """A parameter of the route's path."""

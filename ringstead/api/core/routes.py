@@ -34,6 +34,7 @@ from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import Call, Json, Version, json_response
 from ringstead.api.core.errors import ApiError, api_error, error_body
 from ringstead.api.core.rights import is_admin, is_member, is_reader
+from ringstead.api.core.router import IndexedRouter
 
 log = structlog.get_logger("ringstead.api")
 
@@ -150,7 +151,7 @@ class Api:
             inner += [
                 endpoint(path, by_path[own], is_old=True) for path, own in repeated.items() if path not in by_path
             ]
-        yield routing.Mount(f"/{self.name}", routes=[*inner, endpoint("/{unknown:path}", {})])
+        yield routing.Mount(f"/{self.name}", IndexedRouter([*inner, endpoint("/{unknown:path}", {})]))
 
     async def _answer(self, call: Call, routes: Mapping[str, Route]) -> Response:
         try:
@@ -162,7 +163,8 @@ class Api:
         changes = method not in ("GET", "HEAD", "OPTIONS") or (method in routes and routes[method].changes)
         if call.authenticated is not None and changes:
             await call.backend.audit.record(audit_entry(call, f"{self.name} API", response.status_code))
-        response.headers.update(self._headers(call, response.status_code))
+        ours = {key.encode(): text.encode("latin-1") for key, text in self._headers(call, response.status_code).items()}
+        response.raw_headers[:] = [line for line in response.raw_headers if line[0] not in ours] + [*ours.items()]
         return response
 
     def _headers(self, call: Call, status: int) -> dict[str, str]:
