@@ -8,10 +8,11 @@ waits in memory until the store takes it.
 
 from __future__ import annotations
 
+import math
 import secrets
 from collections import deque
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 import orjson
@@ -34,6 +35,8 @@ SEARCH_ROWS_MAX: Final = 10_000
 _WRITE_S_MAX: Final = 3.0
 _TRIM_ROWS: Final = 2
 """Old entries removed for each new one."""
+_TRIM_PAUSE_S: Final = 60.0
+"""After a search for old entries that found none. A search costs as much as the write."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,17 +71,18 @@ class AuditLog:
         self._catalogs = store.catalogs
         self._table = RowTable(store.containers, AUDIT_LOG)
         self._waiting: deque[tuple[bytes, bytes]] = deque(maxlen=WAITING_MAX)
+        self._none_old_at_s = -math.inf
 
     async def record(self, entry: Entry) -> None:
         """Add an entry, also if the caller is being cancelled. Never raises."""
         entry = replace(entry, user=_short(entry.user), target=_short(entry.target), message=_short(entry.message))
-        log.info("audit", **asdict(entry))
-        self._waiting.append((_name(entry.time_s) + secrets.token_hex(4).encode(), orjson.dumps(entry)))
+        payload = orjson.dumps(entry)
+        log.info("audit", **orjson.loads(payload))
+        self._waiting.append((_name(entry.time_s) + secrets.token_hex(4).encode(), payload))
         with trio.move_on_after(_WRITE_S_MAX, shield=True), suppress(StoreError):
             await self._flush()
-            for row in await self._table.page(_TRIM_ROWS):
-                if row.name < _name(entry.time_s - KEPT_DAYS * 86_400):
-                    await self._table.remove(row)
+            if abs(entry.time_s - self._none_old_at_s) >= _TRIM_PAUSE_S:
+                await self._trim(entry.time_s)
 
     async def search(self, words: str, marker: str, count: int) -> tuple[list[Entry], str]:
         """Entries before `marker`, newest first, and the marker to go on with, if any. Raises StoreError."""
@@ -95,6 +99,13 @@ class AuditLog:
                 found.append(entry)
             marker = row.name.decode()
         return found, marker if len(rows) == query.limit else ""
+
+    async def _trim(self, now_s: float) -> None:
+        old = [row for row in await self._table.page(_TRIM_ROWS) if row.name < _name(now_s - KEPT_DAYS * 86_400)]
+        for row in old:
+            await self._table.remove(row)
+        if not old:
+            self._none_old_at_s = now_s
 
     async def _flush(self) -> None:
         while self._waiting:
