@@ -68,8 +68,12 @@ class ServerCertificate:
 
 def https(certificate: ServerCertificate, plain_networks: Sequence[str]) -> Tls:
     """What an `HttpServer` needs for HTTPS. Clients in `plain_networks` may speak plain HTTP as well."""
+    return https_with_context(certificate.context, plain_networks)
+
+
+def https_with_context(context: ssl.SSLContext, plain_networks: Sequence[str]) -> Tls:
+    """Like `https`, for a context that holds the certificate."""
     networks = parse_networks(plain_networks)
-    context = certificate.context
     return Tls(
         begin=lambda connected, received: TlsTransport(connected, context, None, received),
         takes_plain=lambda client: client == UNIX or is_within(host_of(client), networks),

@@ -337,7 +337,6 @@ class Connection:
         Raises what the response's stream raises before anything was sent, `HeaderInjection` likewise; and `ResponseBroken`,
         `ClientGone` and `TooSlow` later.
         """
-        limits = self._service.limits
         content = response.body
         if isinstance(content, (bytes, memoryview)):
             rendered, keep_alive = self._render(request, head, body, response)
@@ -352,6 +351,11 @@ class Connection:
                 keep_alive = await self._respond_with_stream(request, head, body, response, content)
             finally:
                 await self._close_stream(content, request)
+        return await self._discard_body(body, keep_alive)
+
+    async def _discard_body(self, body: AnyBody, keep_alive: bool) -> bool:
+        """Drop what is unread of an answered request. False: the connection is to be closed."""
+        limits = self._service.limits
         if keep_alive and (body.finished or await body.drain(limits.drain_bytes_max)):
             return True
         if not body.finished:

@@ -222,11 +222,15 @@ class HttpServer:
             if connected.family != socket.AF_UNIX:
                 with contextlib.suppress(OSError):
                     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection = Connection(self._service, ClientSocket(connected, client_name(address)))
+            connection = self._new_connection(ClientSocket(connected, client_name(address)))
             connection.wire.waits_for = Wait.HEAD
             self._connections[connection] = None
             pool.add(connected.fileno(), connection.wire.waits, self._serve_client(connection))
         return True
+
+    def _new_connection(self, wire: ClientSocket) -> Connection:
+        """A subclass may serve its clients with another kind of connection."""
+        return Connection(self._service, wire)
 
     async def _serve_client(self, connection: Connection) -> None:
         connection.wire.waits_for = Wait.NOTHING

@@ -1,4 +1,4 @@
-"""Discards the part of a request that its handler does not read.
+"""Discards the part of a request that its handler does not read, on connections that Hypercorn serves.
 
 Problem: Hypercorn hands a request's body to the application through a short queue, and ends the request by putting one
 more message there. If the handler has refused the request and the queue is full, that never returns. The connection stays

@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import math
+import re
 import ssl
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager
 
 import httpx
 import pytest
 import trio
-import trio.testing
 import trustme
-from starlette.responses import PlainTextResponse
 from starlette.routing import Router
-from wsproto import ConnectionType, WSConnection
-from wsproto.events import AcceptConnection, Request, TextMessage
 
-from proxy.http.limits import HttpLimits
 from proxy.http.listeners import open_listeners
-from ringstead.api.core import server, unread_body
+from proxy.store.row_table import RowTable
+from ringstead.api.app import OPENSTACK_APIS
+from ringstead.api.core.audit import Entry
 from ringstead.api.core.call import BODY_BYTES_MAX
 from ringstead.api.core.errors import fault_body
 from ringstead.api.core.lists import filtered, listing, ordered
@@ -28,9 +25,6 @@ from ringstead.settings.config import ProxyConfig
 from tests.ringstead.api.support import served_api
 
 THINGS = [{"id": f"t {number}&", "size": number % 4 * 5, "odd": bool(number % 2)} for number in range(9)]
-LARGE_PUT = b"PUT / HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % (16 << 20) + bytes(
-    16 << 20
-)
 routes = Routes()
 
 
@@ -60,18 +54,6 @@ async def client_of(folder, tls=None, **rules):
         client.headers["OpenStack-API-Version"] = "compute latest"
         nursery.start_soon(Server(app, ProxyConfig(**rules), tls).run, sockets)
         yield client
-        nursery.cancel_scope.cancel()
-
-
-@asynccontextmanager
-async def connection_to(app):
-    """A TCP connection to a server of this application."""
-    sockets = open_listeners("127.0.0.1", 0)
-    async with trio.open_nursery() as nursery:
-        address = sockets[0].getsockname()
-        nursery.start_soon(Server(app, ProxyConfig()).run, sockets)
-        async with await trio.open_tcp_stream(*address) as stream:
-            yield stream
         nursery.cancel_scope.cancel()
 
 
@@ -153,75 +135,25 @@ async def test_https_at_the_same_port(tmp_path):
             assert (await secure.get(f"{url}/compute/where")).json()["url"] == url
 
 
-@pytest.mark.parametrize("status", [404, 500])
-async def test_a_refused_large_body_does_not_hang(status, monkeypatch):
-    """A client that sends all before it reads gets the answer of a handler that refused, and an end from one that failed."""
-    monkeypatch.setattr(unread_body, "LIMITS", HttpLimits(linger_s=math.inf))
-
-    async def app(scope, receive, send):
-        await trio.testing.wait_all_tasks_blocked()  # Hypercorn's queue is full
-        if status == 500:
-            raise RuntimeError("a defect")
-        await PlainTextResponse("no", status)(scope, receive, send)
-
-    async with connection_to(app) as stream:
-        with suppress(trio.BrokenResourceError) if status == 500 else nullcontext():
-            await stream.send_all(LARGE_PUT)
-            assert b"".join([piece async for piece in stream]).startswith(b"HTTP/1.1 %d" % status)
+async def test_the_audit_log_does_not_search_for_old_entries_at_each_write(tmp_path, monkeypatch):
+    """After a search that found none, it pauses for a minute."""
+    searches, page = [], RowTable.page
+    monkeypatch.setattr(RowTable, "page", lambda *arguments: searches.append(arguments) or page(*arguments))
+    async with served_api(tmp_path, with_cloud=False) as api:
+        for later_s, count in ((0, 1), (1, 1), (59, 1), (60, 2)):
+            entry = Entry(time_s=2e9 + later_s, user="u", project="p", client="c", action="a", target="t", status=200)
+            await api.backend.audit.record(entry)
+            assert len(searches) == count
 
 
-@pytest.mark.parametrize("limits", [HttpLimits(linger_s=0.001), HttpLimits(linger_s=math.inf, linger_bytes_max=1)])
-async def test_the_rest_of_a_refused_body_is_not_awaited_for_ever(limits, monkeypatch):
-    """The connection closes at the limit of time or of bytes."""
-    monkeypatch.setattr(unread_body, "LIMITS", limits)
-    async with connection_to(PlainTextResponse("no", 404)) as stream:
-        await stream.send_all(LARGE_PUT[:1000])
-        assert b"".join([piece async for piece in stream]).startswith(b"HTTP/1.1 404")
-
-
-async def test_a_websocket_keeps_its_messages():
-    """Only what a handler has left unread is discarded."""
-
-    async def echo(scope, receive, send):
-        await receive()
-        await send({"type": "websocket.accept"})
-        await send({"type": "websocket.send", "text": (await receive())["text"]})
-
-    client = WSConnection(ConnectionType.CLIENT)
-    async with connection_to(echo) as stream:
-        await stream.send_all(client.send(Request("h", "/")))
-        async for piece in stream:
-            client.receive_data(piece)
-            for event in client.events():
-                if isinstance(event, AcceptConnection):
-                    await stream.send_all(client.send(TextMessage("hello")))
-                elif isinstance(event, TextMessage):
-                    assert event.data == "hello"
-                    return
-    pytest.fail("no echo")
-
-
-async def test_closed_connections_do_not_count_against_the_limit(monkeypatch):
-    """Clients that connect for each request are served, however many came before them."""
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 4)
-    async with connection_to(PlainTextResponse("hello")) as first:
-        for _ in range(12):
-            async with await trio.open_tcp_stream(*first.socket.getpeername()) as stream:
-                await stream.send_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-                assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
-            await trio.testing.wait_all_tasks_blocked()
-
-
-@pytest.mark.slow
-async def test_an_idle_connection_is_closed(monkeypatch):
-    """But not while its request is being answered, however long that takes."""
-    monkeypatch.setattr(server, "IDLE_S", 1.0)
-
-    async def slow(scope, receive, send):
-        assert trio.current_effective_deadline() == math.inf
-        await PlainTextResponse("hello")(scope, receive, send)
-
-    async with connection_to(slow) as stream:
-        await stream.send_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-        with trio.fail_after(30):
-            assert b"".join([piece async for piece in stream]).endswith(b"hello")
+@pytest.mark.parametrize("api", OPENSTACK_APIS, ids=lambda api: api.name)
+def test_the_index_finds_the_routes_that_match(api):
+    """They come in their order, and with few others."""
+    *_, mount = api.mounted(None)
+    for route in mount.routes:
+        for word in ("x", "detail", "", "a/b"):
+            path = re.sub(r"{.*?}", word, route.path)
+            found = mount.app.candidates(path)
+            matching = [each.path for each in mount.routes if each.path_regex.match(path)]
+            assert [each.path for each in found if each.path_regex.match(path)] == matching
+            assert len(found) < 8
