@@ -22,8 +22,6 @@ OPENSTACK_VERSIONS: Final = ("2018-08-27", "latest")
 
 def nocloud_files(guest: Guest) -> dict[str, bytes]:
     """By path, for a file system labelled `cidata`."""
-    import yaml
-
     meta = {
         "instance-id": guest.instance_id,
         "local-hostname": guest.hostname,
@@ -31,12 +29,12 @@ def nocloud_files(guest: Guest) -> dict[str, bytes]:
         "meta": dict(guest.metadata),
     }
     meta |= {"availability-zone": guest.zone} if guest.zone else {}
-    files = {"meta-data": yaml.safe_dump(meta).encode(), "user-data": guest.user_data}
+    files = {"meta-data": _yaml(meta), "user-data": guest.user_data}
     if guest.password:
         files["vendor-data"] = _password_config(guest.password).encode()
     if guest.interfaces:
         cards = [_nocloud_card(index, card) for index, card in enumerate(_distinct_routes(guest.interfaces))]
-        files["network-config"] = yaml.safe_dump({"version": 1, "config": cards}).encode()
+        files["network-config"] = _yaml({"version": 1, "config": cards})
     return files
 
 
@@ -65,6 +63,13 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
     if guest.interfaces:
         files["network_data.json"] = json.dumps(_network_data(_distinct_routes(guest.interfaces))).encode()
     return {f"openstack/{version}/{name}": data for version in OPENSTACK_VERSIONS for name, data in files.items()}
+
+
+def _yaml(document: object) -> bytes:
+    """Written by libyaml if PyYAML has it, which is several times faster."""
+    import yaml
+
+    return yaml.dump(document, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper)).encode()
 
 
 def _device(device: GuestDevice) -> dict[str, Any]:

@@ -14,17 +14,16 @@ reach it).
 
 from __future__ import annotations
 
-import io
 import struct
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from pathlib import PurePosixPath
 from typing import Final
 
 from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.first_boot.documents import nocloud_files, openstack_files
 from scheduler.first_boot.guest import Guest
+from scheduler.first_boot.iso import iso_image
 
 SECTOR_BYTES: Final = 512
 PARTITION_BYTES: Final = 1 << 20
@@ -65,7 +64,8 @@ def config_drive(guest: Guest) -> ConfigDrive:
     parts: list[bytes | bytearray | memoryview] = [table, _ZEROS[SECTOR_BYTES:]]
     openstack = openstack_files(guest)
     latest = {path: data for path, data in openstack.items() if path.startswith("openstack/latest/")}
-    for index, image in enumerate((_iso("cidata", nocloud_files(guest) | latest), _iso("config-2", openstack))):
+    images = iso_image("cidata", nocloud_files(guest) | latest), iso_image("config-2", openstack)
+    for index, image in enumerate(images):
         assert len(image) <= PARTITION_BYTES, "the limits on keys, metadata and user data keep it smaller"
         start = (index + 1) * PARTITION_BYTES
         parts += image, _ZEROS[len(image) :]
@@ -73,24 +73,3 @@ def config_drive(guest: Guest) -> ConfigDrive:
         struct.pack_into("<x3sB3sII", table, _TABLE_AT + 16 * index, *entry)
     table[-2:] = b"\x55\xaa"
     return ConfigDrive(b"".join([*parts, _ZEROS]))
-
-
-def _iso(label: str, files: Mapping[str, bytes]) -> bytes:
-    """With Rock Ridge names for Unix and Joliet names for Windows."""
-    from pycdlib.pycdlib import PyCdlib
-
-    iso = PyCdlib()
-    iso.new(interchange_level=3, vol_ident=label, joliet=3, rock_ridge="1.09")
-    paths = {PurePosixPath("/", name): data for name, data in files.items()}
-    for folder in sorted({parent for path in paths for parent in path.parents if parent.name}):
-        iso.add_directory(_iso_name(folder), rr_name=folder.name, joliet_path=str(folder))
-    for path, data in paths.items():
-        iso.add_fp(io.BytesIO(data), len(data), f"{_iso_name(path)};1", rr_name=path.name, joliet_path=str(path))
-    written = io.BytesIO()
-    iso.write_fp(written)
-    iso.close()
-    return written.getvalue()
-
-
-def _iso_name(path: PurePosixPath) -> str:
-    return str(path).upper().replace("-", "_")
