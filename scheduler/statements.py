@@ -19,9 +19,10 @@ from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
 import orjson
-from sqlalchemy import ColumnElement, Connection, Executable, Select, bindparam
+from sqlalchemy import JSON, ColumnElement, Connection, Executable, FunctionElement, Select, Text, bindparam, cast
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.ext.compiler import compiles
 
 Converter = Callable[[Any], Any]
 
@@ -71,6 +72,39 @@ def stored_rows(connection: Connection, query: Executable, values: Mapping[str, 
 def sqlite_decoder(column: ColumnElement[Any]) -> Converter | None:
     """What turns the column's stored value into Python's; None if they are the same."""
     return column.type.dialect_impl(_SQLITE).result_processor(_SQLITE, None)
+
+
+class JsonArray(FunctionElement[str]):
+    """Columns as the text of one JSON array. The driver takes longer for each column than the database does.
+
+    A JSON column appears as its text, and SQLite rounds floats to 15 digits.
+    """
+
+    type = Text()
+    name = "json_array"
+    inherit_cache = True
+
+
+@compiles(JsonArray)
+def _json_array(array: JsonArray, compiler: Any, **options: Any) -> str:
+    if compiler.dialect.name == "sqlite":
+        return f"json_array({compiler.process(array.clauses, **options)})"
+    columns = (cast(each, Text) if isinstance(each.type, JSON) else each for each in array.clauses)
+    return f"json_build_array({', '.join(compiler.process(each, **options) for each in columns)})::text"
+
+
+class CommaList(FunctionElement[str]):
+    """An aggregate: the texts of all rows, joined by commas. SQLAlchemy's `aggregate_strings` is rendered anew each time."""
+
+    type = Text()
+    name = "comma_list"
+    inherit_cache = True
+
+
+@compiles(CommaList)
+def _comma_list(texts: CommaList, compiler: Any, **options: Any) -> str:
+    function = "group_concat" if compiler.dialect.name == "sqlite" else "string_agg"
+    return f"coalesce({function}({compiler.process(texts.clauses, **options)}, ','), '')"
 
 
 class Lookup:

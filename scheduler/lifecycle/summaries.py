@@ -25,12 +25,8 @@ from scheduler.lifecycle.summary_rows import Row, SummaryRows, read_summary_rows
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
 from scheduler.records.server_cache import SINGLE_READS_MAX as SINGLE_READS_MAX
-from scheduler.records.server_cache import ServerCache
+from scheduler.records.server_cache import CachedServer, ServerCache
 from scheduler.records.types import ServerRecord
-
-_derived_from: Final = operator.attrgetter("host_id", "pool_id", "flavor", "zone", "is_offloaded")
-"""All that `_summary` reads of a record."""
-_age: Final = operator.attrgetter("created_s", "id")
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +67,8 @@ class ServerSummary:
 
     @property
     def rendered(self) -> dict[object, Any]:
-        """Where an API keeps what it has made of this. Later summaries that differ only in `record` inherit it."""
+        """Where an API keeps what it has made of this. A later summary inherits it if only the record's status has
+        changed: its state, fault, description, metadata, tags or lock."""
         found: dict[object, Any] = vars(self).setdefault("_rendered", {})
         return found
 
@@ -104,11 +101,11 @@ class _Seen:
 class _Listed(NamedTuple):
     """Summaries by server id, and all that they were made from."""
 
-    summaries: Mapping[str, ServerSummary]
+    summaries: Mapping[str, tuple[CachedServer, ServerSummary]]
     rows: SummaryRows
     seen: _Seen
 
-    def still_valid(self, rows: SummaryRows, seen: _Seen) -> Mapping[str, ServerSummary]:
+    def still_valid(self, rows: SummaryRows, seen: _Seen) -> Mapping[str, tuple[CachedServer, ServerSummary]]:
         """Those for which nothing has changed outside their record."""
         changed = rows.changed_since(self.rows)
         if changed is None or list(seen.hosts.items()) != list(self.seen.hosts.items()):
@@ -150,23 +147,26 @@ class Summaries:
         return list(found.servers)
 
     def _list(self, connection: Connection, seen: _Seen, project: str) -> Listing:
-        records = self._servers.read(connection, project)
-        if not records:
+        servers = sorted(self._servers.read(connection, project), key=operator.attrgetter("version"), reverse=True)
+        if not servers:
             self._last.pop(project, None)
             return _EMPTY
-        rows = read_summary_rows(connection, records, {"project": project} if project else {})
-        last, routers = self._last.get(project), {row[0] for row in rows.own.routers}
-        valid, found = last.still_valid(rows, seen) if last else {}, {}
-        for record in sorted(records, key=_age, reverse=True):
+        last, where = self._last.get(project), {"project": project} if project else {}
+        rows = read_summary_rows(connection, [each.record for each in servers], where, last.rows if last else None)
+        valid, found, routers = last.still_valid(rows, seen) if last else {}, {}, rows.by_server[-1]
+        for server in servers:
+            record = server.record
             known = valid.get(record.id)
-            if known is not None and known.record is record:
+            if known and known[0] is server:
                 found[record.id] = known
-            elif known is not None and _derived_from(known.record) == _derived_from(record):
-                found[record.id] = _with_record(known, record)
+            # Whether an offloaded server has a host depends on its state.
+            elif known and known[0].configuration is server.configuration and not record.offloaded:
+                found[record.id] = server, _with_record(known[1], record)
             elif record.id not in routers:
-                found[record.id] = _summary(record, rows, seen)
+                found[record.id] = server, _summary(record, rows, seen)
         self._last[project] = _Listed(found, rows, seen)
-        return Listing(tuple(found.values()), frozenset({each.record.project for each in found.values()}))
+        summaries = tuple([summary for _, summary in found.values()])
+        return Listing(summaries, frozenset([project] if project else [each.record.project for each in summaries]))
 
 
 def _one(connection: Connection, seen: _Seen, project: str, server_id: str) -> Listing:
@@ -179,8 +179,9 @@ def _one(connection: Connection, seen: _Seen, project: str, server_id: str) -> L
 
 def _with_record(known: ServerSummary, record: ServerRecord) -> ServerSummary:
     """As `dataclasses.replace`, but it keeps `rendered` and takes a tenth of the time."""
-    summary = object.__new__(ServerSummary)
-    object.__setattr__(summary, "__dict__", {**known.__dict__, "record": record})
+    summary, values = object.__new__(ServerSummary), known.__dict__.copy()
+    values["record"] = record
+    object.__setattr__(summary, "__dict__", values)
     return summary
 
 
@@ -192,7 +193,7 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
     (flavor_id,) = shared.flavor_ids[record.flavor] or ("",)
     pool_zone = shared.pool_zones[record.pool_id]
     _, key_pairs, hostname = first_boots[0] if first_boots else ("", None, "")
-    groups = [name for card in cards for name in shared.group_names[card[-1]] or ()]
+    groups = [name for card in cards for key in orjson.loads(card[-1]) for name in shared.group_names[key] or ()]
     _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
     allocated = _allocated(cards)
     macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}
@@ -208,7 +209,7 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
         security_groups=tuple(dict.fromkeys(groups)),
         volumes={volume_id: bool(deleted) for _, _, volume_id, deleted in sorted(volumes)},
         work=action or kind,
-        progress=progress,
+        progress=float(progress),
         traits=seen.hosts.get(record.host_id) or next(iter(seen.hosts.values()), None) or Traits(),
         hostname=hostname,
     )

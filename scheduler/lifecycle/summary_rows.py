@@ -1,14 +1,18 @@
-"""What summaries of servers need of other tables, as plain tuples: one query a table."""
+"""What summaries of servers need of other tables.
+
+The rows of a table come as one text, with a JSON array for each. Between two lists most tables don't change, and then
+nothing is parsed.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache, cached_property
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 import orjson
-from sqlalchemy import Connection, Select, Text, bindparam, cast, func, select
+from sqlalchemy import Connection, Select, bindparam, func, select
 
 from scheduler import statements
 from scheduler.records import networks
@@ -48,11 +52,11 @@ _GROUP_NAMES: Final = _lookup(_GROUPS.c.id, _GROUPS.c.name)
 class OwnRows(NamedTuple):
     """Each row belongs to one server, and begins with its id."""
 
-    cards: Sequence[Row]
-    volumes: Sequence[Row]
-    tasks: Sequence[Row]
-    first_boots: Sequence[Row]
-    routers: Sequence[Row]
+    cards: str
+    volumes: str
+    tasks: str
+    first_boots: str
+    routers: str
 
 
 class SharedRows(NamedTuple):
@@ -63,7 +67,6 @@ class SharedRows(NamedTuple):
     pool_zones: ByKey
     flavor_ids: ByKey
     group_names: ByKey
-    """By a card's list of security group ids, as JSON."""
 
 
 @dataclass(frozen=True)
@@ -71,30 +74,28 @@ class SummaryRows:
     """For some servers at one moment."""
 
     own: OwnRows
+    by_server: Sequence[Mapping[str, Sequence[Row]]]
+    """Each field of `own`, parsed."""
     shared: SharedRows
 
     def of(self, server_id: str) -> list[Sequence[Row]]:
         """One server's part of each field of `own`."""
-        return [table.get(server_id, ()) for table in self._by_server]
-
-    @cached_property
-    def _by_server(self) -> list[dict[str, list[Row]]]:
-        tables: list[dict[str, list[Row]]] = [{} for _ in self.own]
-        for table, rows in zip(tables, self.own, strict=True):
-            for row in rows:
-                table.setdefault(row[0], []).append(row)
-        return tables
+        return [table.get(server_id, ()) for table in self.by_server]
 
     def changed_since(self, earlier: SummaryRows) -> set[str] | None:
         """The ids of the servers whose own rows differ. None if a shared row differs, which can concern any server."""
         for new, old in zip(self.shared, earlier.shared, strict=True):
             if any(old.get(key, row) != row for key, row in new.items()):
                 return None
-        return {row[0] for new, old in zip(self.own, earlier.own, strict=True) if new != old for row in {*new} ^ {*old}}
+        tables = [(new, old) for new, old in zip(self.by_server, earlier.by_server, strict=True) if new is not old]
+        return {key for new, old in tables for key in {*new, *old} if new.get(key) != old.get(key)}
 
 
 def read_summary_rows(
-    connection: Connection, servers: Collection[ServerRecord], where: Mapping[str, str]
+    connection: Connection,
+    servers: Collection[ServerRecord],
+    where: Mapping[str, str],
+    earlier: SummaryRows | None = None,
 ) -> SummaryRows:
     """`where` has the `project` or `id` that these servers were selected by."""
 
@@ -104,22 +105,40 @@ def read_summary_rows(
             found |= {row[0]: row[1:] for row in statements.stored_rows(connection, query, values)}
         return found
 
-    own = OwnRows(*[statements.stored_rows(connection, query, where) for query in _own_queries(*where)])
-    group_ids = {text: orjson.loads(text) for text in {card[-1] for card in own.cards}}
-    groups = by_key(_GROUP_NAMES, {each for ids in group_ids.values() for each in ids})
+    own = OwnRows(*statements.stored_rows(connection, _own_query(*where), where)[0])
+    by_server = [
+        earlier.by_server[index] if earlier and earlier.own[index] == text else _parsed(text)
+        for index, text in enumerate(own)
+    ]
+    if earlier and earlier.own.cards == own.cards:
+        group_ids = set(earlier.shared.group_names)
+    else:
+        lists = {card[-1] for cards in by_server[0].values() for card in cards}
+        group_ids = {each for text in lists for each in orjson.loads(text)}
     host_ids = {server.host_id for server in servers}
     shared = SharedRows(
         by_key(_HOST_NAMES, host_ids),
         by_key(_HOST_ZONES, host_ids),
         by_key(_POOL_ZONES, {server.pool_id for server in servers}),
         by_key(_FLAVOR_IDS, {server.flavor for server in servers}),
-        {text: tuple(name for each in ids for name in groups[each] or ()) for text, ids in group_ids.items()},
+        by_key(_GROUP_NAMES, group_ids),
     )
-    return SummaryRows(own, shared)
+    return SummaryRows(own, by_server, shared)
+
+
+def _parsed(text: str) -> dict[str, list[Row]]:
+    found: dict[str, list[Row]] = {}
+    for row in orjson.loads(f"[{text}]"):
+        found.setdefault(row[0], []).append(row)
+    return found
 
 
 @cache
-def _own_queries(*filters: str) -> tuple[Select[Any], ...]:
+def _own_query(*filters: str) -> Select[Any]:
+    def as_text(query: Any) -> Any:
+        rows = statements.CommaList(statements.JsonArray(*query.selected_columns))
+        return query.with_only_columns(rows, maintain_column_froms=True).scalar_subquery()
+
     def filtered(query: Any) -> Any:
         first = query.selected_columns[0]
         columns = {"id": first, "project": first.table.c.project}
@@ -128,19 +147,20 @@ def _own_queries(*filters: str) -> tuple[Select[Any], ...]:
     network = func.coalesce(func.nullif(_NETWORKS.c.display_name, ""), _NETWORKS.c.name)  # as the Network API shows it
     cards = (
         select(_PORTS.c.server_id, _PORTS.c.position, network, _PORTS.c.mac, _FIXED.c.address, _FLOATING.c.name)
-        .add_columns(cast(_PORTS.c.group_ids, Text))
+        .add_columns(_PORTS.c.group_ids)
         .join_from(_PORTS, _NETWORKS, _NETWORKS.c.id == _PORTS.c.network_id)
         .outerjoin(_FIXED, _FIXED.c.owner_id == _PORTS.c.id)
         .outerjoin(_FLOATING, _FLOATING.c.port_id == _PORTS.c.id)
     )
     volumes = select(VOLUMES.c.server_id, VOLUMES.c.device, VOLUMES.c.id, VOLUMES.c.delete_with_server)
     tasks = select(TASKS.c.subject, TASKS.c.id, TASKS.c.kind, TASK_ACTION, TASKS.c.progress)
-    boots = select(SERVERS.c.id, cast(FIRST_BOOTS.c.key_pairs, Text), FIRST_BOOTS.c.hostname)
+    boots = select(SERVERS.c.id, FIRST_BOOTS.c.key_pairs, FIRST_BOOTS.c.hostname)
     routers = select(_ROUTERS.c.id)
-    return (
+    tables = (
         filtered(cards),
         filtered(volumes),
         filtered(tasks.where(TASKS.c.state == TaskState.OPEN.value)),
         filtered(boots.join_from(FIRST_BOOTS, SERVERS, FIRST_BOOTS.c.id == SERVERS.c.id)),
         routers.where(_ROUTERS.c.id == bindparam("id")) if "id" in filters else routers,
     )
+    return select(*map(as_text, tables))

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from typing import Final
 
-from sqlalchemy import Connection, bindparam, func, select, text
+from sqlalchemy import Connection, bindparam, select, text
 
 from scheduler import references, statements
 from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
@@ -63,7 +63,7 @@ ADVISORY_LOCK: Final = 0x4E455453
 """`NETS`."""
 DEFAULT_GROUP: Final = "default"
 _USED: Final = store.TABLES[AddressRecord].c
-_TAKEN: Final = select(func.aggregate_strings(_USED.address, " ")).where(_USED.subnet_id == bindparam("subnet_id"))
+_TAKEN: Final = select(statements.CommaList(_USED.address)).where(_USED.subnet_id == bindparam("subnet_id"))
 """As one text, because a row for each address takes several times as long."""
 
 
@@ -367,7 +367,7 @@ def _free(
         if own := _own_address(connection, subnet, owner_id):
             return subnet, own
         ((taken,),) = statements.stored_rows(connection, _TAKEN, {"subnet_id": subnet.id})
-        if address := first_free(subnet, {*(taken or "").split(), reserved}):
+        if address := first_free(subnet, {*taken.split(","), reserved}):
             return subnet, address
     raise SubnetExhausted(
         f"network {network.name} has no free address in {', '.join(each.cidr for each in subnets)}:"

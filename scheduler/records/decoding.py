@@ -15,19 +15,21 @@ import typing
 from collections.abc import Callable, Iterable
 from enum import Enum
 from functools import cache, lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from sqlalchemy import JSON, Table
 
 from scheduler.records.json_fields import JsonFields
 from scheduler.statements import Converter, sqlite_decoder
 
+R = TypeVar("R")
+
 SHARED_VALUES_MAX: Final = 256
 """For each column. Records with the same stored value share one object, whose type is read-only."""
 
 
 @cache
-def converters(kind: Any) -> dict[str, Converter]:
+def _converters(kind: Any) -> dict[str, Converter]:
     """By field, for those whose column has a plainer type."""
     hints, found = typing.get_type_hints(kind), dict[str, Converter]()
     for field in dataclasses.fields(kind):
@@ -46,17 +48,27 @@ def _tuple_of_tuples(rows: list[list[Any]]) -> tuple[tuple[Any, ...], ...]:
     return tuple(map(tuple, rows))
 
 
+def from_values(kind: type[R], values: dict[str, Any]) -> R:
+    """A record from its columns by name."""
+    for name, convert in _converters(typing.cast("Any", kind)).items():
+        values[name] = convert(values[name])
+    return kind(**values)
+
+
 @cache
 def row_reader(kind: Any, *columns: str) -> Callable[[Iterable[Any]], Any]:
-    """For rows of these columns, as SQLAlchemy returns them."""
-    return _reader(kind, columns, converters(kind))
+    """For rows of these columns, as SQLAlchemy returns them. Other fields get their defaults."""
+    if len(columns) < len(dataclasses.fields(kind)):
+        return lambda row: from_values(kind, dict(zip(columns, row, strict=True)))
+    return _reader(kind, columns, _converters(kind))
 
 
 @cache
-def stored_row_reader(kind: Any, table: Table, is_sqlite: bool) -> Callable[[Iterable[Any]], Any]:
-    """For whole rows from `statements.stored_rows`."""
-    steps, mappings = dict(converters(kind)), []
-    for column in table.c if is_sqlite else ():
+def stored_row_reader(kind: Any, table: Table, *columns: str) -> Callable[..., Any]:
+    """For rows of these columns, or of all, as SQLite stores them. A second argument is a record that has the others."""
+    columns = columns or tuple(table.c.keys())
+    steps, mappings = dict(_converters(kind)), []
+    for column in table.c[columns]:
         if (decode := sqlite_decoder(column)) is None:
             continue
         if column.name in steps:
@@ -65,7 +77,7 @@ def stored_row_reader(kind: Any, table: Table, is_sqlite: bool) -> Callable[[Ite
         steps[column.name] = decode
         if isinstance(column.type, JSON):
             mappings.append(column.name)
-    return _reader(kind, tuple(table.c.keys()), steps, tuple(mappings))
+    return _reader(kind, columns, steps, tuple(mappings))
 
 
 def _shared(decode: Converter, convert: Converter) -> Converter:
@@ -74,22 +86,24 @@ def _shared(decode: Converter, convert: Converter) -> Converter:
 
 def _reader(
     kind: Any, columns: tuple[str, ...], steps: dict[str, Converter], mappings: tuple[str, ...] = ()
-) -> Callable[[Iterable[Any]], Any]:
+) -> Callable[..., Any]:
     """`mappings` are columns of JSON text, which mostly hold an empty object."""
-    assert all(name.isidentifier() for name in columns)
+    fields = [each.name for each in dataclasses.fields(kind)]
+    assert set(columns) <= set(fields)
     lines = ["record = Draft()", "".join(f"record.{name}, " for name in columns) + "= row"]
-    for name in steps:
+    lines += [f"record.{name} = other.{name}" for name in fields if name not in columns]
+    for name in filter(columns.__contains__, steps):
         shortcut = f"{{}} if record.{name} == '{{}}' else " if name in mappings else ""
         lines.append(f"record.{name} = {shortcut}convert_{name}(record.{name})")
-    if kind.__bases__ == (object,) and set(columns) == set(getattr(kind, "__slots__", ())):
+    if kind.__bases__ == (object,) and set(fields) == set(getattr(kind, "__slots__", ())):
         lines.append("record.__class__ = Record")
         if hasattr(kind, "__post_init__"):
             lines.append("record.__post_init__()")
         lines.append("return record")
     else:
-        lines.append(f"return Record({', '.join(f'{name}=record.{name}' for name in columns)})")
+        lines.append(f"return Record({', '.join(f'{name}=record.{name}' for name in fields)})")
     names: dict[str, Any] = {f"convert_{name}": step for name, step in steps.items()}
-    names |= {"Record": kind, "Draft": type("Draft", (), {"__slots__": tuple(map("".join, columns))})}
-    exec("\n    ".join(["def read(row):", *lines]), names)
-    read: Callable[[Iterable[Any]], Any] = names["read"]
+    names |= {"Record": kind, "Draft": type("Draft", (), {"__slots__": fields})}
+    exec("\n    ".join(["def read(row, other=None):", *lines]), names)
+    read: Callable[..., Any] = names["read"]
     return read

@@ -1,57 +1,88 @@
 """The records of servers, of which only the changed ones are read again.
 
-Problem: lists and the watcher read all servers every few seconds, and few have changed.
+Problem: lists and the watcher read all servers every few seconds, and little has changed.
 
 Idea: every UPDATE raises a server's revision. Each read asks the database for all revisions, and for the rows of those that
-differ from the kept records. The times are compared too, because revisions repeat after a restore or with a reused id.
+differ. The times are compared too, because revisions repeat after a restore or with a reused id. A row comes as two texts:
+its status, which changes in daily use, and its configuration. The second is decoded only if it differs.
 
 Rejected: a cache that writers invalidate. Other controllers write too.
 """
 
 from __future__ import annotations
 
-from operator import attrgetter
-from typing import Final
+from dataclasses import dataclass
+from typing import Any, Final
 
+import orjson
 from sqlalchemy import Connection, bindparam, select
 
-from scheduler import statements
-from scheduler.records import store
+from scheduler.records.decoding import stored_row_reader
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import ServerRecord
+from scheduler.statements import JsonArray, Lookup, stored_rows
 
 SINGLE_READS_MAX: Final = 100
 """If more servers have changed, and most of them, one query for all is cheaper."""
-_VERSION_COLUMNS: Final = ("id", "revision", "created_s", "updated_s")
-_ALL: Final = select(*SERVERS.c[_VERSION_COLUMNS])
-_OF_PROJECT: Final = _ALL.where(SERVERS.c.project == bindparam("project"))
-_version_of: Final = attrgetter(*_VERSION_COLUMNS)
+
+_VERSION: Final = ("created_s", "id", "revision", "updated_s")
+_STATUS: Final = ("state", "fault", "description", "metadata", "tags", "locked_by", "locked_reason")
+_CONFIGURATION: Final = tuple(each.name for each in SERVERS.c if each.name not in (*_VERSION, *_STATUS))
+
+_VERSIONS: Final = select(*SERVERS.c[_VERSION])
+_ROWS: Final = _VERSIONS.add_columns(JsonArray(*SERVERS.c[_STATUS]), JsonArray(*SERVERS.c[_CONFIGURATION]))
+_IN_PROJECT: Final = tuple(query.where(SERVERS.c.project == bindparam("project")) for query in (_VERSIONS, _ROWS))
+_BY_ID: Final = Lookup(_ROWS, SERVERS.c.id)
+_new_record: Final = stored_row_reader(ServerRecord, SERVERS, *_VERSION, *_STATUS, *_CONFIGURATION)
+_with_status: Final = stored_row_reader(ServerRecord, SERVERS, *_VERSION, *_STATUS)
+
+
+@dataclass(slots=True, eq=False)
+class CachedServer:
+    """Never modified; it is not frozen only because that is slow.
+
+    version         sorts by age
+    configuration   the same object for as long as only state, fault, description, metadata, tags and lock change
+    """
+
+    record: ServerRecord
+    version: tuple[Any, ...]
+    configuration: str
 
 
 class ServerCache:
     """Threads may share it. Their transactions must not change servers: they could be rolled back."""
 
     def __init__(self) -> None:
-        self._records: dict[str, ServerRecord] = {}
+        self._kept: dict[str, CachedServer] = {}
 
-    def read(self, connection: Connection, project: str = "") -> list[ServerRecord]:
+    def read(self, connection: Connection, project: str = "") -> list[CachedServer]:
         """Those of a project or of all, in any order. An unchanged server is the same object as before."""
-        where = {"project": project} if project else {}
-        kept, found, changed = self._records, {}, []
-        for version in statements.stored_rows(connection, _OF_PROJECT if project else _ALL, where):
-            record = kept.get(version[0])
-            if record is not None and _version_of(record) == version:
-                found[record.id] = record
+        (versions, all_rows), where = (_IN_PROJECT, {"project": project}) if project else ((_VERSIONS, _ROWS), {})
+        kept, found, changed = self._kept, {}, []
+        for version in stored_rows(connection, versions, where):
+            known = kept.get(version[1])
+            if known is not None and known.version == version:
+                found[version[1]] = known
             else:
-                changed.append(version[0])
-        if len(changed) > max(SINGLE_READS_MAX, len(found)):
-            fresh = store.all_of(connection, ServerRecord, **where)
-        else:
-            fresh = store.find_all(connection, ServerRecord, changed)
-        found = {record.id: record for record in fresh if project in ("", record.project)} | found
-        records = list(found.values())
+                changed.append(version[1])
+        is_most = len(changed) > max(SINGLE_READS_MAX, len(found))
+        for query, values in [(all_rows, where)] if is_most else _BY_ID.queries(changed):
+            found |= {row[1]: _decoded(row, kept.get(row[1])) for row in stored_rows(connection, query, values)}
+        servers = [each for each in found.values() if not project or each.record.project == project]
         if project:
             kept.update(found)
         else:
-            self._records = found  # forgets the deleted ones
-        return records
+            self._kept = found  # forgets the deleted ones
+        return servers
+
+
+def _decoded(row: tuple[Any, ...], known: CachedServer | None) -> CachedServer:
+    version, status, configuration = row[:4], row[4], row[5]
+    if known is None or known.configuration != configuration or known.version[0] != version[0]:
+        return CachedServer(
+            _new_record([*version, *orjson.loads(status), *orjson.loads(configuration)]), version, configuration
+        )
+    if known.version == version:
+        return known
+    return CachedServer(_with_status([*version, *orjson.loads(status)], known.record), version, known.configuration)

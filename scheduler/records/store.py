@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import dataclasses
 import typing
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import nullcontext
 from enum import Enum
 from functools import cache
@@ -44,7 +44,8 @@ from scheduler.records.backup_notes import BACKUP_NOTES, BackupNotesRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.bmcs import HOST_BMCS, BmcRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
-from scheduler.records.decoding import converters, row_reader, stored_row_reader
+from scheduler.records.decoding import from_values as from_values
+from scheduler.records.decoding import row_reader, stored_row_reader
 from scheduler.records.deleted_images import DELETED_IMAGES, DeletedImageRecord
 from scheduler.records.guest_services import GUEST_SERVICES, GuestServicesRecord
 from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
@@ -260,17 +261,14 @@ def from_row(kind: type[R], row: Row[Any]) -> R:
     return record
 
 
-def from_values(kind: type[R], values: dict[str, Any]) -> R:
-    """The same from its columns by name."""
-    for name, convert in converters(typing.cast("Any", kind)).items():
-        values[name] = convert(values[name])
-    return kind(**values)
-
-
 def _records(connection: Connection, kind: type[R], query: Executable, values: Mapping[str, Any]) -> list[R]:
-    rows = statements.stored_rows(connection, query, values)
-    read = stored_row_reader(typing.cast("Any", kind), TABLES[kind], statements.is_sqlite(connection))
-    return list(map(read, rows))
+    read = _whole_row_reader(typing.cast("Any", kind), statements.is_sqlite(connection))
+    return list(map(read, statements.stored_rows(connection, query, values)))
+
+
+@cache
+def _whole_row_reader(kind: Any, is_sqlite: bool) -> Callable[..., Any]:
+    return stored_row_reader(kind, TABLES[kind]) if is_sqlite else row_reader(kind, *TABLES[kind].c.keys())
 
 
 @cache

@@ -75,3 +75,23 @@ async def test_a_cancelled_transaction_ends_or_never_begins(tmp_path):
         may_end.set()
     assert await own.transact(lambda c: c.exec_driver_sql("SELECT n FROM t").scalars().all()) == [1]
     own.engine.dispose()
+
+
+async def test_a_look_up_sees_one_snapshot_and_waits_for_no_writer(tmp_path):
+    """The next one sees the commit, even if a cursor was left half-read or the engine was disposed of."""
+    own = database.Database(database.open_engine(f"sqlite:///{tmp_path}/test.db", one_connection=True))
+    await own.transact(lambda c: c.exec_driver_sql("CREATE TABLE t AS SELECT 1 UNION SELECT 2 UNION SELECT 3"))
+
+    def count(connection):
+        return connection.exec_driver_sql("SELECT count(*) FROM t").scalar_one()
+
+    with own.engine.connect() as writer:
+        writer.exec_driver_sql("INSERT INTO t VALUES (4)")
+        unread = await own.look_up(lambda c: c.exec_driver_sql("SELECT * FROM t"))
+        assert await own.look_up(lambda c: (count(c), writer.commit(), count(c))) == (3, None, 3)
+    assert await own.look_up(count) == 4
+    unread.close()
+    own.engine.dispose()
+    assert not (tmp_path / "test.db-wal").exists()
+    assert await own.look_up(count) == 4
+    own.engine.dispose()

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from functools import lru_cache
-from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from orjson import Fragment, dumps
@@ -83,13 +83,16 @@ WORK: Final = {
 }
 _NO_WORK: Final = Work("")
 _SETTLED: Final = (ServerState.ACTIVE, ServerState.STOPPED)
-_lasting_inputs: Final = attrgetter(
-    "id", "name", "project", "creator", "created_s", "host_id", "is_offloaded", "vm_uuid", "image_id", "flavor", "vcpus",
-    "memory_mib", "disk_bytes", "options", "access_ipv4", "access_ipv6", "auto_disk_config", "launch_index",
-    "reservation_id",
-)  # fmt: skip
-"""All that `_lasting_fields` reads of a record. A test changes each field in turn."""
-_NOTHING_KEPT: Final = (None, None, None, b"", 0, None)
+
+
+@dataclass(slots=True)
+class _Text:
+    """A server's JSON. `changing` was made from `record` and `host_status`."""
+
+    lasting: Fragment
+    changing: Fragment | None = None
+    record: ServerRecord | None = None
+    host_status: str | None = None
 
 
 def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
@@ -105,21 +108,23 @@ def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
 
 
 def server_texts(call: Call, host_status: Mapping[str, str] | None, servers: Iterable[ServerSummary]) -> list[Fragment]:
-    """The same as JSON text. `host_status` is by the host's name, if the answer has that field."""
-    form, minor, fragments = (call.version, call.admin, call.url), call.version[1], []
+    """The same as JSON text. `host_status` is by the host's name, if the answer has that field.
+
+    A server is two items, the halves of its object: the comma that orjson writes between them joins them.
+    """
+    form, minor, halves = f"{call.version} {call.admin} {call.url}", call.version[1], list[Fragment]()
     for server in servers:
-        record, forms = server.record, server.rendered
+        text = server.rendered.get(form)
+        if text is None:
+            _keep(server.rendered, form, text := _Text(Fragment(dumps(_lasting_fields(call, server))[:-1])))
         status = None if host_status is None else host_status.get(server.host, "")
-        kept_record, kept_status, kept_inputs, text, lasting_bytes, fragment = forms.get(form, _NOTHING_KEPT)
-        if kept_record is not record or kept_status != status:
-            inputs, changing = _lasting_inputs(record), _changing_fields(server, minor)
-            lasting = text[:lasting_bytes] if inputs == kept_inputs else dumps(_lasting_fields(call, server))[:-1]
+        if text.record is not server.record or text.host_status != status:
+            fields = _changing_fields(server, minor)
             if status is not None:
-                changing["host_status"] = status
-            fragment = Fragment(text := b",".join((lasting, dumps(changing)[1:])))
-            _keep(forms, form, (record, status, inputs, text, len(lasting), fragment))
-        fragments.append(fragment)
-    return fragments
+                fields["host_status"] = status
+            text.changing, text.record, text.host_status = Fragment(dumps(fields)[1:]), server.record, status
+        halves += text.lasting, text.changing
+    return halves
 
 
 def _keep(forms: dict[object, Any], form: object, value: object) -> None:
@@ -149,10 +154,12 @@ def changed_server_view(call: Call, server: ServerSummary) -> Json:
 
 
 def _lasting_fields(call: Call, server: ServerSummary) -> Json:
+    """Those that do not depend on the record's status: see `ServerSummary.rendered`."""
     record = server.record
     host_id = "" if record.is_offloaded else record.host_id
     view: Json = {
         "id": record.id,
+        "name": displayed(record),
         "tenant_id": record.project,
         "user_id": record.creator,
         "hostId": host_id and _host_id(record.project, host_id),
@@ -187,7 +194,6 @@ def _changing_fields(server: ServerSummary, minor: int) -> Json:
     record = server.record
     status, vm_state, task_state, power_state = states_of(server)
     view: Json = {
-        "name": displayed(record),
         "metadata": record.metadata,
         "updated": time_z(record.updated_s or record.created_s),
         "status": status,

@@ -38,7 +38,7 @@ def test_only_what_changed_is_summarized_again(engine: Engine) -> None:
 
 
 async def test_the_statements_of_a_list_do_not_grow_with_its_servers(engine: Engine) -> None:
-    """Five if all have changed, however many; with SQLite none if nothing has. No list is out of date."""
+    """Seven if all have changed, however many; with SQLite none if nothing has. No list is out of date."""
     summaries, database, statements = Summaries(), Database(engine), []
     event.listen(engine, "before_cursor_execute", lambda _connection, _cursor, text, *_: statements.append(text))
 
@@ -51,6 +51,6 @@ async def test_the_statements_of_a_list_do_not_grow_with_its_servers(engine: Eng
         with engine.begin() as connection:
             for key in (f"{batch}-{number}" for number in range(SINGLE_READS_MAX + 1)):
                 store.add(connection, ServerRecord(key, key, "demo", ServerState.ACTIVE, 256, 1, 1, "disk", "s", 1.0))
-        assert await listed("demo") == (batch * (SINGLE_READS_MAX + 1), 5)
-        assert (await listed("demo"))[1] == (0 if engine.dialect.name == "sqlite" else 4)
-        assert await listed("other") == (0, 4)
+        assert await listed("demo") == (batch * (SINGLE_READS_MAX + 1), 7)
+        assert (await listed("demo"))[1] == (0 if engine.dialect.name == "sqlite" else 6)
+        assert await listed("other") == (0, 1)
