@@ -1,7 +1,7 @@
 """A quick reader for the usual XML-RPC answer of a pool. Pure.
 
-Problem: `xmlrpc.client` runs Python code for every tag and every piece of text. A build brings tens of thousands of them as
-events.
+Problem: `xmlrpc.client` runs Python code for every tag and every piece of text. The first read of a large pool has
+millions of them.
 
 Idea: xapi writes no white space between tags and no tag around strings. Replacing its few sequences of tags turns such an
 answer into JSON, which is read in C. For any other answer ElementTree builds the tree, and one function call for each value
@@ -31,6 +31,13 @@ _ENVELOPE: Final = re.compile(
     r"""(?:<\?xml version=["']1\.0["']\?>)?\s*<methodResponse><params><param>(.*)</param></params></methodResponse>\s*""",
     re.DOTALL,
 )
+_PLAIN_SUCCESS: Final = re.compile(
+    rb'<\?xml version="1\.0"\?><methodResponse><params><param><value><struct>'
+    rb"<member><name>Status</name><value>Success</value></member>"
+    rb"<member><name>Value</name><value>([\w:,-]*)</value></member>"
+    rb"</struct></value></param></params></methodResponse>"
+)
+"""Most calls answer with a reference or with nothing."""
 _NUMBER_OR_TIME: Final = re.compile(r"<value><(double|int|i4|dateTime\.iso8601)>([^<&\\]*)</\1></value>")
 _OTHER_REFERENCE: Final = re.compile(r"&(?!(?:lt|gt|amp|quot|apos);)")
 _TAGS: Final = (
@@ -54,6 +61,8 @@ _ENTITIES: Final = (("&lt;", "<"), ("&gt;", ">"), ("&quot;", '\\"'), ("&apos;", 
 
 def usual_answer(body: bytes) -> tuple[Any] | None:
     """The parameters as `xmlrpc.client` gives them, or None."""
+    if plain := _PLAIN_SUCCESS.fullmatch(body):
+        return ({"Status": "Success", "Value": plain[1].decode()},)
     if b"<!" in body or b"\x00" in body:  # in UTF-16 a declaration would look otherwise
         return None
     try:

@@ -22,12 +22,14 @@ import socket
 import ssl
 import time
 import xmlrpc.client
+from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any
 
 import trio
 from defusedxml.xmlrpc import DefusedExpatParser
 
+from scheduler.xen.api import json_rpc
 from scheduler.xen.api.answers import usual_answer
 from scheduler.xen.api.errors import CertificateRefused, NoAnswer, PoolUnreachable
 from scheduler.xen.api.exchange import TooLong, exchange
@@ -84,11 +86,16 @@ class HostConnection(http.client.HTTPConnection):
 
     @cached_property
     def post_head(self) -> bytes:
-        """The head of an XML-RPC call, with `%d` for the length of its body."""
+        """The head of a call, with `%` fields for its path, and the type and length of its body."""
         host = f"[{self.host.partition('%')[0]}]" if ":" in self.host else self.host.encode("idna").decode()
-        headers = {"Host": f"{host.replace('%', '%%')}:{self.port}", **_HEADERS, "Content-Length": "%d"}
+        headers = {
+            "Host": f"{host.replace('%', '%%')}:{self.port}",
+            **_HEADERS,
+            "Content-Type": "%b",
+            "Content-Length": "%d",
+        }
         lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        return f"POST / HTTP/1.1\r\n{lines}\r\n".encode()
+        return f"POST %b HTTP/1.1\r\n{lines}\r\n".encode()
 
     def extend(self, deadline: float) -> None:
         """A new deadline, for the next exchange."""
@@ -240,8 +247,18 @@ class RpcTransport(xmlrpc.client.Transport):
 
     async def request_in_place(self, request_body: bytes) -> Any:
         """`request` without a thread, while `is_open`. The caller limits its time, and aborts after cancelling."""
+        return await self._post(b"/", b"text/xml", request_body, self._parsed)
+
+    async def request_json(self, method: str, args: Sequence[Any]) -> Any:
+        """`request_in_place` over JSON-RPC, with its one answer."""
+        call = json_rpc.write_call(method, args)
+        if answer := await self._post(json_rpc.PATH, b"application/json", call, json_rpc.read_answer):
+            return answer
+        raise NotXenApi("no JSON-RPC")
+
+    async def _post(self, path: bytes, media_type: bytes, request_body: bytes, parse: Callable[[bytes], Any]) -> Any:
         assert self._held is not None
-        request = self._held.post_head % len(request_body) + request_body
+        request = self._held.post_head % (path, media_type, len(request_body)) + request_body
         try:
             answer = await exchange(self._held.sock, request, ANSWER_BYTES_MAX)
         except _BROKEN as error:
@@ -249,8 +266,8 @@ class RpcTransport(xmlrpc.client.Transport):
         self._check(answer.status, answer.reason.decode("latin-1"), will_close=not answer.keeps_connection)
         body = b"".join(answer.pieces)
         if len(body) > PARSED_IN_PLACE_BYTES_MAX:
-            return await trio.to_thread.run_sync(self._parsed, body, abandon_on_cancel=True)
-        return self._parsed(body)
+            return await trio.to_thread.run_sync(parse, body, abandon_on_cancel=True)
+        return parse(body)
 
     def _broken(self, error: Exception) -> Exception:
         """Close the connection, and say what its failure means."""

@@ -77,15 +77,15 @@ def is_read(method: str) -> bool:
 
 def on_the_wire(value: Any) -> Any:
     """A parameter as XML-RPC has it: integers are strings. Raises BadArgument for text that XML cannot carry."""
-    if isinstance(value, bool | float):
+    if isinstance(value, str):
+        if not value.isprintable() and UNPRINTABLE.search(value):
+            raise BadArgument(f"{value[:60]!r} holds control characters, which no name or value in XenAPI can have")
+        return value
+    if isinstance(value, (bool, float)):
         return value
     if isinstance(value, int):
         return str(value)
-    if isinstance(value, str):
-        if UNPRINTABLE.search(value):
-            raise BadArgument(f"{value[:60]!r} holds control characters, which no name or value in XenAPI can have")
-        return value
-    if isinstance(value, Mapping):
+    if isinstance(value, (dict, Mapping)):
         return {on_the_wire(key): on_the_wire(item) for key, item in value.items()}
     return [on_the_wire(item) for item in value]
 
@@ -126,6 +126,10 @@ class _OtherPool(PoolUnreachable):
     """A host took the login, but its pool is not the remembered one."""
 
 
+class _NoJson(Exception):
+    """A host, or a proxy before it, does not speak JSON-RPC. The call only reads, and is sent again as XML-RPC."""
+
+
 class Worker:
     """One binding object: a connection and a login. Used by one thread at a time; `abort` from any."""
 
@@ -140,6 +144,7 @@ class Worker:
         self._transport: RpcTransport | None = None
         self._address: Address | None = None
         self._aborted = False
+        self._tries_json = True
 
     def call(self, method: str, args: Sequence[Any], deadline: float, *, tries: int = TRIES) -> Any:
         """Call a message of the pool, wherever its master is; `deadline` is of `time.monotonic`."""
@@ -171,11 +176,16 @@ class Worker:
     async def call_in_place(self, method: str, args: Sequence[Any]) -> Any:
         """`call` from trio, while `is_ready`. After SessionLost or WrongMaster the call was not done."""
         assert self._transport is not None
-        body = xmlrpc.client.dumps((self.handle()[1], *args), method).encode()
+        full, as_json = (self.handle()[1], *args), method == "event.from" and self._tries_json
         try:
-            answers = await self._transport.request_in_place(body)
+            if as_json:
+                return self._value(await self._transport.request_json(method, full), method)
+            answers = await self._transport.request_in_place(xmlrpc.client.dumps(full, method).encode())
             return self._value(answers[0] if len(answers) == 1 else answers, method)
         except NotXenApi as error:
+            if as_json:
+                self._tries_json = False
+                raise _NoJson from None
             raise self._nonsense(False, method, str(error)) from None
         except (SessionLost, WrongMaster) as error:
             self.forget()
@@ -369,12 +379,25 @@ class PoolSession:
         Raises the errors of `scheduler.xen.api.errors` and `scheduler.drivers.hypervisor`, and `NoAnswer` when
         `timeout_s` is over.
         """
-        plain = tuple(on_the_wire(arg) for arg in args)
+        return (await self._in_slot(method, args, timeout_s))[1]
+
+    async def call_with_login(self, method: str, *args: Value) -> tuple[Address, str, Any]:
+        """`login` and `call` in one request: the master, the session that it has just accepted, and the answer."""
+        worker, result = await self._in_slot(method, args, None)
+        return *worker.handle(), result
+
+    async def _in_slot(self, method: str, args: Sequence[Value], timeout_s: float | None) -> tuple[Worker, Any]:
+        plain = tuple(map(on_the_wire, args))
         timeout_s = timeout_s or self.settings.call_timeout_s
-        async with self._slots:
-            worker = self._idle_worker()
-            worker, result = await self._attempts(worker, method, plain, timeout_s, self._limit)
-        return result
+        await trio.lowlevel.checkpoint_if_cancelled()
+        try:
+            self._slots.acquire_nowait()  # `acquire` would cost a turn of the event loop, and the call yields anyway
+        except trio.WouldBlock:
+            await self._slots.acquire()
+        try:
+            return await self._attempts(self._idle_worker(), method, plain, timeout_s, self._limit)
+        finally:
+            self._slots.release()
 
     async def long_poll(self, worker: Worker | None, method: str, *args: Value, timeout_s: float) -> tuple[Worker, Any]:
         """A call outside of the slots, with a worker of its own that is handed back for the next one: events."""
@@ -383,10 +406,7 @@ class PoolSession:
 
     async def login(self) -> tuple[Address, str]:
         """Where the master is, and a session there, for raw HTTP. The session is a secret."""
-        async with self._slots:
-            worker = self._idle_worker()
-            worker, _ = await self._attempts(worker, "pool.get_all", (), self.settings.call_timeout_s, self._limit)
-            return worker.handle()
+        return (await self.call_with_login("pool.get_all"))[:2]
 
     async def close(self) -> None:
         """End the sessions at the pool, as far as it answers within some seconds."""
@@ -448,7 +468,7 @@ class PoolSession:
                 call = worker.call
                 if worker.is_ready:
                     call = partial(worker.call, tries=TRIES - 1)
-                    with contextlib.suppress(SessionLost, WrongMaster):
+                    with contextlib.suppress(SessionLost, WrongMaster, _NoJson):
                         result = await worker.call_in_place(method, args)
                         answered = True
                         return worker, result

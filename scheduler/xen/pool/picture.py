@@ -116,7 +116,7 @@ def _changes(events: Any) -> Iterable[tuple[str, str, Record | None]]:
     if not isinstance(events, list):
         raise Nonsense("an answer to event.from without events")
     for event in events:
-        if not isinstance(event, Mapping):
+        if not isinstance(event, (dict, Mapping)):
             raise Nonsense("an event that is none")
         name = _BY_LOWER.get(str(event.get("class")).lower())
         ref, operation, snapshot = event.get("ref"), event.get("operation"), event.get("snapshot")
@@ -126,7 +126,7 @@ def _changes(events: Any) -> Iterable[tuple[str, str, Record | None]]:
             raise Nonsense("an event without reference or operation")
         if operation == "del":
             yield name, ref, None
-        elif isinstance(snapshot, Mapping):
+        elif isinstance(snapshot, (dict, Mapping)):
             yield name, ref, snapshot
         else:
             raise Nonsense("an event without the object's fields")
