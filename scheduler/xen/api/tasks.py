@@ -26,6 +26,8 @@ from scheduler.drivers.hypervisor import Gone, HypervisorError, Progress, Unreac
 from scheduler.xen.api.errors import CallFailed, Cancelled, NoAnswer, failure
 from scheduler.xen.api.session import PoolSession, Value
 
+EVENT_S_MAX = 0.3
+"""How long to wait for an expected event before asking. xapi holds events back for up to 100 ms (`event_from_delay`)."""
 FIRST_POLL_S = 0.05
 SLOWEST_POLL_S = 1.0
 AWAY_S_MAX = 60.0
@@ -120,7 +122,7 @@ class Tasks:
     async def _watch(self, task: str, method: str, progress: Progress) -> str:
         interval_s, shown = FIRST_POLL_S, 0.0
         away_since: float | None = None
-        record = await self._ended(task, FIRST_POLL_S)
+        record = await self._ended(task, EVENT_S_MAX)
         while True:
             try:
                 record = record or await self._session.call("task.get_record", task)

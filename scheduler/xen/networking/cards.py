@@ -59,11 +59,12 @@ class Cards:
                 if vif.get("currently_attached") is True:
                     await self._hot("VIF.unplug", ref)
                 await context.call("VIF.destroy", ref)
-        for network, card in cards:
+        for index, (network, card) in enumerate(cards):
             if card.mac in present:
                 await self._update(server_id, card, *present[card.mac])
             else:
-                await self._create(server_id, card, vm_ref, context.network(picture, network))
+                device = await self._free_device(vm_ref) if index or refs(vm, "VIFs") else "0"
+                await self._create(server_id, card, vm_ref, context.network(picture, network), device)
         if text(vm, "power_state") == "Halted":  # the next start plugs them in
             return
         picture = await context.now()
@@ -99,12 +100,15 @@ class Cards:
                 changed = True
         return changed
 
-    async def _create(self, server_id: str, card: Card, vm: str, network: str) -> None:
+    async def _free_device(self, vm: str) -> str:
         free = await self._context.call("VM.get_allowed_VIF_devices", vm)
         if not free:
             raise Refused(f"pool {self._context.name}: the server has no room for another network card")
+        return str(min(free, key=int))
+
+    async def _create(self, server_id: str, card: Card, vm: str, network: str, device: str) -> None:
         record: dict[str, Value] = {
-            "device": min(free, key=int),
+            "device": device,
             "network": network,
             "VM": vm,
             "MAC": card.mac,

@@ -16,7 +16,7 @@ import trio
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, Unreachable, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import PoolSession
-from scheduler.xen.api.tasks import Tasks
+from scheduler.xen.api.tasks import EVENT_S_MAX, Tasks
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.facts import attached_hosts, is_arriving, refs, text, uuid_of
 from scheduler.xen.pool.follower import Follower
@@ -49,6 +49,23 @@ class Context:
     async def now(self) -> Owned:
         """What the pool holds at this moment. Raises Unreachable, Refused."""
         return self.see(await self.follower.now())
+
+    async def recent(self) -> Owned:
+        """The pool as events have shown it so far. Only for a verb that has called `now`, and needs nothing later."""
+        return self.see(self.follower.picture) if self.follower.is_current else await self.now()
+
+    async def showing(self, class_name: str, ref: str, changed: Callable[[Record], bool]) -> Owned:
+        """The pool after a change that the caller has just made. The change's own event saves the call that `now` takes.
+
+        `changed` must have been false at the caller's last `now`.
+        """
+        if await self.follower.record_once(class_name, ref, changed, EVENT_S_MAX) is None:
+            return await self.now()
+        return await self.recent()
+
+    async def uuid(self, class_name: str, ref: str) -> str:
+        """The UUID of an object that the caller has made. The pool is asked only if no event has shown the object yet."""
+        return uuid_of(self.follower.picture, class_name, ref) or str(await self.call(f"{class_name}.get_uuid", ref))
 
     def see(self, picture: Picture) -> Owned:
         """A picture of the pool with tags only where they are true."""
@@ -192,6 +209,10 @@ class Context:
         """Write the tags with the object's own UUID: from now on they are true of it, and of no copy."""
         uuid = str(await self.call(f"{class_name}.get_uuid", ref))
         await self.put_tags(class_name, ref, {**(marks or {}), tags.UUID: uuid})
+
+    async def sign_new(self, class_name: str, ref: str) -> None:
+        """`sign` for an object that was just created with all its other tags."""
+        await self._add_tag(class_name, ref, tags.UUID, await self.uuid(class_name, ref))
 
     async def sign_moved(self, picture: Owned, *only: str) -> bool:
         """Sign the disks of VMs of ours that have got another UUID since, and the VBDs that do not say which disk they

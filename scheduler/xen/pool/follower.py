@@ -161,10 +161,16 @@ class Follower:
 
     async def ended_task(self, task: str, seconds: float) -> Record | None:
         """A task's record, if the picture shows within so many seconds that it has ended. Waits only while events come."""
+        return await self.record_once("task", task, _has_ended, seconds)
+
+    async def record_once(
+        self, class_name: str, ref: str, holds: Callable[[Record], bool], seconds: float
+    ) -> Record | None:
+        """An object's record, if `holds` is true of it within so many seconds. Waits only while events come."""
         deadline = trio.current_time() + seconds
         while True:
-            record = self.picture.record("task", task)
-            if record is not None and record.get("status") in ("success", "failure", "cancelled"):
+            record = self.picture.record(class_name, ref)
+            if record is not None and holds(record):
                 return record
             if not self.is_current or trio.current_time() >= deadline:
                 return None
@@ -415,6 +421,10 @@ class Together:
                 self._ended = self._begun
             if self._problem is not None:
                 raise copy.copy(self._problem)
+
+
+def _has_ended(task: Record) -> bool:
+    return task.get("status") in ("success", "failure", "cancelled")
 
 
 def _get_root(connection: HostConnection) -> None:

@@ -119,10 +119,11 @@ class Building:
                 await insert_cd(
                     context, made, await self._disks.make(spec.cd, sr, spec.server_id, progress, made=disks)
                 )
-            await self._finish(spec)
+            finished = await self._finish(spec)
             undo.forget()
         progress(1.0)
-        return await self._servers.facts(spec.server_id)
+        picture = await context.showing("VM", finished, lambda vm: not tags.is_unfinished(vm, context.cluster))
+        return vm_facts(picture, context.vm(picture, spec.server_id)[1], context.cluster)
 
     def _template(self, picture: Picture, wanted: str) -> tuple[str, Record]:
         named = [
@@ -146,15 +147,15 @@ class Building:
             vm = str(await self._context.call("VM.create", vm_record(named, {}) | {"affinity": host_ref}))
         except NoAnswer:
             vm = self._begun(await self._context.now(), spec)
-        own = mapping({"own": await self._context.call("VM.get_other_config", vm)}, "own")
-        await self._mark(vm, spec, own)
+        uuid = await self._context.uuid("VM", vm)
+        await self._mark(vm, uuid, spec, {MAC_SEED: uuid})  # a random seed is all that `VM.create` has put there
         return vm
 
-    async def _mark(self, vm: str, spec: ServerSpec, config: dict[str, str], *more: str) -> None:
+    async def _mark(self, vm: str, uuid: str, spec: ServerSpec, config: dict[str, str], *more: str) -> None:
         """Give a new VM its `other_config`, with all tags and its UUID in one call: a copy never has the tags without."""
         context = self._context
         marks = tags.for_server(context.cluster, spec.server_id, spec.build)
-        marks |= {tags.UUID: str(await context.call("VM.get_uuid", vm)), **dict.fromkeys(more, "true")}
+        marks |= {tags.UUID: uuid, **dict.fromkeys(more, "true")}
         await context.call("VM.set_other_config", vm, {**tags.without_ours(config), **marks})
 
     def _begun(self, picture: Picture, spec: ServerSpec) -> str:
@@ -191,7 +192,7 @@ class Building:
         if seed is not None:
             kept[MAC_SEED] = seed
         # The VM first, so that a copy of it can be told from it; `CLONED` says that its disks were cloned with it.
-        await self._mark(vm, spec, kept, tags.CLONED)
+        await self._mark(vm, await context.uuid("VM", vm), spec, kept, tags.CLONED)
         for vbd, vdi in await self._own_disks(vm):
             await context.put_tags("VBD", vbd, {}, drop=(tags.CLUSTER, tags.DISK, tags.SERVER))
             marks = {tags.CLUSTER: context.cluster, tags.SERVER: spec.server_id, tags.UNFINISHED: "true"}
@@ -287,8 +288,8 @@ class Building:
             if root.size_bytes > int(await context.call("VDI.get_virtual_size", vdi)):
                 await context.task("VDI.resize", vdi, root.size_bytes)
 
-    async def _finish(self, spec: ServerSpec) -> None:
-        """The marks off: the disks', then the VM's."""
+    async def _finish(self, spec: ServerSpec) -> str:
+        """The marks off: the disks', then the VM's. Returns the VM's reference."""
         context = self._context
         picture = await context.now()
         vms = context.vms_of(picture, spec.server_id)
@@ -297,3 +298,4 @@ class Building:
         for _, vbd in list(vbds_of(picture, vms[0][1])):
             await self._disks.unmark(text(vbd, "VDI"))
         await context.drop_tag("VM", vms[0][0], tags.UNFINISHED)
+        return vms[0][0]

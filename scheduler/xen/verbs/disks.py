@@ -111,7 +111,7 @@ class Disks:
         ref = await self._create(spec, size, sr, tags.for_disk(self._context.cluster, spec.disk_id, server_id), created)
         if made is not None:
             made.append(ref)
-        await self._context.sign("VDI", ref)
+        await self._context.sign_new("VDI", ref)
         for task in created:
             await self._context.tasks.clear(task)
         if spec.image is not None:

@@ -15,17 +15,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 import trio
 
 from scheduler.disk_ids import cache_disk_id, cached_image
-from scheduler.drivers.hypervisor import DiskSpec, HypervisorError, NextSr, Progress, Unreachable
+from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, NextSr, Progress, Unreachable
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.tasks import plain_result
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import mapping, refs, text
+from scheduler.xen.pool.facts import mapping, number, refs, text
 from scheduler.xen.pool.names import disk_label
 from scheduler.xen.pool.ownership import Owned
 from scheduler.xen.verbs.undo import undoing
@@ -53,25 +54,45 @@ class ImageCache:
         """The disk, at its size and marked unfinished. Empty if the SR has no room for both it and a cached copy."""
         context = self._context
         made: list[str] = []
-        async with self._turns[spec.image_id, sr]:
-            try:
-                made.append(source := await self._cached(spec, sr, progress))
-                made.append(ref := await self._clone(source, spec, server_id))
-                await context.call("VDI.set_name_label", ref, disk_label(spec.name))
-                if spec.size_bytes > int(await context.call("VDI.get_virtual_size", ref)):
-                    await context.task("VDI.resize", ref, spec.size_bytes)
-            except NextSr:
+        turn = self._turns[spec.image_id, sr]
+        try:
+            async with turn:  # the image is uploaded once, and a pool refuses to clone a disk that is being cloned
+                source, ref = await self._clone_of_copy(spec, sr, server_id, progress, made)
+            made.append(ref)
+            await context.call("VDI.set_name_label", ref, disk_label(spec.name))
+            size_bytes = number(context.follower.picture.record("VDI", source), "virtual_size")
+            if spec.size_bytes > (size_bytes or int(await context.call("VDI.get_virtual_size", ref))):
+                await context.task("VDI.resize", ref, spec.size_bytes)
+        except NextSr:
+            async with turn:
                 await self._destroy(made)
-                return ""
+            return ""
         return ref
+
+    async def _clone_of_copy(
+        self, spec: DiskSpec, sr: str, server_id: str, progress: Progress, made: list[str]
+    ) -> tuple[str, str]:
+        """The cached copy, which is also noted in `made`, and a clone of it."""
+        if source := self._find(await self._context.recent(), spec, sr):
+            made.append(source)
+            with suppress(Gone):  # removed since the last event
+                return source, await self._clone(source, spec, server_id)
+        made[:] = [source := await self._cached(spec, sr, progress)]
+        return source, await self._clone(source, spec, server_id)
+
+    def _find(self, picture: Owned, spec: DiskSpec, sr: str) -> str:
+        cluster = self._context.cluster
+        for ref, disk_id in picture.keys("VDI", tags.disk_of, cluster).items():
+            if cached_image(disk_id) == spec.image_id:
+                vdi = picture.table("VDI")[ref]
+                if text(vdi, "SR") == sr and not tags.is_unfinished(vdi, cluster) and not refs(vdi, "VBDs"):
+                    return ref
+        return ""
 
     async def _cached(self, spec: DiskSpec, sr: str, progress: Progress) -> str:
         cluster = self._context.cluster
-        picture = await self._context.now()
-        for ref, vdi in picture.table("VDI").items():
-            is_copy = text(vdi, "SR") == sr and cached_image(tags.disk_of(vdi, cluster)) == spec.image_id
-            if is_copy and not tags.is_unfinished(vdi, cluster) and not refs(vdi, "VBDs"):
-                return ref
+        if ref := self._find(await self._context.now(), spec, sr):
+            return ref
         disk_id = cache_disk_id(spec.image_id, spec.sr, spec.disk_id)
 
         async def remove_unfinished() -> None:
@@ -86,14 +107,16 @@ class ImageCache:
             return await self._make(copy, sr, "", progress)
 
     async def _clone(self, source: str, spec: DiskSpec, server_id: str) -> str:
-        for limit_s, shield in ((SHIELD_S, True), (self._context.session.settings.task_timeout_s, False)):
-            with trio.move_on_after(limit_s, shield=shield):
-                return await self._clone_and_sign(source, spec, server_id)
+        context = self._context
+        with trio.move_on_after(SHIELD_S, shield=True):  # an earlier attempt's task is older than the verb's own look
+            return await self._clone_and_sign(await context.recent(), source, spec, server_id)
+        with trio.move_on_after(context.session.settings.task_timeout_s):
+            return await self._clone_and_sign(await context.now(), source, spec, server_id)
         raise NoAnswer(f"pool {self._context.name}: the clone for disk {spec.disk_id} does not come to its end")
 
-    async def _clone_and_sign(self, source: str, spec: DiskSpec, server_id: str) -> str:
+    async def _clone_and_sign(self, picture: Owned, source: str, spec: DiskSpec, server_id: str) -> str:
         context, purpose = self._context, f"{spec.disk_id} {source}"
-        task = _begun(await context.now(), purpose)
+        task = _begun(picture, purpose)
         if not task:
             task = str(await context.call("Async.VDI.clone", source, {}))
             await context.call("task.add_to_other_config", task, CLONE_FOR, purpose)
@@ -104,7 +127,7 @@ class ImageCache:
                 await context.tasks.clear(task)
             raise
         marks = tags.for_disk(context.cluster, spec.disk_id, server_id)
-        marks |= {tags.UNFINISHED: "true", tags.UUID: str(await context.call("VDI.get_uuid", ref))}
+        marks |= {tags.UNFINISHED: "true", tags.UUID: await context.uuid("VDI", ref)}
         await context.call("VDI.set_other_config", ref, marks)
         await context.tasks.clear(task)
         return ref

@@ -1,6 +1,6 @@
 """The life of a server in a pool once it is made: powered, named, removed. `building` makes it.
 
-Starting is three calls, because a VM that is on the wrong host should not have run a single instruction of its guest:
+Starting is three steps, because a VM that is on the wrong host should not have run a single instruction of its guest:
 `VM.start_on` paused, a look at where it is, `VM.unpause`. Its security groups are applied while it is paused.
 
 Removing goes from the VM to its disks: a disk without VM is found again by its tags, a VM without disks would be a
@@ -152,6 +152,9 @@ class Servers:
         if action in (PowerAction.REBOOT, PowerAction.RESET, PowerAction.RESUME):
             with suppress(HypervisorError):  # it must not be rebooted twice; the keeper retries and reports
                 await self._traffic.enforce_for(ref)
+        if action is PowerAction.START and state == "Halted":
+            picture = await self._context.showing("VM", ref, lambda now: text(now, "power_state") == "Running")
+            return vm_facts(picture, self._context.vm(picture, server_id)[1], self._context.cluster)
         return await self.facts(server_id)
 
     async def _power(self, ref: str, state: str, action: PowerAction, host_ref: str) -> None:
@@ -206,12 +209,23 @@ class Servers:
             if state == "Halted":
                 undo.push("a start", lambda: self.cut(ref))
                 await self._start_paused(ref, host_ref)
-                record = await self._context.call("VM.get_record", ref)
-                if host_ref and text(record, "resident_on") != host_ref:
+                if host_ref and not await self._came_up_on(ref, host_ref):
                     raise TryAgain(f"pool {self._context.name}: the server came up on another host than it was sent to")
             await self._traffic.enforce_for(ref)
-            await self._to(ref, "VM.unpause", "Running")
+            await self._context.settle(
+                "VM",
+                ref,
+                lambda: self._context.call("VM.unpause", ref),  # no task: the host has just answered, and it is quick
+                lambda record: text(record, "power_state") == "Running",
+            )
             undo.forget()
+
+    async def _came_up_on(self, ref: str, host_ref: str) -> bool:
+        """Whether a VM that was halted is on this host. The events that ended its start usually show that."""
+        seen = self._context.follower.picture.record("VM", ref)
+        if text(seen, "power_state") == "Paused" and text(seen, "resident_on") == host_ref:
+            return True
+        return bool(await self._context.call("VM.get_resident_on", ref) == host_ref)
 
     async def _start_paused(self, ref: str, host_ref: str) -> None:
         if host_ref:

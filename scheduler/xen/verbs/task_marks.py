@@ -10,9 +10,11 @@ Every write is tried, since a refusal may be passing and a role can be granted l
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import structlog
 
+from scheduler.drivers.hypervisor import Gone
 from scheduler.xen.api.errors import NotPermitted
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
@@ -30,6 +32,10 @@ class TaskMarks:
 
     async def read(self) -> Sequence[str]:
         """See `MarkVerbs.read`."""
+        if self._pool_ref:
+            with suppress(Gone):  # the pool was set up anew
+                config = await self._context.call("pool.get_other_config", self._pool_ref)
+                return tags.task_marks({"other_config": config}, self._context.cluster)
         self._pool_ref, pool = next(iter((await self._context.follower.now()).table("pool").items()), ("", {}))
         return tags.task_marks(pool, self._context.cluster)
 

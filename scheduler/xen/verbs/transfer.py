@@ -34,7 +34,7 @@ from scheduler.drivers.hypervisor import HypervisorError, ImageFormat, ImageSour
 from scheduler.xen.api.connection import HostConnection
 from scheduler.xen.api.errors import CallFailed, NoAnswer, NotPermitted, failure, without_secrets
 from scheduler.xen.api.settings import Address, BadPoolSettings
-from scheduler.xen.api.tasks import nothing
+from scheduler.xen.api.tasks import EVENT_S_MAX, nothing
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import number, text
 
@@ -111,6 +111,13 @@ class TransferConnection:
         self._time()
         self._connection.sock.sendall(piece)
 
+    def send_unless_refused(self, piece: bytes) -> http.client.HTTPResponse | None:
+        """`send`, or the answer if one has come that is not 200."""
+        if self._response is None and self.has_answer() and self.answer().status != 200:
+            return self._response
+        self.send(piece)
+        return None
+
     def has_answer(self) -> bool:
         """Whether the other side has begun to answer, or hung up."""
         self._connection.sock.setblocking(False)
@@ -170,8 +177,7 @@ class Transfers:
         Raises Refused if the pool says that the image is none, NextSr if the SR fills up, NoAnswer when the outcome
         is unknown.
         """
-        async with self._task("import") as task, self._in_time(source.size_bytes):
-            base, query = await self._target(vdi, source.format, task)
+        async with self._task("import", vdi, source.format) as (task, base, query), self._in_time(source.size_bytes):
             address, target = base, f"/import_raw_vdi?{query}"
             for _ in range(REDIRECTS_MAX + 1):
                 try:
@@ -188,8 +194,7 @@ class Transfers:
     @asynccontextmanager
     async def get(self, vdi: str, image_format: ImageFormat, length: int | None) -> AsyncIterator[AsyncIterator[bytes]]:
         """The bytes of a VDI, checked at their end to be all; `length` is what a raw disk must have."""
-        async with self._task("export") as task:
-            base, query = await self._target(vdi, image_format, task)
+        async with self._task("export", vdi, image_format) as (task, base, query):
             address, target = base, f"/export_raw_vdi?{query}"
             size_bytes = number(self._context.follower.picture.record("VDI", vdi), "virtual_size")
             for _ in range(REDIRECTS_MAX + 1):
@@ -287,9 +292,8 @@ class Transfers:
             try:
                 async with source.open() as pieces:
                     async for piece in pieces:
-                        if await self._do(connection, connection.has_answer):
-                            self._check(await self._do(connection, connection.answer))
-                        await self._do(connection, connection.send, piece)
+                        if refusal := await self._do(connection, connection.send_unless_refused, piece):
+                            self._check(refusal)
                         sent += len(piece)
                         progress(sent / max(source.size_bytes, 1))
             except Unreachable:
@@ -299,8 +303,10 @@ class Transfers:
             if sent != source.size_bytes:
                 raise Refused(f"the image has {sent} bytes where {source.size_bytes} were promised")
             self._check(await self._do(connection, connection.answer))
-        finally:
+            connection.close()  # no thread is left in it
+        except BaseException:
             await self._close(connection)
+            raise
 
     async def _close(self, connection: TransferConnection) -> None:
         connection.abort()
@@ -368,18 +374,16 @@ class Transfers:
             )
         return address, f"{parts.path}?{parts.query}"
 
-    async def _target(self, vdi: str, image_format: ImageFormat, task: str) -> tuple[Address, str]:
-        address, session_id = await self._context.session.login()
-        return address, urlencode(
-            {"session_id": session_id, "task_id": task, "vdi": vdi, "format": image_format}, safe=":"
-        )
-
     @asynccontextmanager
-    async def _task(self, what: str) -> AsyncIterator[str]:
-        """A task for the pool to report to; cancelled if the block is left by an error, and cleared away."""
-        task = str(await self._context.call("task.create", f"ringstead {what}", ""))
+    async def _task(self, what: str, vdi: str, image_format: ImageFormat) -> AsyncIterator[tuple[str, Address, str]]:
+        """A task for the pool to report to, the master's address, and the query of a transfer.
+
+        The task is cancelled if the block is left by an error, and cleared away.
+        """
+        address, session_id, task = await self._context.session.call_with_login("task.create", f"ringstead {what}", "")
+        query = {"session_id": session_id, "task_id": task, "vdi": vdi, "format": image_format}
         try:
-            yield task
+            yield str(task), address, urlencode(query, safe=":")
         except BaseException:
             with trio.CancelScope(deadline=trio.current_time() + 5, shield=True):
                 await self._try("task.cancel", task)
@@ -397,6 +401,7 @@ class Transfers:
     async def _verdict(self, task: str, what: str, seconds: float) -> None:
         """What the pool says in the end. Raises what went wrong, or NoAnswer."""
         with trio.move_on_after(seconds):
+            await self._context.follower.ended_task(task, min(EVENT_S_MAX, seconds / 2))
             while True:
                 if await self._has_succeeded(task, what):
                     return
@@ -405,7 +410,8 @@ class Transfers:
 
     async def _has_succeeded(self, task: str, what: str) -> bool:
         """False while a task is pending. Raises what it failed with."""
-        record = await self._context.call("task.get_record", task)
+        context = self._context
+        record = await context.follower.ended_task(task, 0.0) or await context.call("task.get_record", task)
         status = text(record, "status")
         if status in ("failure", "cancelled"):
             info = record.get("error_info")

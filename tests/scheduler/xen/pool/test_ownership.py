@@ -82,14 +82,14 @@ async def test_a_copy_of_a_disk_that_is_being_made(
 ) -> None:
     """A copy from the moment before the disk had its UUID stays, also when the disk is gone and made again."""
     inventory = await pool.inventory()
-    sign, copies = pool._context.sign, []
+    sign, copies = pool._context.sign_new, []
 
     async def copy_first(class_name: str, ref: str, *marks: Any) -> None:
         args = (row(sim, "VDI", ref)["SR"],) if method == "VDI.copy" else ()
         copies.append(await operator(pool, method, ref, *args))
         await sign(class_name, ref, *marks)
 
-    monkeypatch.setattr(pool._context, "sign", copy_first)
+    monkeypatch.setattr(pool._context, "sign_new", copy_first)
     spec = DiskSpec("v1", "volume", 8 * MIB, shared_sr(inventory).uuid)
     for _ in range(2):
         await pool.create_disk(spec)

@@ -1,0 +1,28 @@
+"""Clones of a cached image while events are late."""
+
+from __future__ import annotations
+
+import pytest
+
+from scheduler.drivers.hypervisor import DiskSpec
+from scheduler.xen.driver import XenPool
+from scheduler.xen.pool.ownership import Owned
+from tests.scheduler.xen.simulated import MIB, Image, Simulation, content_of, shared_sr
+
+
+async def test_a_copy_that_has_just_gone_is_uploaded_again(
+    sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Events still show it, and the disk is made all the same."""
+    sr, image = shared_sr(await pool.inventory()).uuid, Image(b"x" * 512)
+    await pool.create_disk(DiskSpec("v1", "v1", 4 * MIB, sr, image, image_id="i1"))
+    earlier = await pool._context.now()
+
+    async def late() -> Owned:
+        return earlier
+
+    monkeypatch.setattr(pool._context, "recent", late)
+    await pool._context.call("VDI.destroy", sim.disks()[0].ref)
+    made = await pool.create_disk(DiskSpec("v2", "v2", 4 * MIB, sr, image, image_id="i1"))
+    assert (made.size_bytes, sim.site.calls["VDI.clone"]) == (4 * MIB, 3)
+    assert content_of(sim, sim.disks()[-1]).startswith(image.content)
