@@ -26,7 +26,7 @@ class _Driver(sqlite3.Connection):
 
     _cursors: tuple[sqlite3.Cursor, ...] = ()
 
-    def cursor(self, *factory: Any) -> Any:  # type: ignore[override]
+    def cursor(self, *factory: Any) -> Any:
         self._cursors += (super().cursor(*factory),)
         return self._cursors[-1]
 

@@ -362,7 +362,7 @@ class ServerRecord:
 
     def __post_init__(self) -> None:
         # The database passes JSON, and so do callers of released versions.
-        if not isinstance(self.options, ServerOptions):
+        if type(self.options) is not ServerOptions:
             object.__setattr__(self, "options", ServerOptions.of(self.options))
 
     @property

@@ -81,6 +81,7 @@ WORK: Final = {
     PowerAction.SUSPEND.name: Work("suspend", "suspending"),
     PowerAction.RESUME.name: Work("resume", "resuming"),
 }
+_NO_TEXT: Final = Fragment(b"")
 _NO_WORK: Final = Work("")
 _SETTLED: Final = (ServerState.ACTIVE, ServerState.STOPPED)
 
@@ -90,7 +91,7 @@ class _Text:
     """A server's JSON. `changing` was made from `record` and `host_status`."""
 
     lasting: Fragment
-    changing: Fragment | None = None
+    changing: Fragment = _NO_TEXT
     record: ServerRecord | None = None
     host_status: str | None = None
 
