@@ -43,6 +43,12 @@ def mapping(record: Record | None, name: str) -> dict[str, str]:
     return {str(key): str(item) for key, item in value.items()} if isinstance(value, _MAPS) else {}
 
 
+def entry(record: Record | None, name: str, key: str) -> str:
+    """One value of a map, without copying the map; empty if it is not there."""
+    value = record.get(name) if record is not None else None
+    return str(value.get(key, "")) if isinstance(value, _MAPS) else ""
+
+
 def is_hvm(vm: Record) -> bool:
     """Whether a VM is fully virtualised: by its `domain_type`, or by its boot policy where that says nothing."""
     kind = text(vm, "domain_type")

@@ -12,6 +12,7 @@ wanted. In between, the last answer is corrected by the VMs that came and went. 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
@@ -47,7 +48,7 @@ from scheduler.xen.checks.verbs import Checks
 from scheduler.xen.networking.pool import XenNetworking
 from scheduler.xen.pool.access import Access
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import host_facts, inventory, promised_bytes, text
+from scheduler.xen.pool.facts import InventoryCache, host_facts, inventory, promised_bytes, text
 from scheduler.xen.pool.follower import Follower
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.verbs.adoptions import Adoptions
@@ -105,6 +106,7 @@ class XenPool:
         self.access: AccessVerbs = Access(self._session, self._follower)
         self._free_at = -math.inf
         self._free_of = -1
+        self._cache = InventoryCache()
         self._last_contents: tuple[object, str, PoolInventory] | None = None
 
     def __repr__(self) -> str:
@@ -137,8 +139,8 @@ class XenPool:
             picture = await self._context.now()
         await self._context.sign_moved(picture)
         await self._follower.probe_all(max_age_s=0.0 if fresh else PROBE_AGE_S_MAX)
-        await self._ask_memory(picture, fresh)
         promised = promised_bytes(picture)
+        await self._ask_memory(picture, promised, fresh)
         hosts = tuple(
             host_facts(
                 picture,
@@ -156,16 +158,16 @@ class XenPool:
         """The inventory without hosts, computed once for each token. A picture that is read anew has new tables."""
         pools, last = picture.table("pool"), self._last_contents
         if last is None or last[0] is not pools or last[1] != picture.token:
-            last = self._last_contents = pools, picture.token, inventory(picture, self._context.cluster, ())
+            contents = inventory(picture, self._context.cluster, (), self._cache)
+            last = self._last_contents = pools, picture.token, contents
         return last[2]
 
-    async def _ask_memory(self, picture: Picture, fresh: bool) -> None:
+    async def _ask_memory(self, picture: Picture, promised: Counter[str], fresh: bool) -> None:
         changes = self._follower.changes
         stale = changes != self._free_of and trio.current_time() - self._free_at > MEMORY_EVERY_S
         if not (fresh or stale):
             return
         found: dict[str, int] = {}
-        promised = promised_bytes(picture)
 
         async def ask(ref: str) -> None:
             try:

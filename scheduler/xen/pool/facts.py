@@ -24,7 +24,7 @@ from scheduler.drivers.hypervisor import (
     SrFacts,
     VmFacts,
 )
-from scheduler.xapi_records import WHOLE
+from scheduler.xapi_records import WHOLE, entry
 from scheduler.xapi_records import is_hvm as is_hvm
 from scheduler.xapi_records import mapping as mapping
 from scheduler.xapi_records import number as number
@@ -32,6 +32,7 @@ from scheduler.xapi_records import refs as refs
 from scheduler.xapi_records import text as text
 from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.pool import tags
+from scheduler.xen.pool.fact_cache import FactCache, vm_sources
 from scheduler.xen.pool.ownership import Claim, Owned
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
@@ -61,7 +62,7 @@ def pool_uuid(picture: Picture) -> str:
 
 def is_arriving(picture: Picture, vm: Record) -> bool:
     """Whether a VM is on its way from another pool, and so not yet what its tags say. See `arrivals`."""
-    written = mapping(vm, "other_config").get(tags.MIGRATION_STATE, "")
+    written = entry(vm, "other_config", tags.MIGRATION_STATE)
     return bool(written) and written.partition(" ")[0] != pool_uuid(picture)
 
 
@@ -238,7 +239,7 @@ def attached_disk(picture: Picture, vbd: Record, cluster: str) -> AttachedDisk:
 
 
 def vm_facts(picture: Picture, vm: Record, cluster: str, ref: str = "") -> VmFacts:
-    """One VM or snapshot of one."""
+    """One VM or snapshot of one. `fact_cache.vm_sources` lists the records that are read here."""
     claim = _claim(picture, ref)
     power = _POWER.get(text(vm, "power_state"), PowerState.HALTED)
     vifs = sorted(
@@ -294,14 +295,28 @@ def _routable(written: str) -> tuple[str, ...]:
     return () if address.is_link_local else (str(address),)
 
 
-def inventory(picture: Picture, cluster: str, hosts: tuple[HostFacts, ...]) -> PoolInventory:
+class InventoryCache:
+    """What one inventory of a pool leaves for the next."""
+
+    def __init__(self) -> None:
+        self.disks = FactCache(disk_facts)
+        self.vms = FactCache(vm_facts, vm_sources)
+
+
+def inventory(
+    picture: Picture, cluster: str, hosts: tuple[HostFacts, ...], cache: InventoryCache | None = None
+) -> PoolInventory:
     """All that the pool holds, with the hosts as they were computed."""
+    cache = cache or InventoryCache()
     pool: Record = next(iter(picture.table("pool").values()), {})
     master = picture.record("host", text(pool, "master"))
     vms = picture.table("VM")
     srs = [sr for sr in picture.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
     templates = [vm for vm in vms.values() if is_template(vm, cluster)]
     custom = {text(vm, "name_label") for vm in templates if not vm.get("is_default_template") or vm.get("VBDs")}
+    diskless = {ref for ref, sr in picture.table("SR").items() if text(sr, "type") in DISKLESS_SR_TYPES}
+    disks = {ref: vdi for ref, vdi in picture.table("VDI").items() if text(vdi, "SR") not in diskless}
+    servers = {ref: vm for ref, vm in vms.items() if is_server(vm) or tags.snapshot_of_server(vm, cluster)}
     return PoolInventory(
         pool=text(pool, "uuid"),
         name=text(pool, "name_label"),
@@ -309,16 +324,8 @@ def inventory(picture: Picture, cluster: str, hosts: tuple[HostFacts, ...]) -> P
         hosts=hosts,
         srs=tuple(sr_facts(picture, sr) for sr in srs),
         networks=tuple(network_facts(picture, network) for network in picture.table("network").values()),
-        disks=tuple(
-            disk_facts(picture, vdi, cluster, ref)
-            for ref, vdi in picture.table("VDI").items()
-            if text(picture.record("SR", text(vdi, "SR")), "type") not in DISKLESS_SR_TYPES
-        ),
-        vms=tuple(
-            vm_facts(picture, vm, cluster, ref)
-            for ref, vm in vms.items()
-            if is_server(vm) or tags.snapshot_of_server(vm, cluster)
-        ),
+        disks=cache.disks.facts(picture, cluster, disks),
+        vms=cache.vms.facts(picture, cluster, servers),
         templates=tuple(sorted(text(vm, "name_label") for vm in templates)),
         blank_templates=tuple(sorted({text(vm, "name_label") for vm in templates} - custom)),
         task_marks=tags.task_marks(pool, cluster),

@@ -126,7 +126,7 @@ def _named(record: Record, key: str = tags.UUID) -> bool:
     """Whether the tags were written for this very object."""
     config = record.get("other_config")
     uuid = record.get("uuid")
-    return isinstance(config, Mapping) and isinstance(uuid, str) and uuid != "" and config.get(key) == uuid
+    return isinstance(config, (dict, Mapping)) and isinstance(uuid, str) and uuid != "" and config.get(key) == uuid
 
 
 def _without_tags(record: Record) -> Record:
@@ -227,15 +227,17 @@ def _disks(seen: Owned, picture: Picture, cluster: str) -> None:
 
 
 def _unlabelled(seen: Owned, cluster: str) -> dict[str, dict[str, str]]:
-    found = {}
+    found, disk_ids = {}, seen.keys("VDI", tags.disk_of, cluster)
     for ref, vbd in seen.table("VBD").items():
+        disk_id = disk_ids.get(str(vbd.get("VDI")))
+        if not disk_id or tags.disk_of(vbd, cluster) == disk_id:
+            continue
         if vbd.get("type") == "CD":
             continue  # anybody may put another disc into a drive, so a label on it would prove nothing
         vdi, vm = seen.record("VDI", str(vbd.get("VDI"))), seen.record("VM", str(vbd.get("VM")))
-        disk_id = tags.disk_of(vdi, cluster) if vdi is not None else ""
-        if vdi is None or vm is None or not disk_id or tags.is_snapshot(vm) or tags.is_untagged(vm, cluster):
+        if vdi is None or vm is None or tags.is_snapshot(vm) or tags.is_untagged(vm, cluster):
             continue
-        if tags.server_of(vm, cluster) and tags.ours(vbd, cluster).get(tags.DISK) != disk_id:
+        if tags.server_of(vm, cluster):
             found[ref] = tags.for_vbd(cluster, disk_id, tags.owner_of(vdi, cluster))
     return found
 

@@ -63,10 +63,13 @@ def snapshot_name(cluster: str, server_id: str, snapshot_id: str) -> str:
 
 def ours(record: Record, cluster: str) -> dict[str, str]:
     """The `other_config` of what has this cluster's tags, else nothing."""
+    return {f"{key}": f"{value}" for key, value in _config(record, cluster).items()}
+
+
+def _config(record: Record, cluster: str) -> Mapping[str, object]:
+    """`ours` without the copy, for reading a tag or two."""
     config = record.get("other_config")
-    if isinstance(config, (dict, Mapping)) and config.get(CLUSTER) == cluster:
-        return {f"{key}": f"{value}" for key, value in config.items()}
-    return {}
+    return config if isinstance(config, (dict, Mapping)) and config.get(CLUSTER) == cluster else {}
 
 
 def is_snapshot(record: Record) -> bool:
@@ -76,20 +79,20 @@ def is_snapshot(record: Record) -> bool:
 
 def is_untagged(vm: Record, cluster: str) -> bool:
     """Whether it is a VM whose disks have no tags yet: they are those that it was cloned with."""
-    return _birth(vm, cluster) is not None or CLONED in ours(vm, cluster)
+    return _birth(vm, cluster) is not None or CLONED in _config(vm, cluster)
 
 
 def _birth(vm: Record, cluster: str) -> re.Match[str] | None:
-    if is_snapshot(vm) or vm.get(NAMESAKE) is True:
+    if _config(vm, cluster) or is_snapshot(vm) or vm.get(NAMESAKE) is True:
         return None
     born = BIRTH.fullmatch(str(vm.get("name_label")))
-    return born if born is not None and born[1] == cluster and not ours(vm, cluster) else None
+    return born if born is not None and born[1] == cluster else None
 
 
 def server_of(vm: Record, cluster: str) -> str:
     """The server id that a VM, or a VM's snapshot, belongs to; empty if it is not this cluster's."""
     born = _birth(vm, cluster)
-    return born[2] if born is not None else ours(vm, cluster).get(SERVER, "")
+    return born[2] if born is not None else str(_config(vm, cluster).get(SERVER, ""))
 
 
 def build_of(vm: Record, cluster: str) -> int:
@@ -106,13 +109,13 @@ def snapshot_of_server(vm: Record, cluster: str) -> str:
 
 def is_unfinished(record: Record, cluster: str) -> bool:
     """Whether a VM or VDI is not whole."""
-    return _birth(record, cluster) is not None or UNFINISHED in ours(record, cluster)
+    return _birth(record, cluster) is not None or UNFINISHED in _config(record, cluster)
 
 
 def disk_of(vdi: Record, cluster: str) -> str:
     """The disk id of a VDI; empty for those of other people and for disks of a server's snapshot."""
-    own = ours(vdi, cluster)
-    return "" if is_snapshot(vdi) and SNAPSHOT_OF not in own else own.get(DISK, "")
+    own = _config(vdi, cluster)
+    return "" if is_snapshot(vdi) and SNAPSHOT_OF not in own else str(own.get(DISK, ""))
 
 
 def origin_of(vdi: Record, cluster: str) -> str:
@@ -125,7 +128,7 @@ def origin_of(vdi: Record, cluster: str) -> str:
 
 def owner_of(vdi: Record, cluster: str) -> str:
     """The server id whose own disk a VDI is; empty for volumes."""
-    return ours(vdi, cluster).get(SERVER, "")
+    return str(_config(vdi, cluster).get(SERVER, ""))
 
 
 def pending_snapshot_of(vdi: Record, cluster: str) -> str:

@@ -86,8 +86,7 @@ class Arrivals:
         return found
 
     def _is_arriving(self, picture: Picture, vm: Record) -> bool:
-        ours = mapping(vm, "other_config").get(tags.CLUSTER) == self._context.cluster
-        return ours and is_arriving(picture, vm) and not tags.is_snapshot(vm)
+        return is_arriving(picture, vm) and bool(tags.ours(vm, self._context.cluster)) and not tags.is_snapshot(vm)
 
     def _has_arrived(self, picture: Picture, ref: str, vm: Record, migration: dict[str, Any]) -> bool:
         if vm.get("current_operations"):

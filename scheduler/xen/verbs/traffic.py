@@ -98,8 +98,16 @@ def switches(picture: Picture, cluster: str) -> dict[tuple[str, str], Switch]:
 
 def _filtered_networks(picture: Picture) -> list[Record]:
     """The networks on which a card carries flows."""
-    used = {text(vif, "network") for vif in picture.table("VIF").values() if FLOWS in mapping(vif, "other_config")}
+    used = _filtered_refs(picture)
     return [network for ref in sorted(used) if (network := picture.record("network", ref)) is not None]
+
+
+def _filtered_refs(picture: Picture) -> set[str]:
+    return set(picture.keys("VIF", _network_if_filtered, "").values()) - {""}
+
+
+def _network_if_filtered(vif: Record, _cluster: str) -> str:
+    return text(vif, "network") if FLOWS in mapping(vif, "other_config") else ""
 
 
 def _cards_by_host(
@@ -233,17 +241,14 @@ class Traffic:
         """Bring the switches of a VM's host up to date, if it is on a network with flows. NextHost."""
         picture = self._context.follower.picture
         vifs = (picture.record("VIF", ref) for ref in refs(picture.record("VM", vm_ref), "VIFs"))
-        networks = [picture.record("network", text(vif, "network")) for vif in vifs]
-        neighbours = (picture.record("VIF", ref) for network in networks for ref in refs(network, "VIFs"))
-        if any(FLOWS in mapping(vif, "other_config") for vif in neighbours):
+        if _filtered_refs(picture) & {text(vif, "network") for vif in vifs}:
             await self.enforce(text((await self._context.now()).record("VM", vm_ref), "resident_on"))
 
     async def enforce(self, only_host: str | None = None) -> None:
         """Bring the switches of all live hosts up to date, side by side; or of one, whatever is known of it. NextHost."""
         context = self._context
         self._sweep(context.follower.picture)
-        vifs = context.follower.picture.table("VIF").values()
-        if not self._verified and not any(FLOWS in mapping(vif, "other_config") for vif in vifs):
+        if not self._verified and not _filtered_refs(context.follower.picture):
             return
         picture = await context.now()
         wanted = switches(picture, context.cluster)
