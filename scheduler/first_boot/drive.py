@@ -15,9 +15,10 @@ reach it).
 from __future__ import annotations
 
 import struct
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 from scheduler.drivers.hypervisor import ImageFormat
@@ -29,8 +30,6 @@ SECTOR_BYTES: Final = 512
 PARTITION_BYTES: Final = 1 << 20
 DRIVE_BYTES: Final = 4 << 20
 """The partition table's MiB and two partitions, rounded up to the 2 MiB in which storage repositories allocate."""
-_ZEROS: Final = memoryview(bytes(PARTITION_BYTES))
-"""Fills the gaps, so that the drive's memory is written once."""
 _TABLE_AT: Final = 446
 _LINUX_PARTITION: Final = 0x83
 _USE_LBA: Final = b"\xfe\xff\xff"
@@ -48,28 +47,55 @@ class ConfigDrive:
         """Of the disk."""
         return len(self.content)
 
-    @asynccontextmanager
-    async def open(self) -> AsyncIterator[AsyncIterator[bytes]]:
+    def open(self) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """In one piece."""
+        return DrivePieces((self.content,)).open()
 
-        async def pieces() -> AsyncIterator[bytes]:
-            yield self.content
 
-        yield pieces()
+@dataclass(frozen=True, slots=True)
+class DrivePieces:
+    """The disk as an `ImageSource` whose gaps are shared zeros. Filling 4 MiB of new memory costs more than all the rest."""
+
+    pieces: tuple[bytes, ...] = field(repr=False)
+    format: ImageFormat = "raw"
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the disk."""
+        return sum(map(len, self.pieces))
+
+    def open(self) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Each piece is a whole number of sectors."""
+
+        async def pieces() -> AsyncGenerator[bytes, None]:
+            for piece in self.pieces:
+                yield piece
+
+        return aclosing(pieces())
 
 
 def config_drive(guest: Guest) -> ConfigDrive:
+    """The drive for a guest, in one piece."""
+    return ConfigDrive(b"".join(drive_pieces(guest).pieces))
+
+
+def drive_pieces(guest: Guest) -> DrivePieces:
     """The drive for a guest."""
     table = bytearray(SECTOR_BYTES)
-    parts: list[bytes | bytearray | memoryview] = [table, _ZEROS[SECTOR_BYTES:]]
+    parts = [_zeros(PARTITION_BYTES - SECTOR_BYTES)]
     openstack = openstack_files(guest)
     latest = {path: data for path, data in openstack.items() if path.startswith("openstack/latest/")}
     images = iso_image("cidata", nocloud_files(guest) | latest), iso_image("config-2", openstack)
     for index, image in enumerate(images):
         assert len(image) <= PARTITION_BYTES, "the limits on keys, metadata and user data keep it smaller"
         start = (index + 1) * PARTITION_BYTES
-        parts += image, _ZEROS[len(image) :]
+        parts += bytes(image), _zeros(PARTITION_BYTES - len(image))
         entry = (_USE_LBA, _LINUX_PARTITION, _USE_LBA, start // SECTOR_BYTES, PARTITION_BYTES // SECTOR_BYTES)
         struct.pack_into("<x3sB3sII", table, _TABLE_AT + 16 * index, *entry)
     table[-2:] = b"\x55\xaa"
-    return ConfigDrive(b"".join([*parts, _ZEROS]))
+    return DrivePieces((bytes(table), *filter(None, parts), _zeros(PARTITION_BYTES)))
+
+
+@lru_cache(8)
+def _zeros(size_bytes: int) -> bytes:
+    return bytes(size_bytes)

@@ -16,7 +16,7 @@ from scheduler import references
 from scheduler.disk_ids import Companion
 from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.errors import RequestError
-from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
+from scheduler.first_boot.drive import DRIVE_BYTES, drive_pieces
 from scheduler.first_boot.guest import Guest, GuestInterface, check_hostname, hostname_for
 from scheduler.first_boot.keys import KEYS_MAX, TEXT_BYTES_MAX, public_keys
 from scheduler.placement.resources import zone_name
@@ -200,5 +200,5 @@ def drive_spec(server: ServerRecord, guest: Guest, sr_id: str) -> DiskSpec:
         f"{server.name} config drive",
         DRIVE_BYTES,
         sr_id,
-        config_drive(guest),
+        drive_pieces(guest),
     )

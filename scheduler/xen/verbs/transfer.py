@@ -13,8 +13,8 @@ Redirects are followed only to hosts of the pool, and never from https to http: 
 An export can be silent for a long time before its first byte: where the control domain reads the disk over NBD, vhd-tool
 first runs a helper process for each GiB (`nbd_input.ml`). That is waited for while the task is pending and the host answers.
 
-One piece is in memory at a time, and costs one call in a thread. Any other read or write has STALL_S; a cancelled transfer
-shuts its connection down and cancels its task.
+One piece of a large image is in memory at a time, and costs one call in a thread. Any other read or write has STALL_S; a
+cancelled transfer shuts its connection down and cancels its task.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from __future__ import annotations
 import http.client
 import ssl
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -40,6 +40,8 @@ from scheduler.xen.pool.facts import number, text
 
 Result = TypeVar("Result")
 PIECE_BYTES = 1 << 20
+AT_ONCE_BYTES_MAX = 4 << 20
+"""An image up to this size, such as a config drive, is sent with one call in a thread."""
 STALL_S = 60.0
 GRACE_S = 2.0
 """What a step gets beyond STALL_S before its connection is shut down from outside."""
@@ -111,12 +113,13 @@ class TransferConnection:
         self._time()
         self._connection.sock.sendall(piece)
 
-    def send_unless_refused(self, piece: bytes) -> http.client.HTTPResponse | None:
-        """`send`, or the answer if one has come that is not 200."""
-        if self._response is None and self.has_answer() and self.answer().status != 200:
-            return self._response
-        self.send(piece)
-        return None
+    def send_pieces(self, pieces: Sequence[bytes], is_last: bool) -> http.client.HTTPResponse | None:
+        """Send until an answer comes that is not 200. Returns the answer if it has come, and waits for it if `is_last`."""
+        for piece in pieces:
+            if self._response is None and self.has_answer() and self.answer().status != 200:
+                break
+            self.send(piece)
+        return self.answer() if is_last else self._response
 
     def has_answer(self) -> bool:
         """Whether the other side has begun to answer, or hung up."""
@@ -134,8 +137,9 @@ class TransferConnection:
         """Wait for the head of the answer."""
         if self._response is None:
             self._time()
-            self._response = http.client.HTTPResponse(_Answered(self._reader), method="GET")  # type: ignore[arg-type]
-            self._response.begin()
+            response = http.client.HTTPResponse(_Answered(self._reader), method="GET")  # type: ignore[arg-type]
+            response.begin()
+            self._response = response
         return self._response
 
     def read(self) -> bytes:
@@ -288,13 +292,20 @@ class Transfers:
 
     async def _put_at(self, address: Address, target: str, source: ImageSource, progress: Progress) -> None:
         connection, sent = await self._begin(address, "PUT", target, source.size_bytes), 0
+        waiting: list[bytes] = []
+        answer: http.client.HTTPResponse | None = None
         try:
             try:
                 async with source.open() as pieces:
                     async for piece in pieces:
-                        if refusal := await self._do(connection, connection.send_unless_refused, piece):
-                            self._check(refusal)
+                        waiting.append(piece)
                         sent += len(piece)
+                        if sent < source.size_bytes <= AT_ONCE_BYTES_MAX:
+                            continue
+                        answer = await self._do(connection, connection.send_pieces, waiting, sent == source.size_bytes)
+                        if answer is not None:
+                            self._check(answer)
+                        waiting = []
                         progress(sent / max(source.size_bytes, 1))
             except Unreachable:
                 # Hung up in the middle: most likely there is an answer that says why, or where to.
@@ -302,7 +313,7 @@ class Transfers:
                 raise
             if sent != source.size_bytes:
                 raise Refused(f"the image has {sent} bytes where {source.size_bytes} were promised")
-            self._check(await self._do(connection, connection.answer))
+            self._check(answer or await self._do(connection, connection.answer))
             connection.close()  # no thread is left in it
         except BaseException:
             await self._close(connection)
