@@ -218,7 +218,7 @@ class Building:
         await self._context.call("VM.set_name_label", vm, vm_label(spec.name))
         if spec.template:
             await self._context.call("VM.set_affinity", vm, host_ref)
-        await set_hardware(self._context, vm, spec.hardware)
+        await set_hardware(self._context, vm, spec.hardware, None if spec.template else vm_record(spec, {}))
         if spec.template or spec.hardware.platform:  # otherwise it was created at its size
             await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
 

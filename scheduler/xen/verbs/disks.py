@@ -42,6 +42,7 @@ from scheduler.xen.verbs.transfer import Transfers
 RELEASE_S_MAX: Final = 15.0
 """How long to wait for the control domain to release a disk before the caller is told to try again."""
 RELEASE_RETRY_S: Final = 0.5
+IMAGE_SIZES_MAX: Final = 1024
 
 
 class Disks:
@@ -51,23 +52,33 @@ class Disks:
         self._context = context
         self._transfers = transfers
         self._cache = ImageCache(context, self.make, self.destroy)
+        self._image_sizes: dict[tuple[str, int, str], int] = {}
 
     async def check(self, picture: Picture, spec: DiskSpec) -> None:
         """Raises what can be known to be wrong before anything is made: Refused for the image, Gone for `copy_of`."""
         if spec.size_bytes < 1 and spec.image is None and not spec.copy_of:
             raise Refused(f"disk {spec.disk_id} has no size")
         if spec.image is not None:
-            start = await _start_of(spec.image)
-            needed = disk_bytes(start, spec.image.size_bytes, spec.image.format)
-            # Earlier versions stored every dynamic VHD as it came.
-            if spec.image.format == "vhd" and (fault := vhd.stream_fault(start, spec.image.size_bytes)):
-                raise Refused(
-                    f"pools cannot import the image's VHD: {fault}; create the image again, which converts it"
-                )
-            self._assert_holds(spec, needed, "its image")
+            self._assert_holds(spec, await self._disk_bytes(spec.image, spec.image_id), "its image")
         elif spec.copy_of:
             _, source = self._context.disk(picture, spec.copy_of)
             self._assert_holds(spec, number(source, "virtual_size"), f"disk {spec.copy_of}")
+
+    async def _disk_bytes(self, image: ImageSource, image_id: str) -> int:
+        """The size of the disk in an image. One with an id never changes, so it is read once. Raises Refused."""
+        key = (image_id, image.size_bytes, image.format)
+        if key in self._image_sizes:
+            return self._image_sizes[key]
+        start = await _start_of(image)
+        needed = disk_bytes(start, image.size_bytes, image.format)
+        # Earlier versions stored every dynamic VHD as it came.
+        if image.format == "vhd" and (fault := vhd.stream_fault(start, image.size_bytes)):
+            raise Refused(f"pools cannot import the image's VHD: {fault}; create the image again, which converts it")
+        if len(self._image_sizes) >= IMAGE_SIZES_MAX:
+            self._image_sizes.clear()
+        if image_id:
+            self._image_sizes[key] = needed
+        return needed
 
     def _assert_holds(self, spec: DiskSpec, needed: int, what: str) -> None:
         if 0 < spec.size_bytes < needed:

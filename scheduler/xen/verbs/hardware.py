@@ -76,11 +76,11 @@ def is_uefi(vm: Record) -> bool:
     return mapping(vm, "HVM_boot_params").get("firmware") == "uefi"
 
 
-async def set_hardware(context: Context, ref: str, wanted: Hardware) -> None:
-    """What `wanted` leaves out stays. Raises Refused."""
+async def set_hardware(context: Context, ref: str, wanted: Hardware, known: Record | None = None) -> None:
+    """What `wanted` leaves out stays. `known` is the VM's record, if the caller has just created it. Raises Refused."""
     if wanted == Hardware():
         return
-    vm = await context.call("VM.get_record", ref)
+    vm = known or await context.call("VM.get_record", ref)
     platform = {**mapping(vm, "platform"), **wanted.platform}
     check_tpm(context, vm, wanted)
     if wanted.firmware is Firmware.BIOS or (wanted.firmware is Firmware.DEFAULT and not is_uefi(vm)):

@@ -1,10 +1,10 @@
-"""Clones of a cached image while events are late."""
+"""Clones of a cached image."""
 
 from __future__ import annotations
 
 import pytest
 
-from scheduler.drivers.hypervisor import DiskSpec
+from scheduler.drivers.hypervisor import DiskSpec, Refused
 from scheduler.xen.driver import XenPool
 from scheduler.xen.pool.ownership import Owned
 from tests.scheduler.xen.simulated import MIB, Image, Simulation, content_of, shared_sr
@@ -26,3 +26,14 @@ async def test_a_copy_that_has_just_gone_is_uploaded_again(
     made = await pool.create_disk(DiskSpec("v2", "v2", 4 * MIB, sr, image, image_id="i1"))
     assert (made.size_bytes, sim.site.calls["VDI.clone"]) == (4 * MIB, 3)
     assert content_of(sim, sim.disks()[-1]).startswith(image.content)
+
+
+async def test_a_cached_image_is_not_read_again(pool: XenPool) -> None:
+    """A disk that is too small for it is still refused."""
+    sr, image = shared_sr(await pool.inventory()).uuid, Image(b"x" * 1024)
+    await pool.create_disk(DiskSpec("v1", "v1", MIB, sr, image, image_id="i1"))
+    image.opened.clear()
+    await pool.create_disk(DiskSpec("v2", "v2", MIB, sr, image, image_id="i1"))
+    with pytest.raises(Refused, match="its image has 1024"):
+        await pool.create_disk(DiskSpec("v3", "v3", 512, sr, image, image_id="i1"))
+    assert not image.opened
