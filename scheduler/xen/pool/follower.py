@@ -28,8 +28,9 @@ import copy
 import http.client
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -71,7 +72,8 @@ class Follower:
         self._turned = trio.Event()
         """The end of a poll."""
         self._catch_up = Together(self._read_on)
-        self._news = trio.Event()
+        self._news: WeakValueDictionary[str, trio.Event] = WeakValueDictionary()
+        """By reference, the next change of each object that is waited for. A batch wakes only those whom it concerns."""
         self._miscounts = 0
         self.changes = 0
         """Batches that changed a host or a VM: what was computed from these is stale when it grows."""
@@ -157,7 +159,7 @@ class Follower:
         with trio.move_on_after(seconds):
             known = self.picture.record("task", task)
             while self.picture.record("task", task) is known:
-                await self._news.wait()
+                await self._next_change(task)
 
     async def ended_task(self, task: str, seconds: float) -> Record | None:
         """A task's record, if the picture shows within so many seconds that it has ended. Waits only while events come."""
@@ -175,7 +177,10 @@ class Follower:
             if not self.is_current or trio.current_time() >= deadline:
                 return None
             with trio.move_on_at(deadline):
-                await self._news.wait()
+                await self._next_change(ref)
+
+    async def _next_change(self, ref: str) -> None:
+        await self._news.setdefault(ref, trio.Event()).wait()
 
     def is_live(self, host_ref: str, host: Record) -> bool:
         """Whether a host answers its probes and counts as live at the master."""
@@ -375,7 +380,7 @@ class Follower:
             if self._miscounts < MISCOUNTS_MAX:
                 self._forget()
                 return False
-            changed = [(name, ref) for name in ("host", "VM") for ref in self.picture.table(name)]
+            changed = [(name, ref) for name in CLASSES for ref in self.picture.table(name)]
         else:
             if changed is None:
                 return False
@@ -384,15 +389,15 @@ class Follower:
         self._announce(changed)
         return True
 
-    def _announce(self, changed: Iterable[tuple[str, str]]) -> None:
+    def _announce(self, changed: Sequence[tuple[str, str]]) -> None:
         names = {name for name, _ in changed}
         if names & {"host", "host_metrics", "VM"}:
             self.changes += 1
         if "host" in names:
             self._certificates.update()
-        if names:
-            self._news.set()
-            self._news = trio.Event()
+        for ref in {ref for _, ref in changed}.intersection(self._news):
+            if (news := self._news.pop(ref, None)) is not None:
+                news.set()
 
     def _forget(self) -> None:
         self.picture = Picture()

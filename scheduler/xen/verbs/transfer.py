@@ -313,7 +313,8 @@ class Transfers:
                 raise
             if sent != source.size_bytes:
                 raise Refused(f"the image has {sent} bytes where {source.size_bytes} were promised")
-            self._check(answer or await self._do(connection, connection.answer))
+            if answer is None:
+                self._check(await self._do(connection, connection.answer))
             connection.close()  # no thread is left in it
         except BaseException:
             await self._close(connection)

@@ -23,3 +23,14 @@ async def test_a_refusal_is_reported_and_does_not_last(sim: Simulation, pool: Xe
     assert [entry["log_level"] for entry in logged].count("warning") == 1
     await marks.write("fourth", await marks.read())
     assert (list(await marks.read()), marks.refusal) == (["fourth"], "")
+
+
+async def test_marks_are_read_in_one_call(sim: Simulation, pool: XenPool) -> None:
+    """Only a pool whose reference is no longer valid is looked up again."""
+    await pool.task_marks.read()
+    await pool.task_marks.write("m1", [])
+    sim.site.calls.clear()
+    assert await pool.task_marks.read() == ("m1",)
+    assert not sim.site.calls["event.inject"]
+    sim.fault("pool.get_other_config", error=["HANDLE_INVALID", "pool", "OpaqueRef:x"], count=1)
+    assert await pool.task_marks.read() == ("m1",)
