@@ -23,6 +23,7 @@ from scheduler.lifecycle.operations import (
     TransactionContext,
     WrongStateForThis,
     check_name,
+    check_no_backup_waits,
     check_not_offloaded,
     check_own_root,
     check_zone,
@@ -195,6 +196,7 @@ def rebuild_server(
     """Give it a new root disk from an image; without a name, from the one that it was made from."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
+    check_no_backup_waits(desk.connection, server)
     check_own_root(server, "a rebuild would erase it; create a new server")
     if store.find(desk.connection, RouterRecord, server.id) is not None:
         if first_boot.user_data:

@@ -48,6 +48,7 @@ from scheduler.lifecycle.task_data import (
     RevertData,
     ServerSize,
     SnapshotData,
+    Uses,
     VolumeAdoptData,
     power_action,
 )
@@ -56,6 +57,7 @@ from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX, LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.records import store, tables
+from scheduler.records.backups import BackupRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.templates import data_images
 from scheduler.records.types import (
@@ -557,6 +559,20 @@ def submit_unshelve(desk: TransactionContext, server: ServerRecord, zone: str) -
     return desk.submit("resize", server.id, server.project, **data)
 
 
+def check_no_backup_waits(connection: Connection, source: ServerRecord | VolumeRecord) -> None:
+    """InUse until the backups of it that somebody asked for have their snapshots.
+
+    A backup waits for its source's other tasks, so it would save what an overwrite leaves. A scheduled backup was
+    promised no particular content, and delays nothing.
+    """
+    for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN, stage="snapshot"):
+        backup = store.find(connection, BackupRecord, Uses.of(task.data).backup)
+        if backup is not None and backup.source_id == source.id and not backup.schedule_id:
+            raise InUse(
+                f"backup {backup.name} has not taken its snapshots of {source.name} yet; wait until task {task.id} has"
+            )
+
+
 def check_not_offloaded(server: ServerRecord) -> None:
     """WrongStateForThis, for work that needs the server's host."""
     if server.is_offloaded:
@@ -732,6 +748,7 @@ def revert_server(desk: TransactionContext, name: str, project: str, snapshot: s
     """Bring its disks back to the snapshot; it runs again afterwards if it runs now."""
     server = idle_server(desk, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     check_not_offloaded(server)
+    check_no_backup_waits(desk.connection, server)
     found = snapshot_of(desk, server.id, snapshot)
     if found.pool_id != server.pool_id:
         raise RequestError(f"snapshot {found.name} was left behind in another pool when the server moved")

@@ -356,6 +356,14 @@ def snapshot_volume(
     return volume, desk.submit("volume-snapshot", volume.id, volume.project, **data)
 
 
+def newest_snapshot(desk: TransactionContext, volume: VolumeRecord) -> SnapshotRecord | None:
+    """The one taken last, by the order of tasks: clocks can go back. Dates order only those whose tasks are forgotten."""
+    history = store.all_of(desk.connection, TaskRecord, subject=volume.id)
+    task_ids = {Uses.of(task.data).snapshot: task.id for task in history if task.kind == "volume-snapshot"}
+    snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
+    return max(snapshots, key=lambda each: (task_ids.get(each.id, 0), each.created_s), default=None)
+
+
 def delete_snapshot(
     desk: TransactionContext, name: str, project: str, snapshot: str
 ) -> tuple[VolumeRecord, TaskRecord]:

@@ -15,7 +15,7 @@ from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import operations, restores
-from scheduler.lifecycle.backups.notes import check_overwritable, default_notes, notes_of, restorable, volume_backup
+from scheduler.lifecycle.backups.notes import default_notes, notes_of, restorable, volume_backup
 from scheduler.lifecycle.display_names import DISPLAY_CHARACTERS_MAX
 from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS
 from scheduler.lifecycle.labels import changed_metadata, check_description
@@ -201,7 +201,6 @@ class RestoreVolumeBackup(InProject[VolumeWork]):
             connection = desk.connection
             volume = references.owned(connection, VolumeRecord, self.volume, self.project, lock=True)
             notes = restorable(connection, self.name, self.project, volume.size_bytes)
-            check_overwritable(connection, volume)
             _, task = restores.into_volume(desk, store.get(connection, BackupRecord, notes.id), volume.id, "")
             return VolumeWork(volume_details(connection, volume), task.id)
 

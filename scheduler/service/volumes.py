@@ -417,8 +417,7 @@ class RevertVolume(InProject[VolumeWork]):
         """Check the request and store its task."""
         volume = volume_operations.idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE)
         check_overwritable(desk.connection, volume)
-        snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
-        newest = max(snapshots, key=lambda each: each.created_s, default=None)
+        newest = volume_operations.newest_snapshot(desk, volume)
         if newest is None or newest.id != self.snapshot:
             raise RequestError(f"{self.snapshot[:60]!r} is not the newest snapshot of volume {volume.name}")
         data = VolumeRevertData(snapshot=newest.id, scratch=desk.new_id(), pool=volume.pool_id)

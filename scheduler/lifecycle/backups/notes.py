@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import named_backup, queue_of
-from scheduler.lifecycle.operations import InUse, WrongStateForThis
+from scheduler.lifecycle.operations import InUse, WrongStateForThis, check_no_backup_waits
 from scheduler.lifecycle.task_data import Uses
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
@@ -57,5 +57,6 @@ def check_not_backing_up(connection: Connection, volume: VolumeRecord) -> None:
 def check_overwritable(connection: Connection, volume: VolumeRecord) -> None:
     """InUse while a backup or clone is being made. Those do not keep the volume busy, and would get its new content."""
     check_not_backing_up(connection, volume)
+    check_no_backup_waits(connection, volume)
     if store.count_of(connection, VolumeRecord, source_volume_id=volume.id, state=VolumeState.CREATING):
         raise InUse(f"volume {volume.name} is being copied to a new volume; wait until that is done")

@@ -13,12 +13,14 @@ from scheduler.backups.manifest import Manifest
 from scheduler.drivers.hypervisor import Gone, ImageSource
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups import description
+from scheduler.lifecycle.backups.notes import check_overwritable
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
 from scheduler.lifecycle.networking.hosts import candidates
 from scheduler.lifecycle.operations import (
     NAME_CHARACTERS_MAX,
     TransactionContext,
     check_name,
+    check_no_backup_waits,
     check_not_offloaded,
     idle_server,
 )
@@ -153,6 +155,9 @@ def into_server(
                 f"disk {disk.name} of backup {backup.name} is not attached to server {server.name}; attach it, name "
                 "the other disks only, or restore to a new server"
             )
+    check_no_backup_waits(desk.connection, server)
+    for volume_id in sorted(targets.keys() & volumes.keys()):
+        check_overwritable(desk.connection, volumes[volume_id])
     runs = server.state is ServerState.ACTIVE
     data = RestoreServerData(backup=backup.id, targets=targets, pool=server.pool_id, start=runs, scratch=desk.new_id())
     return server, desk.submit("restore", server.id, server.project, **data)
@@ -163,6 +168,7 @@ def into_volume(
 ) -> tuple[VolumeRecord, TaskRecord]:
     """One disk replaces the content of a detached volume."""
     volume = idle_volume(desk, name, backup.project, VolumeState.AVAILABLE)
+    check_overwritable(desk.connection, volume)
     targets = {volume.id: one_disk(backup, disk)}
     data = RestoreData(backup=backup.id, targets=targets, pool=volume.pool_id, scratch=desk.new_id())
     return volume, desk.submit("volume-restore", volume.id, volume.project, **data)

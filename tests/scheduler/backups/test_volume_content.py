@@ -21,10 +21,11 @@ from scheduler.lifecycle.machine import MACHINES, Event
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_operations import Notes
+from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.tables import TASKS, VOLUMES
 from scheduler.records.types import Firmware, ImageRecord, ImageState, SnapshotRecord, TaskRecord, VolumeRecord
-from scheduler.service import backups, images, volumes
+from scheduler.service import backups, changes, images, servers, volumes
 from scheduler.service.volume_backups import BackUpVolume, RestoreVolumeBackup
 from scheduler.service.volume_images import UploadVolume
 from tests.scheduler.site import MIB, Site
@@ -44,6 +45,19 @@ async def back_up(site: Site, **wanted: Any) -> str:
     made = await site.ask(BackUpVolume("data", "demo", **wanted))
     await site.settle()
     return made.record.id
+
+
+class Delay:
+    """Makes an action wait for `go`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+        self.reached, self.go, self._action = trio.Event(), trio.Event(), ACTIONS[name]
+        monkeypatch.setitem(ACTIONS, name, self._run)
+
+    async def _run(self, job: Job) -> Outcome:
+        self.reached.set()
+        await self.go.wait()
+        return await self._action(job)
 
 
 class Death:
@@ -159,16 +173,10 @@ async def test_a_volume_is_not_overwritten_before_its_accepted_copy_is_made(
     """Whoever saves a volume and then reverts, restores or deletes it must not lose what it held."""
     await site.volume("data")
     kept, backup = await snapshot(site, "kept"), await back_up(site)
-    later, go = site.write("data", 0), trio.Event()
-    name = "create_volume" if saved_as == "clone" else "snapshot_for_backup"
-    action = ACTIONS[name]
-
-    async def delayed(job: Job) -> Outcome:
-        await go.wait()
-        return await action(job)
-
-    monkeypatch.setitem(ACTIONS, name, delayed)
+    later = site.write("data", 0)
+    go = Delay(monkeypatch, "create_volume" if saved_as == "clone" else "snapshot_for_backup").go
     requests = [volumes.RevertVolume("data", "demo", kept), RestoreVolumeBackup(backup, "demo", "data")]
+    requests.append(backups.RestoreIntoVolume(backup, "demo", "data"))
     if saved_as == "backup":
         made = await site.ask(BackUpVolume("data", "demo"))
         requests.append(volumes.DeleteVolume("data", "demo"))
@@ -182,6 +190,43 @@ async def test_a_volume_is_not_overwritten_before_its_accepted_copy_is_made(
     if saved_as == "backup":
         await site.do(volumes.CreateVolume("copy", "demo", backup=made.record.id))
     assert site.read("copy") == later != site.read("data")
+
+
+@pytest.mark.parametrize(("saved", "restored"), [("data", "data"), ("data", "web"), ("web", "web")])
+async def test_a_restore_does_not_overtake_the_commands_backup(
+    site: Site, monkeypatch: pytest.MonkeyPatch, saved: str, restored: str
+) -> None:
+    """It is refused until the backup has its snapshots. From then on it does not change what the backup holds."""
+    await site.volume("data")
+    if restored == "web":
+        await site.server("web", volumes=["data"])
+    source = {"server" if saved == "web" else "volume": saved}
+    await site.backup("old", **source)
+    later = site.write("data", 0)
+    snapshots, export = Delay(monkeypatch, "snapshot_for_backup"), Delay(monkeypatch, "export_backup")
+    await site.ask(backups.CreateBackup("new", "demo", **source))
+    restore = (backups.RestoreIntoServer if restored == "web" else backups.RestoreIntoVolume)("old", "demo", restored)
+    others = [servers.RevertServer("web", "demo", "any"), changes.RebuildServer("web", "demo")]
+    for request in (restore, *(others if saved == "web" else ())):
+        assert "backup new has not taken its snapshots" in await site.refused(request)
+    snapshots.go.set()
+    await export.reached.wait()
+    assert not (await site.controller.await_task((await site.ask(restore)).task_id, 120)).error
+    assert site.read("data") != later
+    export.go.set()
+    await site.settle()
+    await site.do(backups.RestoreNewVolume("new", "demo", "copy", "data"))
+    assert site.read("copy") == later
+
+
+async def test_the_newest_snapshot_is_the_one_taken_last(site: Site) -> None:
+    """Also if the clock was ahead when an earlier one was taken."""
+    await site.volume("data")
+    older, newer = await snapshot(site, "older"), await snapshot(site, "newer")
+    with site.engine.begin() as connection:
+        store.change(connection, SnapshotRecord, older, created_s=site.tools.now_s() + 3600)
+    assert "not the newest" in await site.refused(volumes.RevertVolume("data", "demo", older))
+    await site.do(volumes.RevertVolume("data", "demo", newer))
 
 
 async def test_only_a_restore_that_succeeds_makes_a_volume_bootable(site: Site) -> None:
