@@ -26,7 +26,7 @@ from proxy.identity.profiles import (
     Profile,
     ProjectRole,
 )
-from proxy.identity.projects import Projects
+from proxy.identity.projects import Projects, check_listed
 from proxy.identity.registry import Group, Registry, UserName
 from proxy.identity.trusts import Trusts
 from proxy.identity.users import (
@@ -230,6 +230,13 @@ class Members:
         await self._identity.change_profile(
             user_id, lambda old: with_profile(old, assignments=_toggled(old.profile.assignments, one, present, absent))
         )
+        await self._check_not_deleted(project)
+
+    async def _check_not_deleted(self, scope: str) -> None:
+        """After a change of a user's roles: if the project was deleted meanwhile, remove them and raise NotFound."""
+        if scope != SYSTEM and not await self._identity.users.has_project(scope):
+            await self._projects.drop_late_roles(scope)
+            raise NotFound(f"there is no project {scope!r}")
 
     async def set_group_role(self, group_id: str, project: str, role: ProjectRole, *, present: bool) -> None:
         """Give a group a role in a project, or take it away."""
@@ -238,6 +245,7 @@ class Members:
             self._identity.check_storable(role)
 
         def changed(registry: Registry) -> Group:
+            check_listed(registry, project)
             group = registry.group(group_id)
             absent = f"group {group.name} was not given the role {role} in {project}"
             return replace(group, assignments=_toggled(group.assignments, Assignment(project, role), present, absent))
@@ -259,6 +267,8 @@ class Members:
         absent = f"{user_id or 'the group'} was not given the role {name} {where}"
 
         def changed(registry: Registry) -> Group:
+            if scope != SYSTEM:
+                check_listed(registry, scope)
             group = registry.group(group_id)
             return replace(group, extra=_toggled(group.extra, one, present, absent))
 
@@ -266,6 +276,7 @@ class Members:
             await self._identity.change_profile(
                 user_id, lambda old: with_profile(old, extra=_toggled(old.profile.extra, one, present, absent))
             )
+            await self._check_not_deleted(scope)
         else:
             await self._save(group_id, changed)
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from proxy.identity.directory_store import read_directory
 from proxy.identity.identity import Identity
-from proxy.identity.profiles import DEFAULT_DOMAIN, DEFAULT_PROJECT, LDAP_DOMAIN
+from proxy.identity.profiles import DEFAULT_DOMAIN, DEFAULT_PROJECT, LDAP_DOMAIN, Profile
 from proxy.identity.registry import Domain, Project, Registry
 from proxy.identity.users import (
     Conflict,
@@ -66,6 +66,7 @@ class Projects:
         """Create a project without users."""
         _check(project)
         _check_new_name(project.name)
+        await self.drop_late_roles(project.name)
         exists = await self._identity.users.has_project(project.name)
 
         def add(registry: Registry) -> Registry:
@@ -108,8 +109,7 @@ class Projects:
 
         def renamed(registry: Registry) -> Registry:
             project = registry.project(project_id)
-            if project_id not in registry.projects:
-                raise NotFound(f"there is no project {project_id!r}")
+            check_listed(registry, project_id)
             if name not in (project_id, project.current_name):
                 _check_free(registry, name, exists)
             return _with(registry, replace(project, renamed_to="" if name == project_id else name))
@@ -119,8 +119,15 @@ class Projects:
 
     async def register(self, name: str) -> None:
         """List a project in the registry, so that it outlasts its users."""
+        was_listed = name in (await self._identity.registry(fresh=True)).projects
         await self.get(name)
-        await self._identity.change_registry(lambda registry: _with(registry, registry.project(name)))
+
+        def add(registry: Registry) -> Registry:
+            if was_listed:
+                check_listed(registry, name)
+            return _with(registry, registry.project(name))
+
+        await self._identity.change_registry(add)
 
     async def check_deletable(self, name: str) -> None:
         """Raises Conflict while the object store holds something of the project."""
@@ -160,6 +167,27 @@ class Projects:
             return replace(registry, projects=projects, groups=groups)
 
         await self._change(remove)
+        await self.drop_late_roles(name)
+
+    async def drop_late_roles(self, name: str) -> None:
+        """Take back what users were granted while the project was being deleted. Does nothing if it exists.
+
+        A grant and a deletion write different records, so each calls this after its write, and one sees the other's.
+        A profile is read before the project is found absent, and changed only if it is still the same, so that roles
+        in a later project of that name stay.
+        """
+
+        def drop(seen: Profile, record: UserRecord) -> UserRecord:
+            return _without_project(name, record) if record.profile == seen else record
+
+        users = self._identity.users
+        for listed in await users.all():
+            record = listed
+            with suppress(UnknownUser):
+                while any(scope == name for scope, _ in (*record.profile.assignments, *record.profile.extra)):
+                    if await users.has_project(name):
+                        return
+                    record = await self._identity.change_profile(record.user.full_name, partial(drop, record.profile))
 
     async def create_domain(self, name: str, description: str = "", enabled: bool = True) -> Domain:
         """Create a domain. The one named `ldap` gets its users from the LDAP server."""
@@ -215,6 +243,12 @@ class Projects:
                 record = await users.read(name, final=True) if loses_rights(change(listed)) else listed
                 if record.user.iam is None and change(record) != record:
                     await self._identity.change_profile(name, change)
+
+
+def check_listed(registry: Registry, name: str) -> None:
+    """Raises NotFound if a project that was registered has been deleted since."""
+    if name not in registry.projects:
+        raise NotFound(f"there is no project {name!r}")
 
 
 def _is_suspended(record: UserRecord) -> bool:

@@ -99,8 +99,15 @@ async def update_project(call: Call) -> Json:
 
 @routes.delete("/projects/{project}", Rule.ADMIN, 204)
 async def delete_project(call: Call) -> None:
-    await require_no_resources(call, call.path("project"))
-    await Projects(call.backend.identity).delete(call.path("project"))
+    await delete_empty_project(call, call.path("project"))
+
+
+async def delete_empty_project(call: Call, project: str) -> None:
+    """Delete it in the cloud and in the registry."""
+    await require_no_resources(call, project)
+    await Projects(call.backend.identity).delete(project)
+    if call.backend.cloud is not None:
+        await call.ask(ClearProject(project))  # again: an image may have been shared with it meanwhile
 
 
 async def require_no_resources(call: Call, project: str) -> None:

@@ -41,9 +41,14 @@ async def list_members(call: Call) -> Json:
 async def add_member(call: Call) -> Json:
     """Glance takes any text. Here a project's ID is its first name, so a later project would get the image."""
     image, project = await image_of(call), (await call.body()).text("member")
-    if (call.admin or image.project == call.project) and not await call.backend.identity.users.has_project(project):
-        raise ApiError(400, f"there is no project with the ID {project!r}")
-    return _document(await call.ask(AddImageMember(image.id, searched_project(call), project)))
+    users, absent = call.backend.identity.users, ApiError(400, f"there is no project with the ID {project!r}")
+    if (call.admin or image.project == call.project) and not await users.has_project(project):
+        raise absent
+    member = await call.ask(AddImageMember(image.id, searched_project(call), project))
+    if not await users.has_project(project):  # its deletion may have ended before the member was stored
+        await call.ask(RemoveImageMember(image.id, searched_project(call), project))
+        raise absent
+    return _document(member)
 
 
 @routes.get("/{member_id}", Rule.READER)

@@ -81,9 +81,12 @@ def remove(name: str, data: Path, config: Path | None) -> None:
 
     with_identity(data, config, lambda identity: Projects(identity).check_deletable(name))
     beside = config.with_name(f"{CONTROLLER}.toml") if config else None
-    if beside.exists() if beside else load_shape(DataDirectory(data.absolute())).xen:
+    has_cloud = beside.exists() if beside else load_shape(DataDirectory(data.absolute())).xen
+    if has_cloud:
         from scheduler.service.projects import ClearProject
 
         Controller(data, beside).send(ClearProject(name))
     with_identity(data, config, lambda identity: Projects(identity).delete(name))
+    if has_cloud:
+        Controller(data, beside).send(ClearProject(name))  # again: an image may have been shared with it meanwhile
     click.echo(f"removed project {name}")

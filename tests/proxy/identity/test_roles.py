@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from functools import partial
 from random import Random
 
 import pytest
@@ -13,11 +15,11 @@ import trio
 from proxy.identity.identity import KNOWN_S
 from proxy.identity.logins import Logins
 from proxy.identity.members import Members
-from proxy.identity.profiles import ProjectRole
+from proxy.identity.profiles import Assignment, ProjectRole
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Project
 from proxy.identity.user_store import ACCOUNT, USERS
-from proxy.identity.users import Conflict, NotFound, UnknownAccessKey
+from proxy.identity.users import Conflict, NotFound, UnknownAccessKey, with_profile
 from tests.proxy.iam.client import Caller, Proxy, allow, trusting
 from tests.support.small_cluster import small_cluster
 
@@ -135,6 +137,52 @@ async def test_a_new_project_inherits_nothing(world: World) -> None:
     assert await world.members.grants() == []
     assert await world.identity.list_access_keys() == []
     assert not (await world.identity.store.head_account("AUTH_main")).metadata.get("meta:temp-url-key")
+
+
+def before_call(monkeypatch, target, method: str, number: int, other) -> None:
+    """Run `other` right before the method's call of that number."""
+    original, calls = getattr(target, method), itertools.count(1)
+
+    async def stalled(*arguments):
+        if next(calls) == number:
+            await other()
+        return await original(*arguments)
+
+    monkeypatch.setattr(target, method, stalled)
+
+
+@pytest.mark.parametrize(
+    ("holder", "write", "number"),
+    [("user_id", "change_registry", 1), ("user_id", "change_profile", 1), ("group_id", "change_registry", 2)],
+)
+async def test_a_grant_that_a_deletion_overtakes_is_refused(world: World, monkeypatch, holder, write, number) -> None:
+    """Whichever of its writes stalls, it leaves no role and does not bring the project back."""
+    await world.projects.create(Project("old"))
+    key = "main:owner" if holder == "user_id" else (await world.members.create_group("staff")).id
+    before_call(monkeypatch, world.identity, write, number, lambda: world.projects.delete("old"))
+    with pytest.raises(NotFound):
+        await world.members.set_role("old", "member", present=True, **{holder: key})
+    assert [grant.project for grant in await world.members.grants()] == ["main"]
+    assert not await world.identity.users.has_project("old")
+
+
+async def test_a_grant_during_a_deletion_ends_with_the_project(world: World, monkeypatch) -> None:
+    """It comes after the users have lost their roles, and before the project leaves the registry."""
+    await world.projects.create(Project("old"))
+    grant = partial(world.members.set_user_role, "main:owner", "old", MEMBER, present=True)
+    before_call(monkeypatch, world.identity, "change_registry", 2, grant)
+    await world.projects.delete("old")
+    assert [grant.project for grant in await world.members.grants()] == ["main"]
+
+
+async def test_a_late_grant_whose_process_died_reaches_no_new_project(world: World) -> None:
+    """Creating the project removes the role. A creation that is refused removes nothing."""
+    roles = (Assignment("main", MEMBER), Assignment("old", MEMBER))
+    await world.identity.change_profile("main:owner", partial(with_profile, assignments=roles))
+    await world.projects.create(Project("old"))
+    with pytest.raises(Conflict):
+        await world.projects.create(Project("main"))
+    assert [grant.project for grant in await world.members.grants()] == ["main"]
 
 
 async def test_random_changes_against_a_model(world: World) -> None:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import httpx
 import pytest
 
+from proxy.identity.projects import Projects
+from proxy.identity.registry import Project
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records import store
 from scheduler.records.deleted_images import DeletedImageRecord
@@ -21,6 +24,7 @@ from scheduler.service.projects import ClearProject
 from scheduler.service.servers import CreateServer
 from scheduler.service.service import Caller
 from scheduler.service.volumes import CreateVolume
+from tests.proxy.identity.test_roles import before_call
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.ringstead.api.test_image import DISK, IMAGES, patch, queue, upload
 
@@ -126,6 +130,25 @@ async def test_an_offer_reaches_lists_and_names_only_once_it_is_accepted(
     await patch(alice, image, ("replace", "/visibility", "shared"))
     assert [each["member_id"] for each in (await alice.get(f"{image}/members")).json()["members"]] == ["other"]
     assert (await api.cloud.service.ask(BOB, ShowImage("debian"))).record.project == ""
+
+
+@pytest.mark.parametrize("stalled", ["grant", "deletion"])
+async def test_a_member_added_during_its_deletion_does_not_stay(api: ServedApi, monkeypatch, stalled: str) -> None:
+    """A later project of that name would get the image."""
+    root = await api.user("ops", "root", admin=True)
+    await Projects(api.backend.identity).create(Project("old"))
+    members = f"{await queue(root, 'mine')}/members"
+    grant, delete = (
+        partial(root.post, members, json={"member": "old"}),
+        partial(root.delete, "/identity/v3/projects/old"),
+    )
+    if stalled == "grant":
+        before_call(monkeypatch, image_members.AddImageMember, "perform", 1, delete)
+        assert (await grant()).status_code == 400
+    else:
+        before_call(monkeypatch, Projects, "delete", 1, grant)
+        assert (await delete()).status_code == 204
+    assert (await root.get(members)).json()["members"] == []
 
 
 async def test_a_community_image_is_found_only_by_those_who_look(api: ServedApi) -> None:

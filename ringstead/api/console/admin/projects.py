@@ -31,7 +31,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.call import Call
-from ringstead.api.identity.projects import require_no_resources
+from ringstead.api.identity.projects import delete_empty_project
 from ringstead.settings.sizes import size_text
 from scheduler.service.quotas import SetQuota
 
@@ -149,8 +149,7 @@ _DELETE_FORM: Final = Form(intro="It must be empty. Its roles and access keys ar
 @routes.action("/projects/delete", "Delete", ADMIN, form=_DELETE_FORM, danger=True, bulk=True)
 async def delete(visit: Visit) -> Done:
     name = _other(visit)
-    await require_no_resources(Call(visit.request, visit.backend, "", visit.user), name)
-    await _projects(visit).delete(name)
+    await delete_empty_project(Call(visit.request, visit.backend, "", visit.user), name)
     return Done(f"Deleted the project {name}", go=url("/projects"))
 
 
