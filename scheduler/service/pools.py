@@ -19,6 +19,7 @@ from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.fencing import forget_bmc
+from scheduler.lifecycle.networking.admin_state import check_mappable
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
@@ -216,6 +217,7 @@ class SetPool(Request[PoolDetails]):
                 login.save(transaction.connection, context.secrets)
             link = links.get(pool.id)
             self._check_networks(pool, link.inventory if link else None)
+            check_mappable(transaction.connection, pool, [name for name, called in self.networks.items() if called])
             networks = {name: called for name, called in {**pool.networks, **self.networks}.items() if called}
             store.change(transaction.connection, PoolRecord, pool.id, networks=networks)
             return replace(login.record if login else pool, networks=networks)

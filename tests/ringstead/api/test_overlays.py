@@ -24,6 +24,7 @@ from scheduler.service import networks, ports
 from scheduler.service.errors import ServiceError
 from scheduler.service.hosts import DisableHost
 from scheduler.service.network_quotas import SetNetworkQuota
+from scheduler.service.pools import SetPool
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_front_ends import ringstead
 from tests.scheduler.served import served_cloud
@@ -158,6 +159,25 @@ async def test_provider_networks_are_in_the_plan_with_their_device(hosts, cloud_
         ["host h2 has no interface on "],
         ["host h2 has a kernel without", "host h3 runs no network agen"],
     ]
+
+
+async def test_nothing_is_down_on_a_vlan_that_is_mapped_onto_a_plain_bridge(hosts, cloud_of):
+    """No agent sees its frames there. Whichever of the mapping and the state comes second is refused."""
+    hosts[0].status = replace(hosts[0].status, makes_vlans=True)
+    async with cloud_of() as cloud:
+        network = await create(cloud, "tagged", "10.7.0.0/24", vlan=7, protection=Protection.NONE)
+        await cloud.ask(ports.CreatePort("spare", "demo", "tagged"))
+        mapping = SetPool(next(iter(cloud.controller.tools.pools.links)), {network.pool_network: "br0"})
+        switches = (networks.UpdateNetwork("tagged", "demo", up=False), ports.UpdatePort("spare", "demo", up=False))
+        for off in switches:
+            await cloud.ask(off)
+            with pytest.raises(ServiceError, match="admin_state_up"):
+                await cloud.ask(mapping)
+            await cloud.ask(replace(off, up=True))
+        await cloud.ask(mapping)
+        for off in switches:
+            with pytest.raises(ServiceError, match="admin_state_up"):
+                await cloud.ask(off)
 
 
 async def test_bad_networks_are_refused_with_the_reason(cloud_of):
