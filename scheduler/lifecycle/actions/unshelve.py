@@ -9,7 +9,7 @@ from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.actions.servers import has_traits, read_server
 from scheduler.lifecycle.machine import Event
-from scheduler.lifecycle.offloading import claim_host
+from scheduler.lifecycle.offloading import check_quota, claim_host
 from scheduler.lifecycle.requests import move_request_of, parse_zone
 from scheduler.lifecycle.task_data import MoveData
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
@@ -41,6 +41,8 @@ async def claim_again(job: Job) -> Outcome:
         else:
             asked = data.to_zone or server.zone
             return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, zone=asked)])
+    if held.is_empty:  # moving an empty claim needs no quota, so the disks would be copied in vain
+        await check_quota(job.tools, server)
     if not host.live:
         return Outcome(Event.NO_ROOM, f"{why}; its host is down, and must return or be evacuated first")
     if data.to_hosts is None and (found := await _host_with_room(job, server, held, volumes, group)):

@@ -101,6 +101,15 @@ async def test_without_room_or_quota_it_stays_offloaded(cloud: SpanningCloud) ->
     assert held(cloud) == ("h3", 2)
 
 
+@pytest.mark.parametrize("quota", [Quota(vcpus=1), Quota(memory_mib=2000)], ids=["vcpus", "memory"])
+async def test_without_quota_it_does_not_move_to_another_zone(cloud: SpanningCloud, quota: Quota) -> None:
+    """The request is refused before any disk is copied."""
+    cloud.world.claims.set_quota("demo", quota)
+    with pytest.raises(ServiceError) as refused:
+        await cloud.ask(UnshelveServer(*WEB, "z2"))
+    assert (refused.value.kind, held(cloud)) == (ErrorKind.QUOTA, ("h1", 0))
+
+
 async def test_a_drain_moves_it_to_a_full_host(cloud: SpanningCloud) -> None:
     """It needs no room there, and is still offloaded."""
     await fill(cloud, "h2")
