@@ -260,13 +260,20 @@ def _require_no_file(image: ImageRecord) -> None:
         raise WrongStateForThis(f"image {image.name} has its file already; create a new image")
 
 
-def _room_bytes(context: Context, connection: Connection, project: str, needed_bytes: int) -> int:
-    """What the project has left. Raises TooLarge."""
-    used_bytes = sum(
-        each.size_bytes + (each.upload_bytes if each.upload_object != each.object_name else 0)
+def used_image_bytes(connection: Connection, project: str) -> int:
+    """What a project's images take, locked for this transaction. One that is being saved counts with its disk's size."""
+    store.lock_name(connection, f"images of {project}")
+    return sum(
+        each.disk_bytes
+        if each.state is ImageState.SAVING
+        else each.size_bytes + (each.upload_bytes if each.upload_object != each.object_name else 0)
         for each in store.all_of(connection, ImageRecord, project=project)
     )
-    room_bytes = context.controller.self_service.image_bytes_max - used_bytes
+
+
+def _room_bytes(context: Context, connection: Connection, project: str, needed_bytes: int) -> int:
+    """What the project has left. Raises TooLarge."""
+    room_bytes = context.controller.self_service.image_bytes_max - used_image_bytes(connection, project)
     if needed_bytes > room_bytes:
         raise receive.TooLarge
     return room_bytes

@@ -16,7 +16,7 @@ from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, Sharing, Visibility, VolumeRecord, VolumeState
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.images import ImageWork
-from scheduler.service.project_images import IMAGES_MAX
+from scheduler.service.project_images import IMAGES_MAX, used_image_bytes
 from scheduler.service.service import Context, InProject
 
 _BLANK: Final = ImageRecord("", "", ImageState.SAVING, "", 0, 0, "", "", 0.0)
@@ -63,17 +63,10 @@ class UploadVolume(InProject[ImageWork]):
         return await context.request(begin)
 
     def _room_bytes(self, desk: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
-        """What the project has left for images. One that is being saved counts with the size of its disk."""
-        store.lock_name(desk.connection, f"images of {self.project}")
-        images = store.all_of(desk.connection, ImageRecord, project=self.project)
-        if len(images) >= IMAGES_MAX:
+        """What the project has left for images."""
+        room_bytes = bytes_max - used_image_bytes(desk.connection, self.project)
+        if store.count_of(desk.connection, ImageRecord, project=self.project) >= IMAGES_MAX:
             raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
-        room_bytes = bytes_max - sum(
-            each.disk_bytes
-            if each.state is ImageState.SAVING
-            else each.size_bytes + (each.upload_bytes if each.upload_object != each.object_name else 0)
-            for each in images
-        )
         if room_bytes < (volume.size_bytes if self.format == "raw" else 1):
             message = f"the images of a project may take {bytes_max / (1 << 30):g} GiB, and this one does not fit"
             raise ServiceError(ErrorKind.QUOTA, f"{message}; delete another")

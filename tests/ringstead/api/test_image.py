@@ -13,13 +13,17 @@ import pytest
 import trio
 
 from ringstead.api.image.images import FILE_TYPE, OLD_PATCH_TYPE, PATCH_TYPE
+from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.records.types import Firmware
 from scheduler.service.errors import ServiceError
 from scheduler.service.images import CaptureImage, ShowImage
 from scheduler.service.servers import CreateServer
+from scheduler.service.volume_images import UploadVolume
+from scheduler.service.volumes import CreateVolume
 from tests.ringstead.api.support import ServedApi, served_api
+from tests.scheduler.backups.test_volume_content import Delay
 
 IMAGES = "/image/v2/images"
 DISK = bytes(range(256)) * 4096
@@ -179,3 +183,14 @@ async def test_lists_filter_sort_and_page(api: ServedApi) -> None:
         assert names == expected, query
     for query in ("created_at=yesterday", "size_min=big", "marker=gone", "sort=name:up"):
         assert (await alice.get(f"{IMAGES}?{query}")).status_code == 400
+
+
+async def test_a_running_upload_of_a_volume_counts_against_the_limit(api: ServedApi, monkeypatch) -> None:
+    """A file can't take the room that the volume's image is about to fill."""
+    alice = await api.user()
+    api.cloud.controller.self_service = SelfService(image_bytes_max=8 << 20)
+    await api.cloud.do(CreateVolume("data", "demo", 8 << 20))
+    machine = MACHINES["volume-upload"]
+    Delay(monkeypatch, machine.stages[machine.first].action)
+    await api.cloud.ask(UploadVolume("data", "demo", "saved"))
+    assert "does not fit" in (await upload(alice, await queue(alice, "file"), DISK)).text
