@@ -6,8 +6,11 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from sqlalchemy import Connection
+
 from scheduler.errors import RequestError
-from scheduler.records.types import Firmware, ImageRecord
+from scheduler.records import store
+from scheduler.records.types import Firmware, ImageRecord, VolumeRecord
 from scheduler.references import find_image as find_image  # released versions have these two here
 from scheduler.references import usable as usable
 
@@ -46,3 +49,22 @@ def firmware_named(properties: Mapping[str, str]) -> Firmware:
     if properties.get("os_secure_boot") == "required":
         return Firmware.SECURE_BOOT
     return Firmware.UEFI if properties.get("hw_firmware_type") == "uefi" else Firmware.DEFAULT
+
+
+def firmware_properties(firmware: Firmware) -> dict[str, str]:
+    """The properties that ask for this firmware."""
+    return {
+        **({"hw_firmware_type": "uefi"} if firmware in (Firmware.UEFI, Firmware.SECURE_BOOT) else {}),
+        **({"os_secure_boot": "required"} if firmware is Firmware.SECURE_BOOT else {}),
+    }
+
+
+def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
+    """Volumes of earlier releases, and those that a server's build has made, know only their image's id."""
+    return volume.image_metadata or ({"image_id": volume.image_id} if volume.image_id else {})
+
+
+def inherited_metadata(connection: Connection, volume: VolumeRecord) -> dict[str, str]:
+    """The image metadata for a copy or backup. Those have no image to take their firmware from, so it is named here."""
+    image = store.find(connection, ImageRecord, volume.image_id)
+    return {**(firmware_properties(image.firmware) if image else {}), **image_metadata(volume)}

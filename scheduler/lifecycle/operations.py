@@ -29,7 +29,7 @@ from scheduler.first_boot.devices import tag_devices
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.image_catalog import check_minimums, firmware_named
+from scheduler.lifecycle.image_catalog import check_minimums, firmware_named, inherited_metadata
 from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
@@ -408,7 +408,7 @@ def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, Blo
 def _new_volume(desk: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
     connection, volume_id = desk.connection, desk.new_id()
     image = ready_image(connection, device.image, project) if device.image else None
-    snapshot = volume_snapshot(connection, device.snapshot, project)[0] if device.snapshot else None
+    snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
     if image and image.is_iso:
         raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
     needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0
@@ -426,6 +426,7 @@ def _new_volume(desk: TransactionContext, name: str, project: str, device: Block
         type_id=kind.id if kind else "",
         image_id=image.id if image else "",
         source_snapshot_id=snapshot.id if snapshot else "",
+        image_metadata=inherited_metadata(connection, parent) if parent else {},
         bootable=device.boot or image is not None,
         creator=desk.user,
     )

@@ -17,7 +17,7 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import displayed, names_for
-from scheduler.lifecycle.image_catalog import check_minimums
+from scheduler.lifecycle.image_catalog import check_minimums, firmware_properties, inherited_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.operations import (
     InUse,
@@ -138,7 +138,7 @@ def create_volume(
                 f"image {source.name} holds a disk of {source.disk_bytes} bytes; {size_bytes} are too few"
             )
     size_bytes = check_disk_bytes(size_bytes or (saved.size_bytes if saved else 0))
-    origin = parent or saved
+    origin = replace(parent, image_metadata=inherited_metadata(desk.connection, parent)) if parent else saved
     host = references.owned(desk.connection, ServerRecord, near, project).host_id if near else ""
     volume = VolumeRecord(
         id_ or desk.new_id(),
@@ -189,8 +189,7 @@ def image_metadata_of(image: ImageRecord | None) -> dict[str, str]:
     file = image.as_uploaded
     return {
         **image.properties,
-        **({"hw_firmware_type": "uefi"} if image.firmware in (Firmware.UEFI, Firmware.SECURE_BOOT) else {}),
-        **({"os_secure_boot": "required"} if image.firmware is Firmware.SECURE_BOOT else {}),
+        **firmware_properties(image.firmware),
         "image_id": image.id,
         "image_name": displayed(image),
         "checksum": file.checksum,

@@ -5,7 +5,6 @@ They are the backups of `scheduler.service.backups`, which also deletes them. `C
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import ClassVar
 
@@ -17,17 +16,17 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import operations, restores
 from scheduler.lifecycle.backups.notes import default_notes, notes_of, restorable, volume_backup
 from scheduler.lifecycle.display_names import DISPLAY_CHARACTERS_MAX
-from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS
+from scheduler.lifecycle.image_catalog import inherited_metadata
 from scheduler.lifecycle.labels import changed_metadata, check_description
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name, check_zone
 from scheduler.lifecycle.task_data import Uses
-from scheduler.lifecycle.volume_operations import Notes, image_metadata_of
+from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
-from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.records.types import SnapshotRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.service.service import Context, InProject, Request
-from scheduler.service.volumes import VolumeWork, image_metadata, volume_details
+from scheduler.service.volumes import VolumeWork, volume_details
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +54,6 @@ def _changed(notes: BackupNotesRecord, change: Notes) -> BackupNotesRecord:
     description = notes.description if change.description is None else check_description(change.description)
     metadata = changed_metadata(notes.metadata, change.labels)
     return replace(notes, display_name=name, description=description, metadata=metadata)
-
-
-def _described(connection: Connection, volume: VolumeRecord) -> Mapping[str, str]:
-    """A restored volume has no image to take its firmware from, so that must be among the image metadata."""
-    origin = image_metadata_of(store.find(connection, ImageRecord, volume.image_id))
-    return {**{key: origin[key] for key in FIRMWARE_KEYS if key in origin}, **image_metadata(volume)}
 
 
 def _own_name(connection: Connection, wanted: str, project: str) -> str:
@@ -113,7 +106,7 @@ class BackUpVolume(InProject[VolumeBackup]):
             zone=check_zone(desk, self.zone),
             incremental=self.incremental,
             bootable=volume.bootable,
-            image_metadata=_described(connection, volume),
+            image_metadata=inherited_metadata(connection, volume),
         )
         notes = _changed(notes, self.notes)
         store.add(connection, notes)

@@ -15,7 +15,7 @@ from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations, tasks, volume_operations
 from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwritable, restorable
-from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS
+from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS, image_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
 from scheduler.lifecycle.task_data import VolumeRevertData
@@ -227,11 +227,6 @@ class SetVolume(InProject[VolumeDetails]):
             return volume_details(desk.connection, store.get(desk.connection, VolumeRecord, volume.id))
 
         return await context.request(work)
-
-
-def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
-    """Volumes of earlier releases, and those that a server's build has made, know only their image's id."""
-    return volume.image_metadata or ({"image_id": volume.image_id} if volume.image_id else {})
 
 
 def _changed_image_metadata(volume: VolumeRecord, change: Labels) -> dict[str, str]:

@@ -16,6 +16,7 @@ from ringstead.api.volume.forms import require_version, since
 from ringstead.api.volume.storage import DEFAULT_TYPE
 from ringstead.api.volume.volumes import delete_volume, find_volume, type_name
 from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.image_catalog import image_metadata
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import Sharing, Visibility, VolumeRecord
 from scheduler.service.volume_images import UploadVolume
@@ -26,7 +27,6 @@ from scheduler.service.volumes import (
     RevertVolume,
     SetVolume,
     UnreserveVolume,
-    image_metadata,
 )
 
 _Action = Callable[[Call, VolumeRecord, Fields], Awaitable[Json | Response | None]]

@@ -38,6 +38,7 @@ from ringstead.api.volume.forms import (
 )
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, stored_type
 from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.image_catalog import image_metadata
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.task_data import VolumeMoveData
@@ -55,7 +56,6 @@ from scheduler.service.volumes import (
     ShowVolume,
     VolumeDetails,
     VolumeWork,
-    image_metadata,
 )
 
 HOLD_S_MAX: Final = 10.0

@@ -18,6 +18,7 @@ from scheduler.images import qemu
 from scheduler.lifecycle import holds
 from scheduler.lifecycle.actions.table import ACTIONS
 from scheduler.lifecycle.machine import MACHINES, Event
+from scheduler.lifecycle.operations import BlockDevice
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_operations import Notes
@@ -253,6 +254,23 @@ async def test_a_restored_boot_volume_keeps_its_firmware(site: Site, described: 
             connection.execute(update(VOLUMES).values(image_metadata={}))
     await site.do(volumes.CreateVolume("copy", "demo", backup=await back_up(site), zone="z1"))
     await site.server("web", image="", boot_volume="copy")
+    assert site.vm("web")["HVM_boot_params"].get("firmware") == "uefi"
+
+
+@pytest.mark.parametrize("way", ["clone", "block device"])
+async def test_a_copy_of_a_built_boot_volume_keeps_its_firmware(site: Site, way: str) -> None:
+    """The original knows only its image's id."""
+    await site.ask(images.RegisterImage("efi", "raw", MIB, MIB, "debian", "md5", Firmware.UEFI))
+    await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, image="efi", zone="z1"))
+    with site.engine.begin() as connection:
+        connection.execute(update(VOLUMES).values(image_metadata={}))
+    if way == "clone":
+        await site.do(volumes.CreateVolume("copy", "demo", source="data"))
+        await site.server("web", image="", boot_volume="copy")
+    else:
+        await site.server(
+            "web", image="", block_devices=[BlockDevice(snapshot=await snapshot(site, "kept"), boot=True)]
+        )
     assert site.vm("web")["HVM_boot_params"].get("firmware") == "uefi"
 
 
