@@ -6,6 +6,7 @@ import trio
 
 from ringstead.api.compute.api import API
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tools import LostLease
 from scheduler.records import store
 from scheduler.records.networks import Protection
@@ -15,6 +16,8 @@ from scheduler.service.networks import CreateNetwork
 from scheduler.service.volumes import CreateVolume
 from tests.ringstead.api.answers.compute_answers import ANSWERS, CLOUD, MIGRATIONS, PARTS, PROXIES, SERVER_PATH, SERVERS
 from tests.ringstead.api.answers.tour import Reference, Tour
+from tests.ringstead.api.test_network import Neutron
+from tests.ringstead.api.test_serial_console import EchoPorts
 
 FLAVOR = "/v2.1/flavors/{flavor}"
 NEW_SERVER = {"name": "web", "flavorRef": "small", "imageRef": "debian", "availability_zone": "z1"}
@@ -121,6 +124,14 @@ async def short_life(t: Tour) -> None:
     await metadata(t, SERVER_PATH)
     await t.call(f"DELETE {SERVER_PATH}/os-server-password")
     await act(t, "os-getVNCConsole", {"type": "novnc"})
+    with patch.object(
+        t.api.cloud.controller.tools.pools.hypervisor("p1"), "serial_ports", EchoPorts(None), create=True
+    ):
+        await act(t, "os-getConsoleOutput", {"length": 2})
+        await act(t, "os-getSerialConsole", {"type": "serial"})
+        await t.call(
+            f"POST {SERVER_PATH}/remote-consoles", {"remote_console": {"protocol": "serial", "type": "serial"}}
+        )
     await create(t, "/v2.1/servers", "server", **NEW_SERVER)
     await read(t, SERVER_PATH, admin=True)
     await t.settle()
@@ -227,11 +238,32 @@ async def proxies(t: Tour) -> None:
         await t.call(f"DELETE {path}")
 
 
+async def floating_ip(t: Tour) -> None:
+    """Only the lowest microversion that is due has these actions, so one router is made."""
+    add, address = f"POST {SERVER_PATH}/action addFloatingIp", {"address": "192.0.2.99"}
+    if not t.due(add):
+        return
+    if t.has(add):
+        t.api.cloud.controller.self_service = SelfService(router_image="debian")
+        neutron = Neutron(t.alice)
+        found = {each["name"]: each for each in (await t.alice.get("/network/v2.0/networks")).json()["networks"]}
+        router = await neutron.create("router", external_gateway_info={"network_id": found["public"]["id"]})
+        await t.settle()
+        inside = {"subnet_id": found["private"]["subnets"][0]}
+        (
+            await t.alice.put(f"/network/v2.0/routers/{router['id']}/add_router_interface", json=inside)
+        ).raise_for_status()
+        address = {"address": (await t.call("POST /v2.1/os-floating-ips", {"pool": "public"}))["floating_ip"]["ip"]}
+    for name in ("addFloatingIp", "removeFloatingIp"):
+        await act(t, name, address)
+
+
 async def tour(t: Tour) -> None:
     if not t.ids:
         await furnish(t)
     parts = ((SERVERS, server), (PARTS, flavors), (PARTS, keys_and_groups), (CLOUD, cloud), (PROXIES, proxies))
-    for routes, part in (*parts, (MIGRATIONS, migration), ((), short_life), (SERVERS, rebuild)):
+    actions = ((MIGRATIONS, migration), ((), short_life), (SERVERS, rebuild), (SERVERS, floating_ip))
+    for routes, part in (*parts, *actions):
         if t.due(*routes):
             await part(t)
 

@@ -161,7 +161,12 @@ SERVER_ACTIONS = {
     **dict.fromkeys(("migrate", "os-migrateLive", "shelveOffload"), ACCEPTED),
     "confirmResize": DONE,
     "rescue": ok({"adminPass": optional(str)}),
+    "os-getSerialConsole": ok({"console": {"type": "serial", "url": re.compile(r"wss?://\S+")}}),
+    "os-getConsoleOutput": ok({"output": str}),
+    **dict.fromkeys(("addFloatingIp", "removeFloatingIp"), Answer(202, last=43)),
 }
+EVACUATE = by_version({0: ok({"adminPass": optional(str)}), 14: ok(None)})
+"""Apart from the other actions, because it needs a cloud with a dead host."""
 MOVE = {
     **dict.fromkeys(("source_compute", "source_node", "dest_compute", "dest_node", "dest_host"), TEXT),
     "id": int,

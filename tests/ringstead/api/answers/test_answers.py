@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import pkgutil
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from ringstead.api.compute.actions import _ACTIONS
+from tests.ringstead.api.answers.compute_answers import EVACUATE, SERVER_ACTIONS, SERVER_PATH
 from tests.ringstead.api.answers.shapes import by_version, changes, differences, for_admins, optional, since, until
 from tests.ringstead.api.answers.tour import Tour
+from tests.ringstead.api.test_host_failure import SERVICES, failure  # noqa: F401 (a fixture)
 
 _NAMES = [each.name for each in pkgutil.iter_modules([str(Path(__file__).parent)]) if not each.name.startswith("test")]
 _MODULES = [import_module(f"{__package__}.{name}") for name in _NAMES]
 REFERENCES = {each.REFERENCE.api.name: each.REFERENCE for each in _MODULES if hasattr(each, "REFERENCE")}
 RUNS = [(name, minor) for name, each in REFERENCES.items() for minor in (["all"] if each.one_cloud else each.minors)]
+EVACUATION = replace(REFERENCES["compute"], answers={f"POST {SERVER_PATH}/action evacuate": EVACUATE})
 SHAPE = {
     "id": int,
     "tags": since(26, [str]),
@@ -45,6 +50,25 @@ async def test_answers_are_those_of_the_reference(name, minor, tmp_path):
             missed = [route for route in reference.answers.keys() - tour.called if tour.has(route) and tour.due(route)]
             problems += [f"at {each}, {line}" for line in (*tour.problems, *(f"{r}: not called" for r in missed))]
     assert not problems, "\n".join(dict.fromkeys(problems))
+
+
+def test_the_table_has_every_action_of_a_server():
+    """They share one route, so the check of routes would miss a new one."""
+    assert {*SERVER_ACTIONS, "evacuate"} == _ACTIONS.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("minor", EVACUATION.minors)
+async def test_an_evacuation_answers_as_in_the_reference(minor, failure):  # noqa: F811 (the fixture)
+    """Its body ends with microversion 2.14."""
+    api, (route,) = failure.api, EVACUATION.answers
+    root = await api.user(name="root", admin=True)
+    await failure.silence()
+    failure.site.off.add("h1")
+    await root.put(f"{SERVICES}/h1", json={"forced_down": True}, headers={"OpenStack-API-Version": "compute 2.53"})
+    tour = Tour(EVACUATION, api, root, root, minor, {"server": (await api.cloud.server("web")).record.id})
+    await tour.call(route, {"evacuate": {"onSharedStorage": True} if minor < 14 else {}}, admin=True)
+    assert not tour.problems
 
 
 def test_each_kind_of_difference_is_found():
