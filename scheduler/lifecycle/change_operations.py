@@ -111,8 +111,8 @@ def shelve_server(desk: TransactionContext, name: str, project: str) -> Work:
 
 def offload_server(desk: TransactionContext, name: str, project: str) -> Work:
     """Give back what a shelved server holds of its host."""
-    server = idle_server(desk, name, project, [ServerState.STOPPED])
-    if not server.shelved or server.is_offloaded:
+    server = idle_server(desk, name, project)
+    if server.state is not ServerState.STOPPED or not server.shelved or server.is_offloaded:
         problem = "is offloaded already" if server.is_offloaded else "is not shelved; shelve it first"
         raise WrongStateForThis(f"server {server.name} {problem}")
     return _submit(desk, "power", server, PowerData(action=PowerAction.CUT, shelve=True, offload=True))

@@ -28,6 +28,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
+from scheduler.lifecycle.task_data import UNSHELVE, ResizeData
 from scheduler.records.types import TaskRecord, TaskState
 
 
@@ -504,3 +505,8 @@ def _close(task: TaskRecord, state: TaskState, now_s: float) -> TaskRecord:
         progress=task.progress if failed else 1.0,
         error=task.data.reason if failed else "",
     )
+
+
+def verb_of(task: TaskRecord) -> str:
+    """What the task does, for people. Unshelving runs as a resize, which earlier releases know."""
+    return UNSHELVE if task.kind == "resize" and ResizeData.of(task.data).unshelves else MACHINES[task.kind].verb

@@ -31,7 +31,7 @@ from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_minimums, firmware_named, inherited_metadata
 from scheduler.lifecycle.labels import Labels, check_description, labelled
-from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.machine import MACHINES, verb_of
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.server_notes import ServerNotes
@@ -140,9 +140,9 @@ class TransactionContext:
         """Busy while a task is at work on it."""
         task = tasks.open_task(self.connection, subject)
         if task is not None and holds.is_held(task):
-            raise Busy(f"{noun} {name} is busy: task {task.id}, {MACHINES[task.kind].verb}, is {task.error}")
+            raise Busy(f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is {task.error}")
         if task is not None:
-            raise Busy(f"{noun} {name} is busy: task {task.id}, {MACHINES[task.kind].verb}, is at stage {task.stage}")
+            raise Busy(f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is at stage {task.stage}")
 
 
 Desk = TransactionContext

@@ -34,6 +34,19 @@ _NO_SUCH_PROJECT: Final = "(no project has this name)"
 async def issue_token(call: Call) -> Response:
     auth, logins = await call.body("auth"), call.backend.logins
     proof, (project, trust_id) = auth.part("identity"), await _scope(call, auth)
+    try:
+        login = await _log_in(call, proof, project)
+    except NoAccess:
+        if project != _NO_SUCH_PROJECT:
+            raise
+        raise NoAccess("no project has this name; if it was renamed, give its new name or its ID") from None
+    if trust_id:
+        login = await logins.for_trust(login, trust_id)
+    return json_response(await _shown(call, login), 201, {"X-Subject-Token": logins.text(login)})
+
+
+async def _log_in(call: Call, proof: Fields, project: str | None) -> Login:
+    logins = call.backend.logins
     match proof.texts("methods"):
         case ("password",):
             user = proof.part("password").part("user")
@@ -57,9 +70,7 @@ async def issue_token(call: Call) -> Response:
                 raise ApiError(401, f"this application credential is for project {login.token.project}")
         case _:
             raise ApiError(401, "auth.identity.methods must be one of password, token and application_credential")
-    if trust_id:
-        login = await logins.for_trust(login, trust_id)
-    return json_response(await _shown(call, login), 201, {"X-Subject-Token": logins.text(login)})
+    return login
 
 
 @routes.get("/auth/tokens", Rule.USER)

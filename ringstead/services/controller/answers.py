@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.holds import is_held
-from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.machine import verb_of
 from scheduler.lifecycle.task_data import MovesProgress
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.stamps import without_stamps
@@ -67,7 +67,7 @@ def task(record: TaskRecord) -> Answer:
     return {
         "id": record.id,
         "kind": record.kind,
-        "verb": MACHINES[record.kind].verb,
+        "verb": verb_of(record),
         "subject": record.subject,
         "stage": record.stage,
         "state": record.state.value,

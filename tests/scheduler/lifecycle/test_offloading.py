@@ -6,9 +6,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from ringstead.services.controller import answers
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.change_operations import unshelve_server
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.observed.repair import compare, repair
+from scheduler.lifecycle.operations import Busy
 from scheduler.placement.claim import Quota
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
@@ -160,3 +163,17 @@ async def test_an_offloading_that_was_never_recorded_is_undone(cloud: SpanningCl
     (difference,) = await compare(tools, pause_s=0)
     await (cloud.do(UnshelveServer(*WEB)) if by_start else repair(tools, [difference]))
     assert (held(cloud), await cloud.differences()) == (("h1", 2), [])
+
+
+async def test_messages_speak_of_shelving(cloud: SpanningCloud) -> None:
+    """An unshelve is not called a resize, and whoever offloads a running server is not told to stop it."""
+
+    def twice(desk) -> None:
+        assert answers.task(unshelve_server(desk, *WEB, "")[1])["verb"] == "unshelve"
+        unshelve_server(desk, *WEB, "")
+
+    with pytest.raises(Busy, match=", unshelve, "):
+        cloud.world.ask(twice)
+    await fill(cloud, "h2")
+    with pytest.raises(ServiceError, match="shelve it first"):
+        await cloud.ask(OffloadServer("on-h2", "demo"))

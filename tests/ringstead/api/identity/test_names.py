@@ -87,3 +87,11 @@ async def test_a_refused_change_renames_nothing(root: Caller) -> None:
         before = await root(f"GET {path}")
         assert await root.status(f"PATCH {path}", **{"name": "other"} | wrong) == status
         assert await root(f"GET {path}") == before
+
+
+async def test_a_login_with_a_projects_old_name_says_so(root: Caller) -> None:
+    """Only to somebody who knows the password."""
+    await root("PATCH projects/demo", name="shop")
+    for password in (PASSWORD, "wrong"):
+        answer = await root.try_login(project("demo"), "password", {"user": {"name": "alice", "password": password}})
+        assert (answer.status_code, "renamed" in answer.text) == (401, password == PASSWORD)
