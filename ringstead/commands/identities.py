@@ -6,13 +6,15 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from ringstead.errors import UsageError
+from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from proxy.identity.identity import Identity
 
 T = TypeVar("T")
 ROLES = ("guest", "reader", "member", "service", "ResellerAdmin", "admin")
+LOOKUP_TIMEOUT_S = 3.0
+"""Commands for servers work without the object store, so they don't wait long for it."""
 
 
 def with_identity(data: Path, config: Path | None, work: Callable[[Identity], Awaitable[T]]) -> T:
@@ -26,6 +28,25 @@ def with_identity(data: Path, config: Path | None, work: Callable[[Identity], Aw
             return await work(identity)
 
     return run_command(run)
+
+
+def project_id(data: Path, config: Path | None, name: str) -> str:
+    """The ID of the project that was renamed to `name`. Otherwise, or if the store does not answer, `name` itself."""
+    import trio
+
+    from proxy.identity.registry import RegistryStore
+    from ringstead.commands.access import cluster_settings, open_store, run_command
+
+    async def find() -> str:
+        with trio.move_on_after(LOOKUP_TIMEOUT_S):
+            async with open_store(cluster_settings(data, config)) as store:
+                return (await RegistryStore(store).read()).project_named(name) or name
+        return name
+
+    try:
+        return run_command(find)
+    except RingsteadError:
+        return name
 
 
 async def user_id(identity: Identity, name: str, project: str | None = None) -> str:

@@ -43,6 +43,7 @@ from ringstead.commands.cloud.first_boot import first_boot_options, take_first_b
 from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
+from ringstead.commands.identities import project_id
 from ringstead.commands.options import ImportedChoice
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
@@ -150,8 +151,13 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List servers."""
     from scheduler.service.servers import ListServers
 
+    controller, name = Controller(data, config), where.get("project")
+    servers = controller.send(ListServers(**given(**where)))["servers"]
+    if name and not servers and (project := project_id(data, config, name)) != name:
+        click.echo(f"note: project {name} has the ID {project}, which other commands need", err=True)
+        servers = controller.send(ListServers(**given(**where) | {"project": project}))["servers"]
     show_list(
-        Controller(data, config).send(ListServers(**given(**where)))["servers"],
+        servers,
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",

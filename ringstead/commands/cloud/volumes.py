@@ -383,6 +383,7 @@ def flavor_list(data: Path, config: Path | None, as_json: bool) -> None:
             "TRAITS": lambda each: " ".join(
                 [*each["required_traits"], *(f"!{trait}" for trait in each["forbidden_traits"])]
             ),
+            "ACCESS": lambda each: "private" if each.get("private") else "public",
         },
         right=["VCPUS", "MEMORY", "DISK"],
         as_json=as_json,

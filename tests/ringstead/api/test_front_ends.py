@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from contextlib import nullcontext
 from dataclasses import asdict
 
 import pytest
@@ -11,7 +12,9 @@ import trio
 from click.testing import CliRunner
 from structlog.testing import capture_logs
 
+from proxy.identity.projects import Projects
 from ringstead.cli import cli
+from ringstead.commands import access
 from ringstead.commands.cloud.client import Controller
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
@@ -19,6 +22,7 @@ from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
+from scheduler.service.images import CreateFlavor
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_ec2 import ec2_of
@@ -113,3 +117,22 @@ async def test_a_template_is_offered_by_command_and_chosen_in_the_console(api):
     shown = {"name": name, "visibility": "private", "projects": ["demo"], "pools": ["p1", "p2"]}
     assert shown in json.loads(await ringstead("template list --json"))
     assert name not in await ringstead("template list --project other")
+
+
+async def test_the_list_of_flavors_marks_private_ones(api):
+    """The operator sees all flavors, and must know which ones members don't."""
+    await api.cloud.ask(CreateFlavor("own", 256, 1, 0, private=True))
+    assert [line.split()[0] for line in (await ringstead("flavor list")).splitlines() if "private" in line] == ["own"]
+
+
+async def test_servers_are_listed_by_their_projects_new_name(api, monkeypatch, tmp_path):
+    """Without the object store, which has the names, the list is empty and the command still succeeds."""
+    await api.user(name="owner")
+    await api.cloud.create("web")
+    await Projects(api.backend.identity).rename("demo", "shop")
+    assert await ringstead(f"server list --project shop --json --data {tmp_path}") == "[]\n"
+    monkeypatch.setattr(access, "cluster_settings", lambda *_: None)
+    monkeypatch.setattr(access, "open_store", lambda _: nullcontext(api.backend.store))
+    monkeypatch.setattr(access, "run_command", trio.from_thread.run)
+    assert "web" in await ringstead("server list --project shop")
+    assert await ringstead("server list --project other --json") == "[]\n"
