@@ -15,10 +15,10 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.document import READ_ONLY, WRITABLE, document_of, patched
+from ringstead.api.image.images import image_of
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import ImageRecord
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.images import DeleteImage, ListImages, ShowImage
+from scheduler.service.images import DeleteImage, ListImages
 from scheduler.service.project_images import ImageSettings, UpdateImage
 
 _STATUS: Final = {"active": ("ACTIVE", 100), "queued": ("SAVING", 25), "saving": ("SAVING", 50), "killed": ("ERROR", 0)}
@@ -52,19 +52,6 @@ def _view(call: Call, image: ImageRecord) -> Json:
         "links": [*links(call, f"images/{image.id}"), glance],
         **({"server": {"id": server, "links": links(call, f"servers/{server}")}} if server else {}),
     }
-
-
-async def _find(call: Call) -> ImageRecord:
-    """By its ID only: clients try a name here first, and expect 404."""
-    wanted = call.path("image")
-    try:
-        image = (await call.ask(ShowImage(wanted, searched_project(call)))).record
-        if image.id == wanted:
-            return image
-    except ServiceError as error:
-        if error.kind not in (ErrorKind.NOT_FOUND, ErrorKind.INVALID):
-            raise
-    raise ApiError(404, f"there is no image with the ID {wanted!r}")
 
 
 def _test(query: Fields, name: str) -> Callable[[Json], bool]:
@@ -102,16 +89,16 @@ async def _list(call: Call) -> Json:
 
 @routes.get("/images/{image}", Rule.READER)
 async def _show(call: Call) -> Json:
-    return {"image": _view(call, await _find(call))}
+    return {"image": _view(call, await image_of(call))}
 
 
 @routes.delete("/images/{image}", Rule.MEMBER, 204)
 async def _delete(call: Call) -> None:
-    await call.ask(DeleteImage((await _find(call)).id, searched_project(call)))
+    await call.ask(DeleteImage((await image_of(call)).id, searched_project(call)))
 
 
 async def _metadata(call: Call) -> Mapping[str, str]:
-    return (await _find(call)).properties
+    return (await image_of(call)).properties
 
 
 async def _change_metadata(call: Call, labels: Labels) -> Mapping[str, str]:
@@ -127,7 +114,7 @@ async def _change_metadata(call: Call, labels: Labels) -> Mapping[str, str]:
         removed = [key for key in before.properties if labels.clear_metadata or key in labels.remove_keys]
         return patched(before, [*(step("remove", key) for key in removed), *(step("add", k) for k in labels.metadata)])
 
-    return (await call.ask(UpdateImage((await _find(call)).id, searched_project(call), edit))).properties
+    return (await call.ask(UpdateImage((await image_of(call)).id, searched_project(call), edit))).properties
 
 
 add_metadata_routes(metadata_routes, "/images/{image}", _metadata, _change_metadata, 204)
