@@ -39,11 +39,12 @@ def project_id(data: Path, config: Path | None, name: str) -> str:
 
     async def find() -> str:
         with trio.move_on_after(LOOKUP_TIMEOUT_S):
-            async with open_store(cluster_settings(data, config)) as store:
+            async with open_store(settings) as store:
                 return (await RegistryStore(store).read()).project_named(name) or name
         return name
 
     try:
+        settings = cluster_settings(data, config)
         return run_command(find)
     except RingsteadError:
         return name
