@@ -29,9 +29,9 @@ from scheduler.first_boot.devices import tag_devices
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.image_catalog import check_minimums, firmware_named
+from scheduler.lifecycle.image_catalog import check_minimums, firmware_named, inherited_metadata
 from scheduler.lifecycle.labels import Labels, check_description, labelled
-from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.machine import MACHINES, verb_of
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.server_notes import ServerNotes
@@ -48,6 +48,7 @@ from scheduler.lifecycle.task_data import (
     RevertData,
     ServerSize,
     SnapshotData,
+    Uses,
     VolumeAdoptData,
     power_action,
 )
@@ -56,6 +57,7 @@ from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX, LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.records import store, tables
+from scheduler.records.backups import BackupRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.templates import data_images
 from scheduler.records.types import (
@@ -138,9 +140,9 @@ class TransactionContext:
         """Busy while a task is at work on it."""
         task = tasks.open_task(self.connection, subject)
         if task is not None and holds.is_held(task):
-            raise Busy(f"{noun} {name} is busy: task {task.id}, {MACHINES[task.kind].verb}, is {task.error}")
+            raise Busy(f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is {task.error}")
         if task is not None:
-            raise Busy(f"{noun} {name} is busy: task {task.id}, {MACHINES[task.kind].verb}, is at stage {task.stage}")
+            raise Busy(f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is at stage {task.stage}")
 
 
 Desk = TransactionContext
@@ -406,7 +408,7 @@ def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, Blo
 def _new_volume(desk: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
     connection, volume_id = desk.connection, desk.new_id()
     image = ready_image(connection, device.image, project) if device.image else None
-    snapshot = volume_snapshot(connection, device.snapshot, project)[0] if device.snapshot else None
+    snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
     if image and image.is_iso:
         raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
     needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0
@@ -424,6 +426,7 @@ def _new_volume(desk: TransactionContext, name: str, project: str, device: Block
         type_id=kind.id if kind else "",
         image_id=image.id if image else "",
         source_snapshot_id=snapshot.id if snapshot else "",
+        image_metadata=inherited_metadata(connection, parent) if parent else {},
         bootable=device.boot or image is not None,
         creator=desk.user,
     )
@@ -555,6 +558,20 @@ def submit_unshelve(desk: TransactionContext, server: ServerRecord, zone: str) -
     """Have an offloaded server placed and started. See `scheduler.lifecycle.offloading`."""
     data = ResizeData(start=True, wanted=ServerSize(flavor=server.flavor), action=UNSHELVE, to_zone=zone)
     return desk.submit("resize", server.id, server.project, **data)
+
+
+def check_no_backup_waits(connection: Connection, source: ServerRecord | VolumeRecord) -> None:
+    """InUse until the backups of it that somebody asked for have their snapshots.
+
+    A backup waits for its source's other tasks, so it would save what an overwrite leaves. A scheduled backup was
+    promised no particular content, and delays nothing.
+    """
+    for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN, stage="snapshot"):
+        backup = store.find(connection, BackupRecord, Uses.of(task.data).backup)
+        if backup is not None and backup.source_id == source.id and not backup.schedule_id:
+            raise InUse(
+                f"backup {backup.name} has not taken its snapshots of {source.name} yet; wait until task {task.id} has"
+            )
 
 
 def check_not_offloaded(server: ServerRecord) -> None:
@@ -732,6 +749,7 @@ def revert_server(desk: TransactionContext, name: str, project: str, snapshot: s
     """Bring its disks back to the snapshot; it runs again afterwards if it runs now."""
     server = idle_server(desk, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     check_not_offloaded(server)
+    check_no_backup_waits(desk.connection, server)
     found = snapshot_of(desk, server.id, snapshot)
     if found.pool_id != server.pool_id:
         raise RequestError(f"snapshot {found.name} was left behind in another pool when the server moved")

@@ -17,7 +17,7 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import displayed, names_for
-from scheduler.lifecycle.image_catalog import check_minimums
+from scheduler.lifecycle.image_catalog import check_minimums, firmware_properties, inherited_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.operations import (
     InUse,
@@ -138,7 +138,7 @@ def create_volume(
                 f"image {source.name} holds a disk of {source.disk_bytes} bytes; {size_bytes} are too few"
             )
     size_bytes = check_disk_bytes(size_bytes or (saved.size_bytes if saved else 0))
-    origin = parent or saved
+    origin = replace(parent, image_metadata=inherited_metadata(desk.connection, parent)) if parent else saved
     host = references.owned(desk.connection, ServerRecord, near, project).host_id if near else ""
     volume = VolumeRecord(
         id_ or desk.new_id(),
@@ -189,8 +189,7 @@ def image_metadata_of(image: ImageRecord | None) -> dict[str, str]:
     file = image.as_uploaded
     return {
         **image.properties,
-        **({"hw_firmware_type": "uefi"} if image.firmware in (Firmware.UEFI, Firmware.SECURE_BOOT) else {}),
-        **({"os_secure_boot": "required"} if image.firmware is Firmware.SECURE_BOOT else {}),
+        **firmware_properties(image.firmware),
         "image_id": image.id,
         "image_name": displayed(image),
         "checksum": file.checksum,
@@ -354,6 +353,14 @@ def snapshot_volume(
         raise store.NameTaken(f"volume {volume.name} has a snapshot {snapshot!r} already")
     data = NewSnapshotData(snapshot=record.id, name=snapshot, fields=fields)
     return volume, desk.submit("volume-snapshot", volume.id, volume.project, **data)
+
+
+def newest_snapshot(desk: TransactionContext, volume: VolumeRecord) -> SnapshotRecord | None:
+    """The one taken last, by the order of tasks: clocks can go back. Dates order only those whose tasks are forgotten."""
+    history = store.all_of(desk.connection, TaskRecord, subject=volume.id)
+    task_ids = {Uses.of(task.data).snapshot: task.id for task in history if task.kind == "volume-snapshot"}
+    snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
+    return max(snapshots, key=lambda each: (task_ids.get(each.id, 0), each.created_s), default=None)
 
 
 def delete_snapshot(

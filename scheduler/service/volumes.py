@@ -15,7 +15,7 @@ from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations, tasks, volume_operations
 from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwritable, restorable
-from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS
+from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS, image_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
 from scheduler.lifecycle.task_data import VolumeRevertData
@@ -229,11 +229,6 @@ class SetVolume(InProject[VolumeDetails]):
         return await context.request(work)
 
 
-def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
-    """Volumes of earlier releases, and those that a server's build has made, know only their image's id."""
-    return volume.image_metadata or ({"image_id": volume.image_id} if volume.image_id else {})
-
-
 def _changed_image_metadata(volume: VolumeRecord, change: Labels) -> dict[str, str]:
     before = image_metadata(volume)
     after = changed_metadata(before, change)
@@ -417,8 +412,7 @@ class RevertVolume(InProject[VolumeWork]):
         """Check the request and store its task."""
         volume = volume_operations.idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE)
         check_overwritable(desk.connection, volume)
-        snapshots = store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)
-        newest = max(snapshots, key=lambda each: each.created_s, default=None)
+        newest = volume_operations.newest_snapshot(desk, volume)
         if newest is None or newest.id != self.snapshot:
             raise RequestError(f"{self.snapshot[:60]!r} is not the newest snapshot of volume {volume.name}")
         data = VolumeRevertData(snapshot=newest.id, scratch=desk.new_id(), pool=volume.pool_id)

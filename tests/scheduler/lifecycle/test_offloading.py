@@ -6,9 +6,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from ringstead.services.controller import answers
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.change_operations import unshelve_server
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.observed.repair import compare, repair
+from scheduler.lifecycle.operations import Busy
 from scheduler.placement.claim import Quota
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
@@ -101,6 +104,15 @@ async def test_without_room_or_quota_it_stays_offloaded(cloud: SpanningCloud) ->
     assert held(cloud) == ("h3", 2)
 
 
+@pytest.mark.parametrize("quota", [Quota(vcpus=1), Quota(memory_mib=2000)], ids=["vcpus", "memory"])
+async def test_without_quota_it_does_not_move_to_another_zone(cloud: SpanningCloud, quota: Quota) -> None:
+    """The request is refused before any disk is copied."""
+    cloud.world.claims.set_quota("demo", quota)
+    with pytest.raises(ServiceError) as refused:
+        await cloud.ask(UnshelveServer(*WEB, "z2"))
+    assert (refused.value.kind, held(cloud)) == (ErrorKind.QUOTA, ("h1", 0))
+
+
 async def test_a_drain_moves_it_to_a_full_host(cloud: SpanningCloud) -> None:
     """It needs no room there, and is still offloaded."""
     await fill(cloud, "h2")
@@ -151,3 +163,17 @@ async def test_an_offloading_that_was_never_recorded_is_undone(cloud: SpanningCl
     (difference,) = await compare(tools, pause_s=0)
     await (cloud.do(UnshelveServer(*WEB)) if by_start else repair(tools, [difference]))
     assert (held(cloud), await cloud.differences()) == (("h1", 2), [])
+
+
+async def test_messages_speak_of_shelving(cloud: SpanningCloud) -> None:
+    """An unshelve is not called a resize, and whoever offloads a running server is not told to stop it."""
+
+    def twice(desk) -> None:
+        assert answers.task(unshelve_server(desk, *WEB, "")[1])["verb"] == "unshelve"
+        unshelve_server(desk, *WEB, "")
+
+    with pytest.raises(Busy, match=", unshelve, "):
+        cloud.world.ask(twice)
+    await fill(cloud, "h2")
+    with pytest.raises(ServiceError, match="shelve it first"):
+        await cloud.ask(OffloadServer("on-h2", "demo"))
