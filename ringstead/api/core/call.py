@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, Final, TypeVar
 
 import orjson
@@ -27,8 +27,7 @@ Version = tuple[int, int]
 BODY_BYTES_MAX: Final = 1 << 20
 """Of a request that is read whole. User data, the largest field, has 64 KiB."""
 BODY_S_MAX: Final = 60.0
-_TO_THE_SECOND: Final = orjson.OPT_OMIT_MICROSECONDS | orjson.OPT_UTC_Z
-"""orjson writes a time several times faster than `isoformat`, and a list has thousands."""
+_TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
 
 
 @dataclass
@@ -114,9 +113,17 @@ def json_response(content: object, status: int = 200, headers: Mapping[str, str]
 
 def time_z(time_s: float) -> str:
     """2026-12-17T00:00:00Z, as servers, images and networks have it. gophercloud rejects the other form."""
-    return orjson.dumps(datetime.fromtimestamp(time_s, UTC), option=_TO_THE_SECOND)[1:-1].decode()
+    day, second = divmod(int(time_s), 86_400)
+    return f"{_date(day)}T{_TWO_DIGITS[second // 3600]}:{_TWO_DIGITS[second // 60 % 60]}:{_TWO_DIGITS[second % 60]}Z"
 
 
 def time_us(time_s: float) -> str:
     """2026-12-17T00:00:00.000000, as volumes, aggregates and services have it."""
-    return datetime.fromtimestamp(time_s, UTC).isoformat(timespec="microseconds")[:-6]
+    carry, microsecond = divmod(round(time_s % 1 * 1e6), 1_000_000)
+    return f"{time_z(time_s // 1 + carry)[:-1]}.{microsecond:06}"
+
+
+@lru_cache(4096)
+def _date(day: int) -> str:
+    """`datetime` is slow to format, and a list has thousands of times."""
+    return datetime.fromtimestamp(day * 86_400, UTC).date().isoformat()

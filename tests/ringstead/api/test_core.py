@@ -5,18 +5,20 @@ from __future__ import annotations
 import re
 import ssl
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 
 import httpx
 import pytest
 import trio
 import trustme
+from hypothesis import example, given, strategies
 from starlette.routing import Router
 
 from proxy.http.listeners import open_listeners
 from proxy.store.row_table import RowTable
 from ringstead.api.app import OPENSTACK_APIS
 from ringstead.api.core.audit import Entry
-from ringstead.api.core.call import BODY_BYTES_MAX
+from ringstead.api.core.call import BODY_BYTES_MAX, time_us, time_z
 from ringstead.api.core.errors import fault_body
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Api, Routes, Rule
@@ -157,3 +159,11 @@ def test_the_index_finds_the_routes_that_match(api):
             matching = [each.path for each in mount.routes if each.path_regex.match(path)]
             assert [each.path for each in found if each.path_regex.match(path)] == matching
             assert len(found) < 8
+
+
+@given(strategies.floats(0, 2e11))
+@example(86_399.9999999)
+def test_times_are_written_as_datetime_writes_them(time_s):
+    """In both of OpenStack's forms."""
+    assert time_us(time_s) == f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%S.%f}"
+    assert time_z(time_s) == f"{datetime.fromtimestamp(int(time_s), UTC):%Y-%m-%dT%H:%M:%SZ}"
