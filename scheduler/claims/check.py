@@ -83,7 +83,7 @@ def check_batch(batch: Batch, view: View) -> Outcome:
     _check_limits(batch.claims, outcome)
     for project, usage in outcome.projects.items():
         quota, before = view.quota(project)
-        _check_quota(project, quota, before, usage)
+        check_project_quota(project, quota, before, usage)
     return outcome
 
 
@@ -95,7 +95,7 @@ def check_growth(old: Claim, new: Claim, view: View) -> Outcome:
         if before is not None and usage.size_bytes > before.size_bytes:
             _check_sr(usage)
     quota, held = view.quota(new.project)
-    _check_quota(new.project, quota, held, outcome.projects[new.project])
+    check_project_quota(new.project, quota, held, outcome.projects[new.project])
     if old.host is not None and new.host is not None:
         after = outcome.hosts[new.host.host_id]
         # A host that is over one limit still lets a server keep, or give back, what it has of that.
@@ -305,7 +305,8 @@ def _check_sr(after: SrUsage) -> None:
         raise Conflict(f"SR {limit.sr_id} lacks {over} MiB of space", kind=reasons.SR_SPACE, resource=limit.sr_id)
 
 
-def _check_quota(project: str, quota: Quota, before: ProjectUsage, after: ProjectUsage) -> None:
+def check_project_quota(project: str, quota: Quota, before: ProjectUsage, after: ProjectUsage) -> None:
+    """QuotaExceeded if the project's usage grows beyond a limit."""
     for resource, word in _QUOTA_WORDS.items():
         limit, used, wanted = getattr(quota, resource), getattr(before, resource), getattr(after, resource)
         if limit is not None and wanted > limit and wanted > used:

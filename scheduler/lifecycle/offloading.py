@@ -15,10 +15,11 @@ Invariant: this release starts no server whose claim is empty.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
+from scheduler.claims.check import check_project_quota
 from scheduler.claims.claim import Guard
-from scheduler.errors import QuotaExceeded
 from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.tools import Job, Tools
 from scheduler.placement.claim import Size
@@ -42,10 +43,5 @@ async def check_quota(tools: Tools, server: ServerRecord) -> None:
     """Raises the QuotaExceeded that `claim_host` would raise now. It reserves nothing."""
     quota, usage = await tools.database.block(partial(tools.claims.quota, server.project))
     memory_mib = memory_claim_mib(server.memory_mib, server.vcpus)
-    for resource, unit, limit, used, asked in (
-        ("vcpus", "vCPUs", quota.vcpus, usage.vcpus, server.vcpus),
-        ("memory_mib", "MiB of memory", quota.memory_mib, usage.memory_mib, memory_mib),
-    ):
-        if limit is not None and used + asked > limit:
-            message = f"project {server.project} would have {used + asked} {unit}, its quota is {limit}; it has {used}"
-            raise QuotaExceeded(message, project=server.project, resource=resource, limit=limit, used=used, asked=asked)
+    after = replace(usage, vcpus=usage.vcpus + server.vcpus, memory_mib=usage.memory_mib + memory_mib)
+    check_project_quota(server.project, quota, usage, after)
