@@ -129,11 +129,13 @@ class TaskPool:
         while True:
             await trio.lowlevel.wait_readable(epoll.fileno())
             for fd, _ in epoll.poll(0, READY_MAX):
-                connection = connections[fd]
+                connection = connections.get(fd)
+                if connection is None:  # see `_ended`
+                    continue
                 if connection.parked:
                     connection.parked = False
                     ready.append(connection)
-                else:  # a task serves it already and reads its socket until it is parked again
+                elif connection.watched:  # a task serves it already and reads its socket until it is parked again
                     epoll.unregister(fd)
                     connection.watched = False
             while ready:
@@ -174,7 +176,7 @@ class TaskPool:
         connection.watched = True
 
     def _ended(self, connection: PooledConnection) -> None:
-        """Its socket is closed, which has removed it from epoll."""
+        """Its socket is closed. Epoll still reports its number while a child process that is starting holds a copy."""
         if self._connections.get(connection.fd) is connection:
             del self._connections[connection.fd]
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import gc
+import os
 import socket
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
+import pytest
 import trio
 import trio.testing
 from hypothesis import given
@@ -222,3 +224,33 @@ def test_any_mix_is_answered_in_each_connections_order(plan: list[list[bool]]) -
                 nursery.start_soon(client, talk, waits)
 
     trio.run(run)
+
+
+@pytest.mark.parametrize("number_reused", [False, True])
+async def test_a_closed_socket_that_a_child_process_holds_does_not_end_the_pool(number_reused: bool) -> None:
+    """Until a child has started its program it has a copy of every socket, and epoll goes on reporting them."""
+
+    async def slowly(data: bytes) -> bytes:
+        for _ in range(10):
+            await trio.lowlevel.checkpoint()
+        return data.upper()
+
+    gone, other = Talk(at_once), Talk(slowly)
+    fd = gone._ours.fileno()
+    with gone._ours.dup():
+        async with trio.open_nursery() as nursery:
+            pool = TaskPool(nursery)
+            gone.begin(pool)
+            gone.hang_up()
+            while not gone.closed:
+                await trio.lowlevel.checkpoint()
+            if number_reused:
+                with other._ours as moved:
+                    other._ours = socket.socket(fileno=os.dup2(moved.fileno(), fd))
+            await other._client.send(b"a")
+            other._client.shutdown(socket.SHUT_WR)
+            other.begin(pool)
+            assert await other._client.recv(1) == b"A"
+            nursery.cancel_scope.cancel()
+    pool.close()
+    other.hang_up()
