@@ -48,6 +48,8 @@ _METADATA_NAME: Final = re.compile(
     rb"(?<=\r\n)x-(?:remove-)?(?:account|container|object)-meta-[!#$%&'*+.^_`|~0-9a-z\x80-\xff-]*(?=:)", re.IGNORECASE
 )
 _BEYOND_ASCII: Final = re.compile(rb"[%\x80-\xff]")
+_CLOSED_BY_LAST_HEAD: Final = "Data after `Connection: close`"
+"""llhttp's error if it took the previous head, perhaps another client's, for a connection's last one and we did not."""
 
 
 class HttpError(Exception):
@@ -131,6 +133,8 @@ class HeadParser:
             self._parser = httptools.HttpRequestParser(self)
         except httptools.HttpParserError as error:
             self._parser = httptools.HttpRequestParser(self)
+            if not self._complete and str(error) == _CLOSED_BY_LAST_HEAD:
+                return self.parse(head)
             return self._second_look(head, error)
         line_end = head.find(b"\r\n")
         is_http11 = head.endswith(b" HTTP/1.1", 0, line_end)

@@ -210,3 +210,10 @@ def test_limits_are_checked_at_construction() -> None:
         HttpLimits(head_s=0)
     with pytest.raises(ValueError, match="head_bytes_max"):
         HttpLimits(head_bytes_max=1000)
+
+
+def test_a_head_does_not_close_the_parser_for_the_next_client() -> None:
+    """llhttp takes Proxy-Connection for Connection, and then expects no further request."""
+    parser = HeadParser(LIMITS)
+    parser.parse(head_of(b"GET /first HTTP/1.1", b"Host: h", b"Proxy-Connection: close"))
+    assert parser.parse(head_of(b"GET /second HTTP/1.1", b"Host: h")).target == b"/second"
