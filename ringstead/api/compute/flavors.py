@@ -138,9 +138,14 @@ async def _change_access(call: Call) -> Json:
     (action,) = body.values
     project = body.part(action).only("tenant").text("tenant")
     offered = action == "addTenantAccess"
-    if offered and not await call.backend.identity.users.has_project(project):  # a later project could get that ID
-        raise ApiError(400, f"there is no project with the ID {project!r}")
-    return _access(await call.ask(SetFlavorAccess(flavor.id, project, offered=offered)))
+    users, absent = call.backend.identity.users, ApiError(400, f"there is no project with the ID {project!r}")
+    if offered and not await users.has_project(project):  # a later project could get that ID
+        raise absent
+    changed = await call.ask(SetFlavorAccess(flavor.id, project, offered=offered))
+    if offered and not await users.has_project(project):  # its deletion may have ended before the access was stored
+        await call.ask(SetFlavorAccess(flavor.id, project, offered=False))
+        raise absent
+    return _access(changed)
 
 
 async def _change_specs(call: Call, specs: Mapping[str, str | None]) -> None:

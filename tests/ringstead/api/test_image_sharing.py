@@ -19,6 +19,7 @@ from scheduler.records.tables import IMAGES as IMAGES_TABLE
 from scheduler.service import image_members
 from scheduler.service.changes import RebuildServer, RescueServer
 from scheduler.service.errors import ServiceError
+from scheduler.service.flavors import SetFlavorAccess
 from scheduler.service.images import ShowImage
 from scheduler.service.projects import ClearProject
 from scheduler.service.servers import CreateServer
@@ -149,6 +150,17 @@ async def test_a_member_added_during_its_deletion_does_not_stay(api: ServedApi, 
         before_call(monkeypatch, Projects, "delete", 1, grant)
         assert (await delete()).status_code == 204
     assert (await root.get(members)).json()["members"] == []
+
+
+async def test_a_flavor_offered_during_a_deletion_is_withdrawn(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As with an image, a later project of that name would get it."""
+    root, flavors = await api.user("ops", "root", admin=True), "/compute/v2.1/flavors"
+    await Projects(api.backend.identity).create(Project("old"))
+    flavor = {"id": "own", "name": "ours", "ram": 320, "vcpus": 1, "disk": 0, "os-flavor-access:is_public": False}
+    (await root.post(flavors, json={"flavor": flavor})).raise_for_status()
+    before_call(monkeypatch, SetFlavorAccess, "perform", 1, partial(root.delete, "/identity/v3/projects/old"))
+    assert (await root.post(f"{flavors}/own/action", json={"addTenantAccess": {"tenant": "old"}})).status_code == 400
+    assert (await root.get(f"{flavors}/own/os-flavor-access")).json()["flavor_access"] == []
 
 
 async def test_a_community_image_is_found_only_by_those_who_look(api: ServedApi) -> None:
