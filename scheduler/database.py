@@ -71,6 +71,12 @@ def with_snapshots(engine: Engine) -> Engine:
     return engine.execution_options(isolation_level="REPEATABLE READ")
 
 
+def begin_snapshot(connection: Connection) -> None:
+    """The same for one transaction, which has not run a statement yet."""
+    if connection.dialect.name == "postgresql":
+        connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+
+
 def sqlite_write_counts(connection: Connection) -> tuple[int, ...]:
     """Changes whenever this connection or any other has written. Comparable only within one connection."""
     return tuple(connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one())

@@ -11,14 +11,14 @@ Rejected: a cache that writers invalidate. Other controllers write too. Here not
 from __future__ import annotations
 
 import operator
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 import orjson
 from sqlalchemy import Connection
 
-from scheduler.database import Database
+from scheduler.database import Database, begin_snapshot
 from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.summary_rows import Row, SummaryRows, read_summary_rows
@@ -27,6 +27,9 @@ from scheduler.records import store
 from scheduler.records.server_cache import SINGLE_READS_MAX as SINGLE_READS_MAX
 from scheduler.records.server_cache import CachedServer, ServerCache
 from scheduler.records.types import ServerRecord
+
+PROJECTS_MAX: Final = 1024
+"""Whose last list is kept. Nothing else forgets a deleted project."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +100,11 @@ class _Seen:
             {host.uuid: pool.traits.on(host.hypervisor) for pool in pools for host in pool.hosts},
         )
 
+    def only(self, server_ids: Iterable[str]) -> _Seen:
+        """Each project's last list is kept, and must not hold the addresses of the whole cloud."""
+        reported = self.addresses
+        return _Seen({key: reported[key] for key in server_ids if key in reported}, self.hosts) if reported else self
+
 
 class _Listed(NamedTuple):
     """Summaries by server id, and all that they were made from."""
@@ -110,7 +118,7 @@ class _Listed(NamedTuple):
         changed = rows.changed_since(self.rows)
         if changed is None or list(seen.hosts.items()) != list(self.seen.hosts.items()):
             return {}
-        if seen is not self.seen:
+        if seen.addresses != self.seen.addresses:
             new, old = seen.addresses, self.seen.addresses
             changed |= {key for key in {*new, *old} if new.get(key) != old.get(key)}
         return {key: each for key, each in self.summaries.items() if key not in changed} if changed else self.summaries
@@ -135,8 +143,10 @@ class Summaries:
             if (seen.addresses, seen.hosts) != (self._seen.addresses, self._seen.hosts):
                 self._seen = seen
         if server_id:
-            return await database.look_up(lambda connection: _one(connection, self._seen, project, server_id))
-        return await database.read_cached(self._list, self._seen, project)
+            return await database.look_up(
+                lambda connection: self._at_one_moment(connection, self._seen, project, server_id)
+            )
+        return await database.read_cached(self._at_one_moment, self._seen, project, "")
 
     def read(
         self, connection: Connection, pools: Sequence[PoolInventory], project: str, server_id: str
@@ -146,6 +156,11 @@ class Summaries:
         found = _one(connection, seen, project, server_id) if server_id else self._list(connection, seen, project)
         return list(found.servers)
 
+    def _at_one_moment(self, connection: Connection, seen: _Seen, project: str, server_id: str) -> Listing:
+        """A record from before a task's failure, with the tasks from after it, would look like a success."""
+        begin_snapshot(connection)
+        return _one(connection, seen, project, server_id) if server_id else self._list(connection, seen, project)
+
     def _list(self, connection: Connection, seen: _Seen, project: str) -> Listing:
         servers = sorted(self._servers.read(connection, project), key=operator.attrgetter("version"), reverse=True)
         if not servers:
@@ -153,6 +168,7 @@ class Summaries:
             return _EMPTY
         last, where = self._last.get(project), {"project": project} if project else {}
         rows = read_summary_rows(connection, [each.record for each in servers], where, last.rows if last else None)
+        seen = seen.only(each.record.id for each in servers)
         valid, found, routers = last.still_valid(rows, seen) if last else {}, {}, rows.by_server[-1]
         for server in servers:
             record = server.record
@@ -164,6 +180,8 @@ class Summaries:
                 found[record.id] = server, _with_record(known[1], record)
             elif record.id not in routers:
                 found[record.id] = server, _summary(record, rows, seen)
+        if last is None and len(self._last) >= PROJECTS_MAX:
+            self._last.clear()
         self._last[project] = _Listed(found, rows, seen)
         summaries = tuple([summary for _, summary in found.values()])
         return Listing(summaries, frozenset([project] if project else [each.record.project for each in summaries]))

@@ -155,12 +155,11 @@ def _own_query(*filters: str) -> Select[Any]:
     volumes = select(VOLUMES.c.server_id, VOLUMES.c.device, VOLUMES.c.id, VOLUMES.c.delete_with_server)
     tasks = select(TASKS.c.subject, TASKS.c.id, TASKS.c.kind, TASK_ACTION, TASKS.c.progress)
     boots = select(SERVERS.c.id, FIRST_BOOTS.c.key_pairs, FIRST_BOOTS.c.hostname)
-    routers = select(_ROUTERS.c.id)
     tables = (
         filtered(cards),
         filtered(volumes),
         filtered(tasks.where(TASKS.c.state == TaskState.OPEN.value)),
         filtered(boots.join_from(FIRST_BOOTS, SERVERS, FIRST_BOOTS.c.id == SERVERS.c.id)),
-        routers.where(_ROUTERS.c.id == bindparam("id")) if "id" in filters else routers,
+        filtered(select(_ROUTERS.c.id)),
     )
     return select(*map(as_text, tables))

@@ -3,7 +3,7 @@
 Problem: lists and the watcher read all servers every few seconds, and little has changed.
 
 Idea: every UPDATE raises a server's revision. Each read asks the database for all revisions, and for the rows of those that
-differ. The times are compared too, because revisions repeat after a restore or with a reused id. A row comes as two texts:
+differ. The times are compared too, because revisions repeat when an id is used again. A row comes as two texts:
 its status, which changes in daily use, and its configuration. The second is decoded only if it differs.
 
 Rejected: a cache that writers invalidate. Other controllers write too.
@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import orjson
-from sqlalchemy import Connection, bindparam, select
+from sqlalchemy import Connection, FunctionElement, bindparam, select
+from sqlalchemy.ext.compiler import compiles
 
 from scheduler.records.decoding import stored_row_reader
 from scheduler.records.tables import SERVERS
@@ -29,7 +30,21 @@ _VERSION: Final = ("created_s", "id", "revision", "updated_s")
 _STATUS: Final = ("state", "fault", "description", "metadata", "tags", "locked_by", "locked_reason")
 _CONFIGURATION: Final = tuple(each.name for each in SERVERS.c if each.name not in (*_VERSION, *_STATUS))
 
-_VERSIONS: Final = select(*SERVERS.c[_VERSION])
+
+class _Writer(FunctionElement[Any]):
+    """The transaction that wrote a row. PostgreSQL can fail over to an older copy while a controller runs, and revisions
+    then repeat. SQLite's file is replaced only before a controller starts."""
+
+    name = "writer"
+    inherit_cache = True
+
+
+@compiles(_Writer)
+def _writer(_element: _Writer, compiler: Any, **_options: Any) -> str:
+    return "NULL" if compiler.dialect.name == "sqlite" else "xmin::text"
+
+
+_VERSIONS: Final = select(*SERVERS.c[_VERSION], _Writer())
 _ROWS: Final = _VERSIONS.add_columns(JsonArray(*SERVERS.c[_STATUS]), JsonArray(*SERVERS.c[_CONFIGURATION]))
 _IN_PROJECT: Final = tuple(query.where(SERVERS.c.project == bindparam("project")) for query in (_VERSIONS, _ROWS))
 _BY_ID: Final = Lookup(_ROWS, SERVERS.c.id)
@@ -78,11 +93,11 @@ class ServerCache:
 
 
 def _decoded(row: tuple[Any, ...], known: CachedServer | None) -> CachedServer:
-    version, status, configuration = row[:4], row[4], row[5]
+    version, status, configuration = row[:5], row[5], row[6]
     if known is None or known.configuration != configuration or known.version[0] != version[0]:
         return CachedServer(
-            _new_record([*version, *orjson.loads(status), *orjson.loads(configuration)]), version, configuration
+            _new_record([*row[:4], *orjson.loads(status), *orjson.loads(configuration)]), version, configuration
         )
     if known.version == version:
         return known
-    return CachedServer(_with_status([*version, *orjson.loads(status)], known.record), version, known.configuration)
+    return CachedServer(_with_status([*row[:4], *orjson.loads(status)], known.record), version, known.configuration)

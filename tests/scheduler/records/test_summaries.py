@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from sqlalchemy import Engine, event
 
 from scheduler.database import Database
@@ -9,7 +10,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.summaries import SINGLE_READS_MAX, Summaries
 from scheduler.records import store
-from scheduler.records.types import ServerRecord, ServerState
+from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
 
 
 def test_only_what_changed_is_summarized_again(engine: Engine) -> None:
@@ -54,3 +55,41 @@ async def test_the_statements_of_a_list_do_not_grow_with_its_servers(engine: Eng
         assert await listed("demo") == (batch * (SINGLE_READS_MAX + 1), 7)
         assert (await listed("demo"))[1] == (0 if engine.dialect.name == "sqlite" else 6)
         assert await listed("other") == (0, 1)
+
+
+ON_POSTGRESQL = pytest.mark.parametrize(
+    "engine", [pytest.param("postgresql", marks=pytest.mark.cluster)], indirect=True
+)
+SERVER = ServerRecord("a", "a", "demo", ServerState.ACTIVE, 256, 1, 1, "disk", "s", 1.0)
+
+
+@ON_POSTGRESQL
+@pytest.mark.parametrize("server_id", ["", "a"])
+async def test_a_task_that_fails_during_a_read_does_not_look_like_a_success(engine, server_id):
+    """The record and the tasks are of one moment."""
+    with engine.begin() as connection:
+        store.add(connection, SERVER)
+        task = tasks.submit(connection, "rebuild", "a", "demo", {}, 2.0)
+
+    @event.listens_for(engine, "before_cursor_execute")
+    def fail(_connection, _cursor, text, *_):
+        if "FROM tasks" in text:
+            with engine.begin() as other:
+                store.change(other, ServerRecord, "a", state=ServerState.ERROR)
+                store.change(other, TaskRecord, task.id, state=TaskState.FAILED)
+
+    for wanted in ((ServerState.ACTIVE, "rebuild"), (ServerState.ERROR, "")):
+        (found,), _ = await Summaries().current(Database(engine), [], "demo", server_id)
+        assert (found.record.state, found.work) == wanted
+
+
+@ON_POSTGRESQL
+def test_a_revision_that_repeats_is_read_again(engine):
+    """That happens after a failover to a replica that lagged."""
+    summaries = Summaries()
+    with engine.begin() as connection:
+        store.add(connection, SERVER)
+    for host in ("lost", "real"):
+        with engine.begin() as connection:
+            store.change(connection, ServerRecord, "a", host_id=host, revision=1)
+            assert summaries.read(connection, [], "demo", "")[0].record.host_id == host
