@@ -25,7 +25,7 @@ from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.task_data import RestartData, Uses
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
-from scheduler.records.tables import TASK_BACKUP, TASKS
+from scheduler.records.tables import SNAPSHOTS, TASK_BACKUP, TASK_SNAPSHOT, TASKS
 from scheduler.records.types import TaskData, TaskRecord, TaskState
 
 # Every stage of every task runs these, so they are built once.
@@ -162,12 +162,16 @@ def give_back_all(connection: Connection, owner: str) -> int:
 
 
 def forget_closed(connection: Connection, before_s: float) -> int:
-    """Remove tasks that ended before that time. How many. Those that made backups tell their order, and stay with them."""
+    """Remove tasks that ended before that time. How many.
+
+    Those that made backups or snapshots of volumes tell their order, and stay with them.
+    """
     from sqlalchemy import delete
 
     closed = and_(TASKS.c.state != TaskState.OPEN.value, TASKS.c.finished_s < before_s)
     orders_backup = and_(TASKS.c.kind == "backup", TASK_BACKUP.in_(select(BACKUPS.c.id)))
-    return connection.execute(delete(TASKS).where(closed, ~orders_backup)).rowcount
+    orders_snapshot = and_(TASKS.c.kind == "volume-snapshot", TASK_SNAPSHOT.in_(select(SNAPSHOTS.c.id)))
+    return connection.execute(delete(TASKS).where(closed, ~orders_backup, ~orders_snapshot)).rowcount
 
 
 def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:

@@ -260,3 +260,5 @@ TASK_ACTION = TASKS.c.data["action"].as_string()
 """The name of a `power` task's action, for queries that do not read whole tasks."""
 TASK_BACKUP = TASKS.c.data["backup"].as_string()
 """The id of the backup that a task reads or writes."""
+TASK_SNAPSHOT = TASKS.c.data["snapshot"].as_string()
+"""The id of the snapshot that a task makes or uses."""

@@ -75,9 +75,9 @@ class CreateBackup(InProject[BackupWork]):
                         return known, task
             source: Source
             if self.server:
-                source = references.owned(connection, ServerRecord, self.server, self.project)
+                source = references.owned(connection, ServerRecord, self.server, self.project, lock=True)
             else:
-                source = references.owned(connection, VolumeRecord, self.volume, self.project)
+                source = references.owned(connection, VolumeRecord, self.volume, self.project, lock=True)
             return operations.create_backup(
                 desk, source, name=self.name, lock_s=self.lock_s, full=self.full, id_=self.id
             )

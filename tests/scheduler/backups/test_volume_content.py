@@ -20,6 +20,7 @@ from scheduler.lifecycle.actions.table import ACTIONS
 from scheduler.lifecycle.machine import MACHINES, Event
 from scheduler.lifecycle.operations import BlockDevice
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.lifecycle.tasks import forget_closed
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records import store
@@ -221,11 +222,12 @@ async def test_a_restore_does_not_overtake_the_commands_backup(
 
 
 async def test_the_newest_snapshot_is_the_one_taken_last(site: Site) -> None:
-    """Also if the clock was ahead when an earlier one was taken."""
+    """Also if the clock was ahead when an earlier one was taken, and old tasks were removed since."""
     await site.volume("data")
     older, newer = await snapshot(site, "older"), await snapshot(site, "newer")
     with site.engine.begin() as connection:
         store.change(connection, SnapshotRecord, older, created_s=site.tools.now_s() + 3600)
+        assert forget_closed(connection, site.tools.now_s() + 3600)
     assert "not the newest" in await site.refused(volumes.RevertVolume("data", "demo", older))
     await site.do(volumes.RevertVolume("data", "demo", newer))
 
