@@ -116,7 +116,8 @@ class ImageCache:
 
     async def _clone_and_sign(self, picture: Owned, source: str, spec: DiskSpec, server_id: str) -> str:
         context, purpose = self._context, f"{spec.disk_id} {source}"
-        task = _begun(picture, purpose)
+        # Events may not show yet that the other attempt has signed its clone.
+        task = _begun(picture, purpose) and _begun(await context.now(), purpose)
         if not task:
             task = str(await context.call("Async.VDI.clone", source, {}))
             await context.call("task.add_to_other_config", task, CLONE_FOR, purpose)

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import pytest
 
 from scheduler.drivers.hypervisor import DiskSpec, Refused
 from scheduler.xen.driver import XenPool
 from scheduler.xen.pool.ownership import Owned
+from scheduler.xen.pool.tags import Record
+from scheduler.xen.verbs.disks import Disks
+from scheduler.xen.verbs.transfer import Transfers
 from tests.scheduler.xen.simulated import MIB, Image, Simulation, content_of, shared_sr
 
 
@@ -37,3 +42,30 @@ async def test_a_cached_image_is_not_read_again(pool: XenPool) -> None:
     with pytest.raises(Refused, match="its image has 1024"):
         await pool.create_disk(DiskSpec("v3", "v3", 512, sr, image, image_id="i1"))
     assert not image.opened
+
+
+async def test_late_events_do_not_hand_over_a_finished_clone(pool: XenPool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A second attempt at a disk still sees the first one's clone as unsigned. It must not mark that one unfinished."""
+    context, sr = pool._context, shared_sr(await pool.inventory()).uuid
+    spec = DiskSpec("v1", "v1", 4 * MIB, sr, Image(b"x" * 512), image_id="i1")
+    uuid, seen = context.uuid, []
+
+    async def look_first(class_name: str, ref: str) -> str:
+        seen.append(deepcopy(await context.now()))
+        return await uuid(class_name, ref)
+
+    async def late() -> Owned:
+        return seen[-1]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(context, "uuid", look_first)
+        await pool.create_disk(spec)
+    first, vdi = context.disk(await context.now(), "v1")
+
+    async def ended(task: str, _seconds: float) -> Record | None:
+        return seen[-1].record("task", task)
+
+    monkeypatch.setattr(context, "recent", late)
+    monkeypatch.setattr(context.tasks, "_ended", ended)
+    await Disks(context, Transfers(context)).make(spec, vdi["SR"], keep_mark=True)
+    assert context.disk(await context.now(), "v1")[0] == first
