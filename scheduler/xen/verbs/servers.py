@@ -40,6 +40,7 @@ class Servers:
         self._context = context
         self._disks = disks
         self._arrivals = arrivals
+        self._unpausing = 0
 
     async def find(self, server_id: str) -> VmFacts | None:
         """The server's VM, a whole one if there is one."""
@@ -213,12 +214,20 @@ class Servers:
                     raise TryAgain(f"pool {self._context.name}: the server came up on another host than it was sent to")
             await self._traffic.enforce_for(ref)
             await self._context.settle(
-                "VM",
-                ref,
-                lambda: self._context.call("VM.unpause", ref),  # no task: the host has just answered, and it is quick
-                lambda record: text(record, "power_state") == "Running",
+                "VM", ref, lambda: self._unpause(ref), lambda record: text(record, "power_state") == "Running"
             )
             undo.forget()
+
+    async def _unpause(self, ref: str) -> None:
+        """A plain call is cheaper than a task, but holds a session until the VM's host answers. Half of them stay free."""
+        if self._unpausing >= self._context.session.settings.sessions // 2:
+            await self._context.task("VM.unpause", ref)
+            return
+        self._unpausing += 1
+        try:
+            await self._context.call("VM.unpause", ref)
+        finally:
+            self._unpausing -= 1
 
     async def _came_up_on(self, ref: str, host_ref: str) -> bool:
         """Whether a VM that was halted is on this host. The events that ended its start usually show that."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import ANY, Mock
 
 import pytest
 import trio
@@ -307,3 +308,17 @@ async def test_a_host_that_dies_while_a_server_starts(sim: Simulation) -> None:
                     await trio.sleep(0.02)
             sim.site.kill(sim.pool(), sim.host(1))
             sim.settle()
+
+
+async def test_slow_starts_leave_a_session_for_other_calls(sim: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While one of two sessions waits for a host to unpause a VM, the next start does not take the other."""
+    async with driving(sim.xen_pool(sessions=2)) as pool, trio.open_nursery() as nursery:
+        inventory = await pool.inventory()
+        sim.fault("VM.unpause", hang=True, count=1)
+        nursery.start_soon(started, pool, inventory)
+        with trio.CancelScope() as waiting:
+            await sim.cancel_at_fault(waiting)
+        monkeypatch.setattr(pool._context, "task", task := Mock(wraps=pool._context.task))
+        await started(pool, inventory, "s2")
+        task.assert_any_call("VM.unpause", ANY)
+        nursery.cancel_scope.cancel()
