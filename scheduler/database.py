@@ -11,7 +11,7 @@ changed under them. `postgresql.py` limits how long a transaction may wait or be
 
 Asynchronous code runs its transactions through `Database`, in worker threads: one that waits for a disk or for PostgreSQL
 must not stop the timers by which leases are renewed. Cancelling waits for the transaction to end, so that it is either
-committed or not, and never forgotten half-way. Only `look_up` needs no thread with SQLite.
+committed or not, and never forgotten half-way. The exception is `look_up`, which needs no thread with SQLite.
 """
 
 from __future__ import annotations
@@ -133,13 +133,13 @@ class Database:
         return await self.block_briefly(partial(self._transact, work))
 
     async def look_up(self, read: Callable[[Connection], T]) -> T:
-        """`transact` for a function that reads a few rows and changes nothing, in memory either. It may be called twice.
+        """`transact` for a function that reads a few rows and has no side effects. It may be called twice.
 
         With SQLite it runs in the event loop and does not queue behind writers. It sees all that was committed before.
         """
         if self._reader is not None and self._serial is not None:
             await trio.lowlevel.checkpoint()
-            with suppress(DBAPIError, sqlite3.Error):  # the ordinary way can wait, and reports what lasts
+            with suppress(DBAPIError, sqlite3.Error):  # `transact` waits for locks, and raises other errors
                 return self._reader.read(read)
         return await self.transact(read)
 

@@ -29,7 +29,7 @@ from scheduler.records.server_cache import CachedServer, ServerCache
 from scheduler.records.types import ServerRecord
 
 PROJECTS_MAX: Final = 1024
-"""Whose last list is kept. Nothing else forgets a deleted project."""
+"""The last list is kept for this many projects. Without a limit, deleted projects would stay for ever."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class ServerSummary:
 
     @property
     def rendered(self) -> dict[object, Any]:
-        """Where an API keeps what it has made of this. A later summary inherits it if only the record's status has
+        """A cache for the JSON that APIs render. A later summary inherits it if only the record's status has
         changed: its state, fault, description, metadata, tags or lock."""
         found: dict[object, Any] = vars(self).setdefault("_rendered", {})
         return found
@@ -196,7 +196,7 @@ def _one(connection: Connection, seen: _Seen, project: str, server_id: str) -> L
 
 
 def _with_record(known: ServerSummary, record: ServerRecord) -> ServerSummary:
-    """As `dataclasses.replace`, but it keeps `rendered` and takes a tenth of the time."""
+    """As `dataclasses.replace`, but it keeps `rendered` and skips the slow `__init__`."""
     summary, values = object.__new__(ServerSummary), known.__dict__.copy()
     values["record"] = record
     object.__setattr__(summary, "__dict__", values)

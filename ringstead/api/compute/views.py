@@ -98,11 +98,12 @@ class _Text:
 
 def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
     """As in /servers/detail. Callers must not modify them."""
-    form, views = (dict, call.version, call.admin, call.url), []
+    admin = call.admin
+    form, views = (dict, call.version, admin, call.url), []
     for server in servers:
         record, view = server.rendered.get(form, (None, None))
         if record is not server.record:
-            view = _lasting_fields(call, server) | _changing_fields(server, call.version[1])
+            view = _lasting_fields(call, server, admin) | _changing_fields(server, call.version[1])
             _keep(server.rendered, form, (server.record, view))
         views.append(view)
     return views
@@ -113,11 +114,12 @@ def server_texts(call: Call, host_status: Mapping[str, str] | None, servers: Ite
 
     A server is two items, the halves of its object: the comma that orjson writes between them joins them.
     """
-    form, minor, halves = f"{call.version} {call.admin} {call.url}", call.version[1], list[Fragment]()
+    admin = call.admin
+    form, minor, halves = f"{call.version} {admin} {call.url}", call.version[1], list[Fragment]()
     for server in servers:
         text = server.rendered.get(form)
         if text is None:
-            _keep(server.rendered, form, text := _Text(Fragment(dumps(_lasting_fields(call, server))[:-1])))
+            _keep(server.rendered, form, text := _Text(Fragment(dumps(_lasting_fields(call, server, admin))[:-1])))
         status = None if host_status is None else host_status.get(server.host, "")
         if text.record is not server.record or text.host_status != status:
             fields = _changing_fields(server, minor)
@@ -154,7 +156,7 @@ def changed_server_view(call: Call, server: ServerSummary) -> Json:
     return basic | {"addresses": plain_addresses_view(server)}
 
 
-def _lasting_fields(call: Call, server: ServerSummary) -> Json:
+def _lasting_fields(call: Call, server: ServerSummary, admin: bool) -> Json:
     """Those that do not depend on the record's status: see `ServerSummary.rendered`."""
     record = server.record
     host_id = "" if record.is_offloaded else record.host_id
@@ -186,7 +188,7 @@ def _lasting_fields(call: Call, server: ServerSummary) -> Json:
     }
     if at_least(call, 63):
         view["trusted_image_certificates"] = None
-    if call.admin:
+    if admin:
         view |= _for_admins(call, server)
     return view
 
