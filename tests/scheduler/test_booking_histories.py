@@ -217,7 +217,7 @@ BROKEN = {
         lambda batch, view: _check_company(replace(batch, different_host_from=()), view),
         "claimed against different-host",
     ),
-    "quota": (check, "_check_quota", lambda *_: None, "claimed against quota"),
+    "quota": (check, "check_project_quota", lambda *_: None, "claimed against quota"),
     "owner": (check, "_check_owner", lambda *_: None, "claimed against state"),
     "size of a disk that moves": (check, "_check_owner", _owner_but_sizes, "claimed against state"),
     "idempotency key": (
