@@ -60,7 +60,13 @@ def definitions() -> Iterator[tuple[str, str, Any]]:
         m.name for top in PACKAGES for m in pkgutil.walk_packages(importlib.import_module(top).__path__, f"{top}.")
     ]
     for module in sorted(name for name in (*PACKAGES, *found) if "._" not in name and ".migrations." not in name):
-        for name, value in sorted(vars(importlib.import_module(module)).items()):
+        try:
+            members = vars(importlib.import_module(module))
+        except ModuleNotFoundError as error:
+            if error.name != "libvirt":  # optional; only the hosts' agent needs it
+                raise
+            continue
+        for name, value in sorted(members.items()):
             is_definition = inspect.isclass(value) or inspect.isfunction(value)
             if is_definition and not name.startswith("_") and value.__module__ == module:
                 yield module, name, value
