@@ -1,4 +1,4 @@
-"""The filters of a list of servers. A filter that is not understood is refused: scripts delete what a list returns.
+"""Filters and sort keys for lists of servers. An unknown filter is refused: scripts delete what a list returns.
 
 Nova takes regular expressions for names and addresses. Python's can run for hours, so only what clients use is understood:
 `^`, `$`, `.`, `.*` and backslashes. Every other character stands for itself.
@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from ringstead.api.compute.versions import at_least
-from ringstead.api.compute.views import states_of
+from ringstead.api.compute.views import hostname_of, states_of
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     PAGING,
@@ -38,7 +38,6 @@ _EQUAL: Final = {
 }
 SORT_KEYS: Final = _EQUAL | {
     "display_name": "name",
-    "display_description": "description",
     "created_at": "created",
     "launched_at": "created",
     "updated_at": "updated",
@@ -46,10 +45,27 @@ SORT_KEYS: Final = _EQUAL | {
     "image_ref": "image",
     "access_ip_v4": "accessIPv4",
     "access_ip_v6": "accessIPv6",
+    "terminated_at": "OS-SRV-USG:terminated_at",
 }
+_VALUES: Final[Mapping[str, Callable[[ServerSummary], object]]] = {
+    "auto_disk_config": lambda server: server.record.auto_disk_config,
+    "config_drive": lambda server: server.config_drive,
+    "display_description": lambda server: server.record.description,
+    "hostname": hostname_of,
+    "instance_type_id": lambda server: server.flavor_id,
+    "kernel_id": lambda server: "",
+    "launch_index": lambda server: server.record.launch_index,
+    "locked": lambda server: bool(server.record.locked_by),
+    "locked_by": lambda server: server.record.locked_by,
+    "progress": lambda server: int(server.progress * 100),
+    "ramdisk_id": lambda server: "",
+    "root_device_name": lambda server: server.traits.root_device,
+}
+"""Sort keys and filters whose values are missing from some answers, or have another form there."""
 _TEXTS: Final[Mapping[str, Callable[[ServerSummary], Iterable[str]]]] = {
     "name": lambda server: [displayed(server.record)],
     "description": lambda server: [server.record.description],
+    "hostname": lambda server: [hostname_of(server)],
     "access_ip_v4": lambda server: [server.record.access_ipv4],
     "access_ip_v6": lambda server: [server.record.access_ipv6],
     "ip": lambda server: [each.address for each in server.addresses if ":" not in each.address],
@@ -94,6 +110,16 @@ def matching_views(call: Call, views: list[Json]) -> list[Json]:
     return views
 
 
+def sort_keys(servers: Iterable[ServerSummary]) -> Mapping[str, str | Callable[[Json], object]]:
+    """Nova's sort keys, as `ordered` takes them for the views of these servers."""
+    by_id = {server.record.id: server for server in servers}
+
+    def of_view(value: Callable[[ServerSummary], object]) -> Callable[[Json], object]:
+        return lambda view: value(by_id[view["id"]])
+
+    return {**SORT_KEYS, **{key: of_view(value) for key, value in _VALUES.items()}}
+
+
 def _test(query: Fields, name: str) -> Test:
     text = query.text(name, chars_max=1024)
     match name:
@@ -102,14 +128,16 @@ def _test(query: Fields, name: str) -> Test:
             return lambda server: any(each == text or pattern.match(each) for each in _TEXTS[name](server))
         case "reservation_id":
             return lambda server: server.record.reservation_id == text
-        case "launch_index":
-            return lambda server: str(server.record.launch_index) == text
+        case "kernel_id" | "launch_index" | "locked_by" | "progress" | "ramdisk_id" | "root_device_name":
+            return lambda server: str(_VALUES[name](server)) == text
         case "image" | "image_ref":
             return lambda server: server.record.image_id == text
         case "flavor":
             return lambda server: server.flavor_id == text
-        case "locked":
-            return lambda server: bool(server.record.locked_by) == query.flag(name)
+        case "auto_disk_config" if text in ("AUTO", "MANUAL"):
+            return lambda server: server.record.auto_disk_config == (text == "AUTO")
+        case "auto_disk_config" | "config_drive" | "locked":
+            return lambda server: _VALUES[name](server) == query.flag(name)
         case "tags" | "tags-any" | "not-tags" | "not-tags-any":
             tags, combine = text.split(","), any if name.endswith("any") else all
             return lambda server: combine(tag in server.record.tags for tag in tags) != name.startswith("not")

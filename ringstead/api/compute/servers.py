@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from ringstead.api.compute.creation import NOTES, server_notes
-from ringstead.api.compute.filters import SORT_KEYS, matching, matching_views, needs_views
+from ringstead.api.compute.filters import matching, matching_views, needs_views, sort_keys
 from ringstead.api.compute.versions import PREFIX, at_least, offered
 from ringstead.api.compute.views import (
     brief_view,
@@ -107,7 +107,7 @@ async def _page_by_views(call: Call) -> Json:
     views = matching_views(call, server_views(call, servers))
     if call.query.text("sort_dir", "") == "asc":
         views.reverse()  # without a sort key, and for ties, the order is that of creation
-    return listing(call, "servers", ordered(call, views, "desc", SORT_KEYS))
+    return listing(call, "servers", ordered(call, views, "desc", sort_keys(servers)))
 
 
 @routes.get("/servers", Rule.READER)

@@ -240,6 +240,11 @@ def states_of(server: ServerSummary) -> tuple[str, str, str | None, int]:
     return work.status or status, vm_state, work.task_state, power_state
 
 
+def hostname_of(server: ServerSummary) -> str:
+    """The host name that its guest was given, or would be."""
+    return server.hostname or hostname_for(server.record.name)
+
+
 def _for_admins(call: Call, server: ServerSummary) -> Json:
     record, host = server.record, server.host or None
     found: Json = {
@@ -249,7 +254,7 @@ def _for_admins(call: Call, server: ServerSummary) -> Json:
     }
     if at_least(call, 3):
         found |= {
-            "OS-EXT-SRV-ATTR:hostname": server.hostname or hostname_for(record.name),
+            "OS-EXT-SRV-ATTR:hostname": hostname_of(server),
             "OS-EXT-SRV-ATTR:root_device_name": server.traits.root_device,
             "OS-EXT-SRV-ATTR:kernel_id": "",
             "OS-EXT-SRV-ATTR:ramdisk_id": "",

@@ -43,11 +43,14 @@ def _matches(value: object, wanted: set[str]) -> bool:
 
 
 def ordered(
-    call: Call, items: list[Json], direction: str = "asc", aliases: Mapping[str, str] | None = None
+    call: Call,
+    items: list[Json],
+    direction: str = "asc",
+    aliases: Mapping[str, str | Callable[[Json], object]] | None = None,
 ) -> list[Json]:
     """In the order of `sort=name:asc,…` or of `sort_key` and `sort_dir`. Ties keep the order that they came in.
 
-    `direction` is the API's default, and `aliases` names the fields of sort keys that are called otherwise.
+    `direction` is the API's default. For a sort key that is not a field's name, `aliases` has the field or a function.
     """
     query = call.request.query_params
     keys, directions = query.getlist("sort_key"), query.getlist("sort_dir")
@@ -61,15 +64,15 @@ def ordered(
         name = (aliases or {}).get(key, key)
         if way.lower() not in ("asc", "desc"):
             raise ApiError(400, f"the sort direction {way!r} is neither asc nor desc")
-        if items and not any(name in item for item in items):
+        if items and isinstance(name, str) and not any(name in item for item in items):
             raise ApiError(400, f"this list can't be sorted by {key!r}")
         items = _sorted_by(items, name, reverse=way.lower() == "desc")
     return items
 
 
-def _sorted_by(items: list[Json], name: str, *, reverse: bool) -> list[Json]:
+def _sorted_by(items: list[Json], field: str | Callable[[Json], object], *, reverse: bool) -> list[Json]:
     def rank(item: Json) -> tuple[bool, float, str]:
-        value = item.get(name)
+        value = item.get(field) if isinstance(field, str) else field(item)
         return (True, value, "") if isinstance(value, int | float) else (value is not None, 0, str(value))
 
     return sorted(items, key=rank, reverse=reverse)

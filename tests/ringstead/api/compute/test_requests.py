@@ -57,6 +57,33 @@ async def test_lists_and_microversions(demo: Demo) -> None:
     assert pair["keypair"]["public_key"] == PUBLIC_KEY
 
 
+async def test_lists_take_the_sort_keys_and_filters_of_the_reference(demo: Demo) -> None:
+    """Also those whose field a member, or an early microversion, does not see."""
+
+    async def names(query: str) -> str:
+        answer = await demo.call("GET", f"{SERVERS}/detail?{query}", version="2.1")
+        return "".join(each["name"] for each in answer["servers"])
+
+    await demo.call("POST", f"{await demo.server('B', description='2')}/action", {"lock": None})
+    await demo.server("C", description="1", **{"OS-DCF:diskConfig": "AUTO"})
+    await demo.server("a", description="3", networks="none")
+    orders = {"hostname": "aBC", "display_description": "CBa", "locked_by": "CaB", "auto_disk_config": "BaC"}
+    ties = "instance_type_id kernel_id launch_index progress ramdisk_id root_device_name terminated_at"
+    for key, order in (orders | dict.fromkeys(ties.split(), "BCa")).items():
+        assert await names(f"sort_key={key}&sort_dir=asc") == order, key
+    for query, found in {
+        "hostname=^b": "B",
+        "locked_by=owner": "B",
+        "auto_disk_config=AUTO": "C",
+        "auto_disk_config=false": "aB",
+        "config_drive=True": "CB",
+        "progress=0": "aCB",
+        "kernel_id=k": "",
+    }.items():
+        assert await names(query) == found, query
+    await demo.call("GET", f"{SERVERS}?sort_key=host", status=400)
+
+
 async def test_a_refused_server_leaves_nothing(demo: Demo) -> None:
     """The message names the cause; another project's volumes and snapshots do not exist."""
     bob = await demo.api.user("other", "bob")
