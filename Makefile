@@ -32,6 +32,7 @@ help:
 	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
 	@echo "make interop         Tempest's OpenStack Powered lists, on simulated pools and on libvirt hosts; for root"
 	@echo "make kubernetes      Cluster API, the cloud provider and Cinder CSI against real guests; for root, needs Go"
+	@echo "make packer          Packer builds an image from a real guest; for root, needs Go and micromamba"
 	@echo "make long            client and fault tests and crash points at full size"
 	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
@@ -126,6 +127,21 @@ build/kubernetes-clients/providers: $(wildcard tests/clients/kubernetes/go.* tes
 kubernetes: $(DEV_STAMP) libvirt build/demo.qcow2 build/kubernetes-clients/providers
 	RINGSTEAD_LIBVIRT_TESTS=all .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_kubernetes.py $(ARGS)
 
+# The plugin's go.mod replaces a module, so `go install` refuses it.
+build/packer/installed: PLUGIN = github.com/hashicorp/packer-plugin-openstack@v1.1.2
+build/packer/installed:
+	rm -rf $(@D)
+	micromamba create -qy -p $(CURDIR)/$(@D) -c conda-forge packer=1.15.1
+	go mod download $(PLUGIN)
+	CGO_ENABLED=0 go build -C "$$(go env GOMODCACHE)/$(PLUGIN)" -o $(CURDIR)/$(@D)/openstack
+	CHECKPOINT_DISABLE=1 PACKER_PLUGIN_PATH=$(CURDIR)/$(@D)/plugins \
+		$(@D)/bin/packer plugins install --path $(@D)/openstack github.com/hashicorp/openstack
+	@touch $@
+
+.PHONY: packer
+packer: $(DEV_STAMP) libvirt build/demo.qcow2 build/packer/installed
+	RINGSTEAD_LIBVIRT_TESTS=all .ci/offline $(BIN)/python -m pytest -n 0 tests/guests/test_packer.py $(ARGS)
+
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
@@ -164,7 +180,7 @@ ceph:
 # more than two hours on two cores.
 long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
-		build/kubernetes-clients/providers
+		build/kubernetes-clients/providers build/packer/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \

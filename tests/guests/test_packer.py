@@ -1,11 +1,10 @@
-"""Packer builds the manual's template from a real guest. It needs `packer` on the path, with its OpenStack plugin."""
+"""Packer builds the manual's template from a real guest. `make packer` installs it and runs this test."""
 
 from __future__ import annotations
 
 import os
 import re
 import select
-import shutil
 import socket
 import socketserver
 import subprocess
@@ -25,15 +24,9 @@ from tests.support.long_libvirt import long_libvirt
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
 
+PACKER = ROOT / "build" / "packer"
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("OS_", "SDK_"))}
-ENVIRONMENT["CHECKPOINT_DISABLE"] = "1"
-
-
-def has_plugin() -> bool:
-    if not shutil.which("packer"):
-        return False
-    listed = subprocess.run(["packer", "plugins", "installed"], env=ENVIRONMENT, capture_output=True, check=False)
-    return b"packer-plugin-openstack" in listed.stdout
+ENVIRONMENT |= {"CHECKPOINT_DISABLE": "1", "PACKER_PLUGIN_PATH": str(PACKER / "plugins")}
 
 
 @contextmanager
@@ -104,7 +97,7 @@ def add_networks(api: httpx.Client) -> str:
 
 def test_packer_builds_an_image_that_boots(tmp_path: Path) -> None:
     """A server from it has the provisioner's file. The image has its settings, and Packer leaves nothing else."""
-    if not has_plugin():
+    if not (PACKER / "installed").exists():
         pytest.skip("Packer with its OpenStack plugin is not installed")
     with (
         GuestCluster(tmp_path / "data", api=True) as cluster,
@@ -116,7 +109,8 @@ def test_packer_builds_an_image_that_boots(tmp_path: Path) -> None:
         (template,) = re.findall(r"```hcl\n(.*?)```", (ROOT / "docs/openstack-images.md").read_text(), re.DOTALL)
         more = f'ssh_proxy_host = "127.0.0.1"\nssh_proxy_port = {port}\nimage_members = ["{friends}"]\nssh_username'
         (tmp_path / "golden.pkr.hcl").write_text(template.replace("ssh_username", more))
-        build = ["packer", "build", "-color=false", "-var", f"network={add_networks(api)}", "golden.pkr.hcl"]
+        network = f"network={add_networks(api)}"
+        build = [PACKER / "bin" / "packer", "build", "-color=false", "-var", network, "golden.pkr.hcl"]
         subprocess.run(build, cwd=tmp_path, env=ENVIRONMENT | cluster.credentials, check=True)
 
         (image,) = api.get("/image/v2/images?name=golden").json()["images"]
