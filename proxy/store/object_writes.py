@@ -516,8 +516,9 @@ class Writes:
                 row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
         except NoSuchContainer:
             # A deletion of the container that is about to be undone looks the same. So a write that has replaced
-            # something stays: if the container is really gone, the auditor removes it.
-            if not result.replaced_timestamp:
+            # something stays: if the container is really gone, the auditor removes it. So does a degraded write,
+            # because handoffs don't know what it replaced.
+            if not result.replaced_timestamp and not result.degraded:
                 deleted = await self._commits.take_back(target, timestamp)
                 await self._leftover_segments.after(target.key, None, deleted)
             await self._leftover_segments.after(target.key, noted, result)

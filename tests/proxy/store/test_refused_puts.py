@@ -1,0 +1,66 @@
+"""A PUT whose row is refused with NoSuchContainer is taken back, and no acknowledged write goes with it."""
+
+from __future__ import annotations
+
+import pytest
+
+from proxy.store.containers import row_question
+from proxy.store.model import NoSuchContainer, NoSuchObject
+from proxy.store.names import CONTAINER, container_key
+from proxy.store.replicas.cluster import Replica
+from proxy.store.store import ObjectStore
+from storage_node.wire.operations import DeleteCatalog, ForgetRow, PutObject, Row, Status
+from tests.proxy.removal.test_orphans import ACCOUNT, TARGET, names_in, put
+from tests.sim.bodies import read_all
+from tests.sim.guests import LossyLink
+from tests.support.small_cluster import SmallCluster, small_cluster
+
+KEY = container_key(ACCOUNT, b"c")
+
+
+@pytest.fixture(autouse=True)
+def _lasting_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    """However slowly a test runs, the proxy learns of the container's deletion only when it writes the row."""
+    monkeypatch.setattr("proxy.store.containers.CACHE_S", 3_600.0)
+
+
+async def read(store: ObjectStore) -> bytes | None:
+    """The object's body, or None if it is missing."""
+    try:
+        return await read_all(await store.open_object(*TARGET))
+    except NoSuchObject:
+        return None
+
+
+async def row_on(small: SmallCluster, replica: Replica) -> Row:
+    """The object's row on one device."""
+    [row] = (await replica.client.call(row_question(small.cluster.place(KEY).hash, KEY, TARGET.name))).items
+    return row
+
+
+@pytest.mark.parametrize("on_handoffs", [False, True])
+async def test_a_refused_overwrite_does_not_delete_the_object(on_handoffs: bool) -> None:
+    """The container's deletion failed halfway. Handoffs can't tell the writer that it has replaced something."""
+    async with small_cluster(local=False) as small:
+        store, placement = small.store, small.cluster.place(KEY)
+        await store.create_container(ACCOUNT, b"c", {})
+        await put(store, b"acknowledged")
+        deleting, away, _ = placement.primaries
+        row = await row_on(small, deleting)
+        for operation in (
+            ForgetRow(CONTAINER, placement.hash, row.name, row.timestamp, row.sub_timestamp),
+            DeleteCatalog(CONTAINER, placement.hash, KEY, small.cluster.clock.stamp()),
+        ):
+            assert (await deleting.client.call(operation)).status == Status.APPLIED
+        await small.stop(small.nodes[away.device.id])
+        if on_handoffs:
+            for replica in small.cluster.place(TARGET.key).primaries:
+                replica.client = LossyLink(replica.client, lambda operation: isinstance(operation, PutObject))
+
+        with pytest.raises(NoSuchContainer):
+            await put(store, b"refused")
+
+        await small.start(small.nodes[away.device.id])
+        await store.create_container(ACCOUNT, b"c", {})
+        assert await read(store) in (b"acknowledged", b"refused")
+        assert await names_in(store) == [b"o"]
