@@ -420,6 +420,17 @@ class Containers:
             )
         return one, other
 
+    async def take_back_row(self, target: ObjectName, timestamp: int) -> None:
+        """Delete the refused row of a write whose object was taken back. Any later row stays.
+
+        A device that missed the container's deletion may have taken the row, and replication would copy it into the next
+        container of that name. The tombstone is sent as a replica's, which deleted containers accept too. It needs no
+        majority: replication spreads it from any device that took it.
+        """
+        # Only the sub-timestamp is later, because `timestamp + 1` may belong to another writer.
+        placement, row = self._row(target, timestamp, timestamp + 1, 0, b"", deleted=True)
+        await write(self.cluster, placement, row._replace(replica=True), ROW_SUCCESS)
+
     def _row(
         self, target: ObjectName, timestamp: int, sub_timestamp: int, size_bytes: int, payload: bytes, deleted: bool
     ) -> tuple[Placement, PutRow]:

@@ -507,12 +507,14 @@ class Writes:
         """List the object and forget what it replaced."""
         timestamp, result, noted, meta, manifest = written
         entry = Entry(timestamp, timestamp, False, size_bytes, meta, manifest is not None)
+        plain_row_sent = False
         try:
             if await self._containers.versioning(target):
                 info = object_info(entry, version_id=version_id(target))
                 row_degraded = await self._versions.list_written(target, entry)
             else:
                 info = object_info(entry)
+                plain_row_sent = True
                 row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
         except NoSuchContainer:
             # A deletion of the container that is about to be undone looks the same. So a write that has replaced
@@ -520,6 +522,9 @@ class Writes:
             # because handoffs don't know what it replaced.
             if not result.replaced_timestamp and not result.degraded:
                 deleted = await self._commits.take_back(target, timestamp)
+                if plain_row_sent:  # with versions, the name's row also stands for the older ones
+                    await self._containers.take_back_row(target, timestamp)
+                    await self._versions.after_plain_deletion(target)
                 await self._leftover_segments.after(target.key, None, deleted)
             await self._leftover_segments.after(target.key, noted, result)
             raise

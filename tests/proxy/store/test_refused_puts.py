@@ -9,8 +9,9 @@ from proxy.store.model import NoSuchContainer, NoSuchObject
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas.cluster import Replica
 from proxy.store.store import ObjectStore
-from storage_node.wire.operations import DeleteCatalog, ForgetRow, PutObject, Row, Status
-from tests.proxy.removal.test_orphans import ACCOUNT, TARGET, names_in, put
+from replicator.copying.catalog_plan import put_row
+from storage_node.wire.operations import DeleteCatalog, ForgetRow, PutCatalog, PutObject, Row, Status
+from tests.proxy.removal.test_orphans import ACCOUNT, TARGET, leave_orphan, names_in, put
 from tests.sim.bodies import read_all
 from tests.sim.guests import LossyLink
 from tests.support.small_cluster import SmallCluster, small_cluster
@@ -64,3 +65,34 @@ async def test_a_refused_overwrite_does_not_delete_the_object(on_handoffs: bool)
         await store.create_container(ACCOUNT, b"c", {})
         assert await read(store) in (b"acknowledged", b"refused")
         assert await names_in(store) == [b"o"]
+
+
+@pytest.mark.parametrize("later", ["nothing", "orphan", "acknowledged"])
+async def test_a_refused_row_on_a_handoff_does_not_enter_the_next_container(later: str) -> None:
+    """The handoff missed the container's deletion. Its row is not listed, exposes no orphan and hides no later write."""
+    async with small_cluster(local=False) as small:
+        store, placement = small.store, small.cluster.place(KEY)
+        await store.create_container(ACCOUNT, b"c", {})
+        handoff, away = next(placement.handoffs()), small.primaries(KEY)[0]
+        created = store.container_timestamp(ACCOUNT, b"c")
+        await handoff.client.call(PutCatalog(CONTAINER, placement.hash, KEY, created, {}))
+        await ObjectStore(small.cluster).delete_container(ACCOUNT, b"c")
+        await small.stop(away)
+        # The handoff takes the row and misses its tombstone.
+        handoff.client = LossyLink(handoff.client, lambda operation: getattr(operation, "deleted", False))
+
+        with pytest.raises(NoSuchContainer):
+            await put(store, b"refused")
+
+        await small.start(away)
+        await store.create_container(ACCOUNT, b"c", {})
+        if later == "orphan":
+            await leave_orphan(small)
+        elif later == "acknowledged":
+            await put(store)
+        refused = await row_on(small, handoff)
+        assert not refused.deleted
+        for replica in placement.primaries:  # as the replicator empties a handoff
+            await replica.client.call(put_row(CONTAINER, placement.hash, refused))
+        expected = (b"data", [b"o"]) if later == "acknowledged" else (None, [])
+        assert (await read(store), await names_in(store)) == expected
