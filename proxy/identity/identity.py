@@ -80,6 +80,7 @@ from proxy.identity.users import (
 )
 from proxy.store.cache import STALE_S, Cache, remember
 from proxy.store.data_format import has_format_3
+from proxy.store.model import Unavailable
 from proxy.store.sealing import Sealer, SecretUnreadable
 
 if TYPE_CHECKING:
@@ -383,11 +384,18 @@ class Identity:
         if not has_format_3(self.store.cluster):
             raise InvalidUser(f"{features} work once all nodes are upgraded (ringstead upgrade finish)")
 
+    def can_fence(self) -> bool:
+        """Whether the fields of `project_roles` may be stored. Raises Unavailable if no device tells its data format."""
+        if not any(replica.client.connected for replica in self.store.cluster.replicas.values()):
+            raise Unavailable("no device is connected; retry")
+        return has_format_3(self.store.cluster)
+
     async def create(self, record: UserRecord) -> UserRecord:
         """Store a new user. Raises UserExists, AccessKeyTaken, Conflict, Unavailable."""
         user, registry = record.user, await self.registry(fresh=True)
         if (named := registry.project_named(user.home)) not in (None, user.home):
             raise Conflict(f"{user.home} is the name of the project with the ID {named}; use the ID")
+        registry.project(user.home).check_not_deleting()
         if registry.users_renamed_to(user.name):
             for other in await self.users.namesakes(user.name, record.profile.domain):
                 if other.user.name != user.name:

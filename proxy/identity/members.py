@@ -1,6 +1,6 @@
 """Managing users, groups, their roles and application credentials. Callers check who asks.
 
-Each change is one conditional write, of a user's record or of the registry.
+Each change takes effect with one conditional write, of a user's record or of the registry.
 
 Invariant: a user's ID never changes, because ACLs, policies and key pairs name it. It holds their first name, so after
 a renaming that name stays reserved.
@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from proxy.identity.identity import Identity
@@ -26,8 +27,9 @@ from proxy.identity.profiles import (
     Profile,
     ProjectRole,
 )
-from proxy.identity.projects import Projects, check_listed
-from proxy.identity.registry import Group, Registry, UserName
+from proxy.identity.project_roles import give, take
+from proxy.identity.projects import Projects
+from proxy.identity.registry import Group, Project, Registry, UserName
 from proxy.identity.trusts import Trusts
 from proxy.identity.users import (
     Conflict,
@@ -223,29 +225,35 @@ class Members:
 
     async def set_user_role(self, user_id: str, project: str, role: ProjectRole, *, present: bool) -> None:
         """Give a user a role in a project, or take it away."""
-        await self._projects.register(project)
+        listed = await self._projects.register(project)
         if present:
             self._identity.check_storable(role)
         one, absent = Assignment(project, role), f"{user_id} was not given the role {role} in {project}"
-        await self._identity.change_profile(
-            user_id, lambda old: with_profile(old, assignments=_toggled(old.profile.assignments, one, present, absent))
-        )
-        await self._check_not_deleted(project)
 
-    async def _check_not_deleted(self, scope: str) -> None:
-        """After a change of a user's roles: if the project was deleted meanwhile, remove them and raise NotFound."""
-        if scope != SYSTEM and not await self._identity.users.has_project(scope):
-            await self._projects.drop_late_roles(scope)
-            raise NotFound(f"there is no project {scope!r}")
+        def change(record: UserRecord) -> UserRecord:
+            return with_profile(record, assignments=_toggled(record.profile.assignments, one, present, absent))
+
+        await self._change_user_roles(user_id, listed, change, present)
+
+    async def _change_user_roles(
+        self, user_id: str, project: Project | None, change: Callable[[UserRecord], UserRecord], adds: bool
+    ) -> None:
+        """Without a project, the roles are for the system."""
+        if project is None:
+            await self._identity.change_profile(user_id, change)
+        elif adds:
+            await give(self._identity, user_id, project, change)
+        else:
+            await take(self._identity, user_id, partial(self._projects.current, project), change)
 
     async def set_group_role(self, group_id: str, project: str, role: ProjectRole, *, present: bool) -> None:
         """Give a group a role in a project, or take it away."""
-        await self._projects.register(project)
+        listed = await self._projects.register(project)
         if present:
             self._identity.check_storable(role)
 
         def changed(registry: Registry) -> Group:
-            check_listed(registry, project)
+            _check_project(registry, listed, present)
             group = registry.group(group_id)
             absent = f"group {group.name} was not given the role {role} in {project}"
             return replace(group, assignments=_toggled(group.assignments, Assignment(project, role), present, absent))
@@ -259,24 +267,23 @@ class Members:
             await set_built_in(user_id or group_id, scope, role, present=present)
             return
         name = (await self._identity.registry(fresh=True)).role_name(role_id)
-        if scope != SYSTEM:
-            await self._projects.register(scope)
+        listed = None if scope == SYSTEM else await self._projects.register(scope)
         if present:
             self._identity.require_format_3("custom roles and roles for the system")
         one, where = ExtraAssignment(scope, role_id), "for the system" if scope == SYSTEM else f"in {scope}"
         absent = f"{user_id or 'the group'} was not given the role {name} {where}"
 
         def changed(registry: Registry) -> Group:
-            if scope != SYSTEM:
-                check_listed(registry, scope)
+            if listed is not None:
+                _check_project(registry, listed, present)
             group = registry.group(group_id)
             return replace(group, extra=_toggled(group.extra, one, present, absent))
 
+        def change(record: UserRecord) -> UserRecord:
+            return with_profile(record, extra=_toggled(record.profile.extra, one, present, absent))
+
         if user_id:
-            await self._identity.change_profile(
-                user_id, lambda old: with_profile(old, extra=_toggled(old.profile.extra, one, present, absent))
-            )
-            await self._check_not_deleted(scope)
+            await self._change_user_roles(user_id, listed, change, present)
         else:
             await self._save(group_id, changed)
 
@@ -347,6 +354,13 @@ class Members:
 def given_to(holder: Profile | Group, registry: Registry) -> list[tuple[str, str]]:
     """The scope and role ID of each assignment that a user or a group has itself."""
     return [(scope, role_id) for scope, role_id in (*holder.assignments, *holder.extra) if registry.has_role(role_id)]
+
+
+def _check_project(registry: Registry, project: Project, adds: bool) -> None:
+    """Raises unless a group's roles in the project may change. They can be taken away during its deletion too."""
+    current = registry.current(project)
+    if adds:
+        current.check_not_deleting()
 
 
 def _with_user_name(registry: Registry, user: User, name: str) -> Registry:

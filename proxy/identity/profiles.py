@@ -161,6 +161,8 @@ class Profile:
     """Those of deleted roles mean nothing."""
     trusts: tuple[Trust, ...] = ()
     """Those that this user has given."""
+    fences: Mapping[str, str] = field(default_factory=dict, hash=False, repr=False)
+    """Fencing tokens, by project. They give no right; see `project_roles`."""
 
     @classmethod
     def of_owner(cls, project: str, admin: bool) -> Profile:
@@ -194,12 +196,13 @@ class Profile:
             credentials=tuple(one for one in self.credentials if one.project != project),
             extra=tuple(one for one in self.extra if one.scope != project),
             trusts=tuple(one for one in self.trusts if one.project != project),
+            fences={key: one for key, one in self.fences.items() if key != project},
         )
 
 
 def encode_profile(profile: Profile) -> dict[str, Any]:
     """A profile for JSON."""
-    stored = without_empty(asdict(profile), "extra", "trusts")
+    stored = without_empty(asdict(profile), "extra", "trusts", "fences")
     return stored | {"credentials": [without_empty(one, "custom_roles") for one in stored["credentials"]]}
 
 

@@ -9,11 +9,12 @@ it has changed back. The mark sends this version to the registry and hides the u
 Invariants:
 - A change that is interrupted gives nobody more rights than before, and repeating it finishes it.
 - A new project inherits no role, key, ACL or bucket from a deleted one of the same name.
+- A change of the registry or of a role applies to the generation of the project that `register` returned, or fails.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -21,7 +22,8 @@ from typing import Any, Final
 
 from proxy.identity.directory_store import read_directory
 from proxy.identity.identity import Identity
-from proxy.identity.profiles import DEFAULT_DOMAIN, DEFAULT_PROJECT, LDAP_DOMAIN, Profile
+from proxy.identity.profiles import DEFAULT_DOMAIN, DEFAULT_PROJECT, LDAP_DOMAIN
+from proxy.identity.project_roles import take
 from proxy.identity.registry import Domain, Project, Registry
 from proxy.identity.users import (
     Conflict,
@@ -66,12 +68,13 @@ class Projects:
         """Create a project without users."""
         _check(project)
         _check_new_name(project.name)
-        await self.drop_late_roles(project.name)
+        await self._drop_orphaned_roles(project.name)
         exists = await self._identity.users.has_project(project.name)
 
         def add(registry: Registry) -> Registry:
             _check_free(registry, project.name, exists)
-            return _with(registry, replace(project, domain=registry.domain(project.domain).id))
+            domain = registry.domain(project.domain).id
+            return _with(registry, replace(project, domain=domain, generation=registry.deletion_count, deleting=False))
 
         return (await self._change(add)).project(project.name)
 
@@ -79,16 +82,17 @@ class Projects:
         """Change `description`, `enabled` or `tags`, and rename it to `new_name`. If one is refused, nothing changes."""
         new_name = changes.pop("new_name", None)
         _check(replace(await self.get(name), **changes))
+        project = await self.register(name)
         if new_name is not None:
             await self.rename(name, new_name)
-        return (await self._change(lambda old: _with(old, replace(old.project(name), **changes)))).project(name)
+        return (await self._change(lambda old: _with(old, replace(old.current(project), **changes)))).project(name)
 
     async def set_tag(self, name: str, tag: str, *, present: bool) -> None:
         """Add one tag to a project, or remove it."""
-        await self.get(name)
+        listed = await self.register(name)
 
         def change(registry: Registry) -> Registry:
-            project = registry.project(name)
+            project = registry.current(listed)
             if not present and tag not in project.tags:
                 raise NotFound(f"project {name} has no tag {tag!r}")
             tags = tuple(one for one in dict.fromkeys((*project.tags, tag)) if present or one != tag)
@@ -106,28 +110,41 @@ class Projects:
         _check_new_name(name)
         self._identity.require_format_3("new names of projects")
         exists = await self._identity.users.has_project(name)
+        listed = await self.register(project_id)
 
         def renamed(registry: Registry) -> Registry:
-            project = registry.project(project_id)
-            check_listed(registry, project_id)
+            project = registry.current(listed)
             if name not in (project_id, project.current_name):
                 _check_free(registry, name, exists)
             return _with(registry, replace(project, renamed_to="" if name == project_id else name))
 
-        await self.register(project_id)
         return (await self._identity.change_registry(renamed)).project(project_id)
 
-    async def register(self, name: str) -> None:
-        """List a project in the registry, so that it outlasts its users."""
-        was_listed = name in (await self._identity.registry(fresh=True)).projects
-        await self.get(name)
+    async def register(self, name: str) -> Project:
+        """List a project in the registry, so that it outlasts its users and has a generation."""
+        before = await self._identity.users.registry.read()
+        project = before.project(name)
+        if name not in before.projects:
+            await self.get(name)
 
         def add(registry: Registry) -> Registry:
-            if was_listed:
-                check_listed(registry, name)
+            if name in before.projects:
+                return registry
+            if registry.project(name).generation != project.generation:
+                raise Conflict(f"project {name} may have been deleted meanwhile; try again")
             return _with(registry, registry.project(name))
 
-        await self._identity.change_registry(add)
+        return (await self._identity.change_registry(add)).current(project)
+
+    async def current(self, project: Project) -> Project:
+        """A project that `register` returned, as it is now. Raises NotFound if it was deleted since."""
+        return (await self._identity.users.registry.read()).current(project)
+
+    async def takes_grants(self, project: Project) -> bool:
+        """Whether the deletion of a project that `register` returned has not begun."""
+        with suppress(NotFound):
+            return not (await self.current(project)).deleting
+        return False
 
     async def check_deletable(self, name: str) -> None:
         """Raises Conflict while the object store holds something of the project."""
@@ -142,52 +159,51 @@ class Projects:
                     where = f" in the account {account}" if account.startswith(SERVICE_PREFIX) else ""
                     raise Conflict(f"project {name} still has buckets{where}; delete them first")
 
-    async def delete(self, name: str) -> None:
-        """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources."""
-        store = self._identity.store
+    async def delete(self, name: str, clear_cloud: Callable[[], Awaitable[object]] | None = None) -> None:
+        """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources.
+
+        `clear_cloud` removes what the cloud has granted to the project. It runs once new grants are refused.
+        """
+        project = await self.register(name)
         await self.check_deletable(name)
-        await self.register(name)
-        for account in accounts_of(name):
+        if is_marked := self._identity.can_fence():
+            await self._identity.change_registry(lambda old: _with(old, replace(old.current(project), deleting=True)))
+            if clear_cloud is not None:
+                await clear_cloud()
+        await self._clear_accounts(project)
+        await self._clear_users(project)
+        await self._change(partial(_unlisted, project))
+        if clear_cloud is not None and not is_marked:
+            await clear_cloud()
+
+    async def _clear_accounts(self, project: Project) -> None:
+        store = self._identity.store
+        for account in accounts_of(project.name):
             with suppress(NoSuchAccount, AccountDeleted):
                 metadata = (await store.head_account(account)).metadata  # has the keys of temporary URLs
                 if cleared := {key: "" for key in metadata if key.startswith("meta:") or key == ACCOUNT_ACL}:
+                    await self.current(project)
                     await store.update_account(account, cleared)
-        await self._change_users(partial(_without_project, name), lambda _: True)
 
-        def remove(registry: Registry) -> Registry:
-            groups = {
-                key: replace(
-                    group,
-                    assignments=tuple(one for one in group.assignments if one.project != name),
-                    extra=tuple(one for one in group.extra if one.scope != name),
-                )
-                for key, group in registry.groups.items()
-            }
-            projects = {key: one for key, one in registry.projects.items() if key != name}
-            return replace(registry, projects=projects, groups=groups)
-
-        await self._change(remove)
-        await self.drop_late_roles(name)
-
-    async def drop_late_roles(self, name: str) -> None:
-        """Take back what users were granted while the project was being deleted. Does nothing if it exists.
-
-        A grant and a deletion write different records, so each calls this after its write, and one sees the other's.
-        A profile is read before the project is found absent, and changed only if it is still the same, so that roles
-        in a later project of that name stay.
-        """
-
-        def drop(seen: Profile, record: UserRecord) -> UserRecord:
-            return _without_project(name, record) if record.profile == seen else record
-
-        users = self._identity.users
+    async def _clear_users(self, project: Project) -> None:
+        users, clear = self._identity.users, partial(_without_project, project.name)
         for listed in await users.all():
-            record = listed
             with suppress(UnknownUser):
-                while any(scope == name for scope, _ in (*record.profile.assignments, *record.profile.extra)):
-                    if await users.has_project(name):
-                        return
-                    record = await self._identity.change_profile(record.user.full_name, partial(drop, record.profile))
+                record = await users.read(listed.user.full_name, final=True)  # a failed grant must not appear later
+                if record.user.iam is None and clear(record) != record:
+                    await take(self._identity, record.user.full_name, partial(self.current, project), clear)
+
+    async def _drop_orphaned_roles(self, name: str) -> None:
+        """Before data format 3, a grant could outlast its project. Raises Conflict if a role's project exists."""
+        users = self._identity.users
+
+        async def check_absent() -> None:
+            _check_free(await users.registry.read(), name, await users.has_project(name))
+
+        for record in await users.all():
+            if record.profile.direct_role(name):
+                with suppress(UnknownUser):
+                    await take(self._identity, record.user.full_name, check_absent, partial(_without_project, name))
 
     async def create_domain(self, name: str, description: str = "", enabled: bool = True) -> Domain:
         """Create a domain. The one named `ldap` gets its users from the LDAP server."""
@@ -225,34 +241,37 @@ class Projects:
     async def _change(self, change: Callable[[Registry], Registry]) -> Registry:
         """Change the registry in a way that may disable or enable projects."""
         before = await self._identity.registry(fresh=True)
-        await self._change_users(partial(_marked, (before, change(before))), _is_suspended)
+        await self._mark_users(before, change(before))
         after = await self._identity.change_registry(change)
         latest = None
         while latest != (latest := await self._identity.registry(fresh=True)):  # somebody may have changed it back
-            await self._change_users(partial(_marked, (latest,)), _is_suspended)
+            await self._mark_users(latest)
         return after
 
-    async def _change_users(
-        self, change: Callable[[UserRecord], UserRecord], loses_rights: Callable[[UserRecord], bool]
-    ) -> None:
-        """Change all users. For those who lose rights, a failed write that is not seen now must not appear later."""
-        users = self._identity.users
+    async def _mark_users(self, *registries: Registry) -> None:
+        """Set `suspended` of all users. For those who get it, a failed write that is not seen now must not appear later."""
+        users, change = self._identity.users, partial(_marked, registries)
         for listed in await users.all():
             with suppress(UnknownUser):
                 name = listed.user.full_name
-                record = await users.read(name, final=True) if loses_rights(change(listed)) else listed
+                record = await users.read(name, final=True) if change(listed).profile.suspended else listed
                 if record.user.iam is None and change(record) != record:
                     await self._identity.change_profile(name, change)
 
 
-def check_listed(registry: Registry, name: str) -> None:
-    """Raises NotFound if a project that was registered has been deleted since."""
-    if name not in registry.projects:
-        raise NotFound(f"there is no project {name!r}")
-
-
-def _is_suspended(record: UserRecord) -> bool:
-    return record.profile.suspended
+def _unlisted(project: Project, registry: Registry) -> Registry:
+    """The registry without a project and its groups' roles. Release 0.2 knows neither the mark nor the count."""
+    count = registry.deletion_count + (1 if registry.current(project).deleting else 0)
+    groups = {
+        key: replace(
+            group,
+            assignments=tuple(one for one in group.assignments if one.project != project.name),
+            extra=tuple(one for one in group.extra if one.scope != project.name),
+        )
+        for key, group in registry.groups.items()
+    }
+    projects = {key: one for key, one in registry.projects.items() if key != project.name}
+    return replace(registry, projects=projects, groups=groups, deletion_count=count)
 
 
 def _marked(registries: tuple[Registry, ...], record: UserRecord) -> UserRecord:

@@ -58,11 +58,25 @@ class Project:
     domain: str = DEFAULT_DOMAIN
     tags: tuple[str, ...] = ()
     renamed_to: str = ""
+    generation: int = 0
+    """The registry's `deletion_count` when it was listed. A later project of this name has a higher one."""
+    deleting: bool = False
+    """Its deletion has begun. This is never taken back."""
+
+    def check_not_deleting(self) -> None:
+        """Raises Conflict if nothing may be granted in it any more."""
+        if self.deleting:
+            raise Conflict(f"project {self.name} is being deleted; if that was interrupted, delete it again")
 
     @property
     def current_name(self) -> str:
         """What the Identity API calls it."""
         return self.renamed_to or self.name
+
+    @property
+    def state(self) -> str:
+        """For lists."""
+        return "deleting" if self.deleting else "enabled" if self.enabled else "disabled"
 
     @property
     def label(self) -> str:
@@ -112,10 +126,19 @@ class Registry:
     roles: Mapping[str, CustomRole] = field(default_factory=dict)
     user_names: Mapping[str, UserName] = field(default_factory=dict)
     catalog: Catalog = field(default_factory=Catalog)
+    deletion_count: int = 0
+    """How many projects were deleted since the cluster has data format 3."""
 
     def project(self, name: str) -> Project:
         """A project's settings, listed or not."""
-        return self.projects.get(name) or Project(name)
+        return self.projects.get(name) or Project(name, generation=self.deletion_count)
+
+    def current(self, project: Project) -> Project:
+        """A project that was listed, as it is now. Raises NotFound if it was deleted, even if another has its name."""
+        found = self.projects.get(project.name)
+        if found is None or found.generation != project.generation:
+            raise NotFound(f"project {project.name} was deleted meanwhile")
+        return found
 
     def project_named(self, name: str) -> str | None:
         """The ID of the project that may have this name now; None for the first name of a renamed project."""
@@ -227,14 +250,16 @@ class RegistryStore:
 
 
 def _encode(registry: Registry) -> bytes:
-    stored = without_empty(asdict(registry), "roles", "user_names")
-    stored["projects"] = {key: without_empty(one, "renamed_to") for key, one in stored["projects"].items()}
+    stored = without_empty(asdict(registry), "roles", "user_names", "deletion_count")
+    stored["projects"] = {
+        key: without_empty(one, "renamed_to", "generation", "deleting") for key, one in stored["projects"].items()
+    }
     stored["groups"] = {key: without_empty(one, "extra") for key, one in stored["groups"].items()}
     if registry.catalog == EMPTY.catalog:
         del stored["catalog"]
     is_newer = (
         stored.keys() > {"domains", "projects", "groups"}
-        or any(one.renamed_to for one in registry.projects.values())
+        or any(one.renamed_to or one.deleting for one in registry.projects.values())
         or any(one.extra for one in registry.groups.values())
     )
     return json.dumps({"version": 2 if is_newer else 1, **stored}).encode()
@@ -258,6 +283,7 @@ def _decode(data: bytes) -> Registry:
             },
             {key: UserName(**one) for key, one in stored.get("user_names", {}).items()},
             decode_catalog(stored["catalog"]) if "catalog" in stored else Catalog(),
+            int(stored.get("deletion_count", 0)),
         )
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise CorruptRecord(f"the registry of projects can't be read: {error}") from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from starlette.responses import Response
@@ -105,9 +106,8 @@ async def delete_project(call: Call) -> None:
 async def delete_empty_project(call: Call, project: str) -> None:
     """Delete it in the cloud and in the registry."""
     await require_no_resources(call, project)
-    await Projects(call.backend.identity).delete(project)
-    if call.backend.cloud is not None:
-        await call.ask(ClearProject(project))  # again: an image may have been shared with it meanwhile
+    clear_cloud = None if call.backend.cloud is None else partial(call.ask, ClearProject(project))
+    await Projects(call.backend.identity).delete(project, clear_cloud)
 
 
 async def require_no_resources(call: Call, project: str) -> None:

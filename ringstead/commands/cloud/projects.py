@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -49,7 +50,7 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
         click.echo(json.dumps([asdict(one) for one in found]))
         return
     columns = ("project", "state", "domain", "description")
-    rows = [(one.label, "enabled" if one.enabled else "disabled", one.domain, one.description) for one in found]
+    rows = [(one.label, one.state, one.domain, one.description) for one in found]
     print_table(columns, rows, left=columns)
 
 
@@ -76,17 +77,20 @@ def set_(name: str, data: Path, config: Path | None, **options: Any) -> None:
 @config_option
 def remove(name: str, data: Path, config: Path | None) -> None:
     """Remove an empty project with its roles and access keys. Its users stay."""
+    import trio
+
     from proxy.identity.projects import Projects
     from ringstead.one_machine.layout import DataDirectory, load_shape
 
     with_identity(data, config, lambda identity: Projects(identity).check_deletable(name))
     beside = config.with_name(f"{CONTROLLER}.toml") if config else None
     has_cloud = beside.exists() if beside else load_shape(DataDirectory(data.absolute())).xen
+    clear_cloud = None
     if has_cloud:
         from scheduler.service.projects import ClearProject
 
-        Controller(data, beside).send(ClearProject(name))
-    with_identity(data, config, lambda identity: Projects(identity).delete(name))
-    if has_cloud:
-        Controller(data, beside).send(ClearProject(name))  # again: an image may have been shared with it meanwhile
+        clear = partial(Controller(data, beside).send, ClearProject(name))
+        clear()  # refuses a project that has resources, before its deletion begins
+        clear_cloud = partial(trio.to_thread.run_sync, clear)
+    with_identity(data, config, lambda identity: Projects(identity).delete(name, clear_cloud))
     click.echo(f"removed project {name}")

@@ -153,7 +153,12 @@ def before_call(monkeypatch, target, method: str, number: int, other) -> None:
 
 @pytest.mark.parametrize(
     ("holder", "write", "number"),
-    [("user_id", "change_registry", 1), ("user_id", "change_profile", 1), ("group_id", "change_registry", 2)],
+    [
+        ("user_id", "change_registry", 1),
+        ("user_id", "change_profile", 1),
+        ("user_id", "change_profile", 2),
+        ("group_id", "change_registry", 2),
+    ],
 )
 async def test_a_grant_that_a_deletion_overtakes_is_refused(world: World, monkeypatch, holder, write, number) -> None:
     """Whichever of its writes stalls, it leaves no role and does not bring the project back."""
@@ -167,7 +172,7 @@ async def test_a_grant_that_a_deletion_overtakes_is_refused(world: World, monkey
 
 
 async def test_a_grant_during_a_deletion_ends_with_the_project(world: World, monkeypatch) -> None:
-    """It comes after the users have lost their roles, and before the project leaves the registry."""
+    """It comes just before the project is marked."""
     await world.projects.create(Project("old"))
     grant = partial(world.members.set_user_role, "main:owner", "old", MEMBER, present=True)
     before_call(monkeypatch, world.identity, "change_registry", 2, grant)
@@ -175,7 +180,7 @@ async def test_a_grant_during_a_deletion_ends_with_the_project(world: World, mon
     assert [grant.project for grant in await world.members.grants()] == ["main"]
 
 
-async def test_a_late_grant_whose_process_died_reaches_no_new_project(world: World) -> None:
+async def test_a_role_that_an_earlier_release_left_reaches_no_new_project(world: World) -> None:
     """Creating the project removes the role. A creation that is refused removes nothing."""
     roles = (Assignment("main", MEMBER), Assignment("old", MEMBER))
     await world.identity.change_profile("main:owner", partial(with_profile, assignments=roles))

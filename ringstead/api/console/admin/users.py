@@ -121,8 +121,10 @@ async def _create_form(visit: Visit) -> Form:
 @routes.action("/users/create", "Create user", ADMIN, form=_create_form)
 async def create(visit: Visit) -> Done:
     project, role, password = visit.exact("project"), role_of(visit), new_password(visit, secrets.token_urlsafe(15))
-    profile = Profile(default_project=project, assignments=(Assignment(project, role),))
+    visit.backend.identity.check_storable(role)
+    profile = Profile(default_project=project)
     record = await _members(visit).create_user(visit.text("name"), profile, visit.text("email", ""), password)
+    await _members(visit).set_user_role(record.user.full_name, project, role, present=True)
     return Done(f"Created {record.user.full_name} with the role {role}", show=_made_up(visit, password))
 
 

@@ -30,6 +30,8 @@ async def test_records_keep_their_old_fields_until_the_upgrade_is_finished(root:
     await root("POST users/ops:root/application_credentials", name="ci")
     await root("PATCH users/lab:bob", name="bob")
     await root("PATCH projects/demo", name="demo")
+    await root("POST projects", name="gone")
+    await root("DELETE projects/gone")
     for request, body in (
         ("POST roles", {"role": {"name": "x"}}),
         ("PUT system/users/lab:bob/roles/reader", None),

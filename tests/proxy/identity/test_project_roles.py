@@ -1,0 +1,102 @@
+"""Requests that stall or fail while their project is deleted and created again."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from proxy.identity.identity import Identity
+from proxy.identity.registry import Project
+from proxy.identity.users import Conflict, NotFound
+from proxy.store.model import Unavailable
+from tests.proxy.identity.test_roles import World, before_call
+from tests.support.small_cluster import small_cluster
+
+
+@pytest.fixture
+async def world() -> AsyncIterator[World]:
+    """The project `old`, which exists through its member Ada."""
+    async with small_cluster(devices=1) as small:
+        world = World(small.store)
+        await world.identity.add_user("old", "ada")
+        yield world
+
+
+async def set_role(world: World, role: str = "member", present: bool = True) -> None:
+    await world.members.set_role("old", role, user_id="old:ada", present=present)
+
+
+async def replace_project(world: World) -> None:
+    await world.projects.delete("old")
+    await world.projects.create(Project("old", "later"))
+    await set_role(world)
+
+
+REQUESTS = {
+    "grant": partial(set_role, role="admin"),
+    "revoke": partial(set_role, present=False),
+    "delete": lambda world: world.projects.delete("old"),
+    "update": lambda world: world.projects.update("old", description="earlier"),
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "write", "number"),
+    [
+        ("grant", "change_profile", 1),
+        ("grant", "change_profile", 2),
+        ("revoke", "change_profile", 1),
+        ("delete", "change_profile", 1),
+        *(("delete", "change_registry", number) for number in (1, 2, 3)),
+        ("update", "change_registry", 2),
+    ],
+)
+async def test_a_stalled_request_leaves_the_later_project_alone(world: World, monkeypatch, kind, write, number) -> None:
+    """The user has the same role in both projects, so the roles alone don't tell them apart."""
+    await replace_project(world)
+    before_call(monkeypatch, world.identity, write, number, partial(replace_project, world))
+    with pytest.raises(NotFound):
+        await REQUESTS[kind](world)
+    assert [grant.role for grant in await world.members.grants()] == ["member"]
+    later = await world.projects.get("old")
+    assert (later.description, later.state) == ("later", "enabled")
+
+
+async def test_a_stalled_grant_does_not_bring_back_an_unlisted_project(world: World, monkeypatch) -> None:
+    """The registry lacks the project both before and after its deletion."""
+    before_call(monkeypatch, world.identity, "change_registry", 1, partial(world.projects.delete, "old"))
+    with pytest.raises(Conflict):
+        await set_role(world)
+    assert not await world.identity.users.has_project("old")
+
+
+async def test_an_interrupted_deletion_keeps_the_name_and_refuses_grants(world: World) -> None:
+    """Roles can still be revoked, and repeating the deletion finishes it."""
+
+    async def fail() -> None:
+        raise Unavailable("the controller is down")
+
+    group = await world.members.create_group("staff")
+    with pytest.raises(Unavailable):
+        await world.projects.delete("old", fail)
+    assert (await world.projects.get("old")).state == "deleting"
+    for refused in (
+        partial(set_role, world),
+        partial(world.members.set_role, "old", "member", group_id=group.id, present=True),
+        partial(world.identity.add_user, "old", "bob"),
+        partial(world.projects.create, Project("old")),
+    ):
+        with pytest.raises(Conflict):
+            await refused()
+    await set_role(world, present=False)
+    await replace_project(world)
+
+
+def test_an_outage_is_not_taken_for_an_earlier_format() -> None:
+    """The devices could be back for the write, which would then not be fenced."""
+    cluster = SimpleNamespace(replicas={0: SimpleNamespace(client=SimpleNamespace(connected=False))})
+    with pytest.raises(Unavailable):
+        Identity.can_fence(SimpleNamespace(store=SimpleNamespace(cluster=cluster)))
