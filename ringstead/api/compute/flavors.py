@@ -13,6 +13,7 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing, ordered
+from ringstead.api.core.project_grants import grant_to_project
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.records.types import (
     FlavorRecord,
@@ -137,15 +138,10 @@ async def _change_access(call: Call) -> Json:
         raise ApiError(400, "the action must be one of addTenantAccess, removeTenantAccess")
     (action,) = body.values
     project = body.part(action).only("tenant").text("tenant")
-    offered = action == "addTenantAccess"
-    users, absent = call.backend.identity.users, ApiError(400, f"there is no project with the ID {project!r}")
-    if offered and not await users.has_project(project):  # a later project could get that ID
-        raise absent
-    changed = await call.ask(SetFlavorAccess(flavor.id, project, offered=offered))
-    if offered and not await users.has_project(project):  # its deletion may have ended before the access was stored
-        await call.ask(SetFlavorAccess(flavor.id, project, offered=False))
-        raise absent
-    return _access(changed)
+    withdraw = SetFlavorAccess(flavor.id, project, offered=False)
+    if action == "removeTenantAccess":
+        return _access(await call.ask(withdraw))
+    return _access(await grant_to_project(call, project, SetFlavorAccess(flavor.id, project, offered=True), withdraw))
 
 
 async def _change_specs(call: Call, specs: Mapping[str, str | None]) -> None:

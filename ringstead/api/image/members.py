@@ -5,6 +5,7 @@ from __future__ import annotations
 from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.cloud import searched_project
 from ringstead.api.core.errors import ApiError
+from ringstead.api.core.project_grants import grant_to_project
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.images import image_of
 from scheduler.service.image_members import (
@@ -41,14 +42,10 @@ async def list_members(call: Call) -> Json:
 async def add_member(call: Call) -> Json:
     """Glance takes any text. Here a project's ID is its first name, so a later project would get the image."""
     image, project = await image_of(call), (await call.body()).text("member")
-    users, absent = call.backend.identity.users, ApiError(400, f"there is no project with the ID {project!r}")
-    if (call.admin or image.project == call.project) and not await users.has_project(project):
-        raise absent
-    member = await call.ask(AddImageMember(image.id, searched_project(call), project))
-    if not await users.has_project(project):  # its deletion may have ended before the member was stored
-        await call.ask(RemoveImageMember(image.id, searched_project(call), project))
-        raise absent
-    return _document(member)
+    add = AddImageMember(image.id, searched_project(call), project)
+    if not call.admin and image.project != call.project:
+        return _document(await call.ask(add))  # the service refuses, and does not tell whether the project exists
+    return _document(await grant_to_project(call, project, add, RemoveImageMember(image.id, add.project, project)))
 
 
 @routes.get("/{member_id}", Rule.READER)

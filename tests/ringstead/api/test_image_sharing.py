@@ -152,6 +152,21 @@ async def test_a_member_added_during_its_deletion_does_not_stay(api: ServedApi, 
     assert (await root.get(members)).json()["members"] == []
 
 
+async def test_a_stalled_membership_does_not_stay_with_a_later_project(api: ServedApi, monkeypatch) -> None:
+    """A project of that name exists both before and after the member is stored."""
+    root, projects = await api.user("ops", "root", admin=True), Projects(api.backend.identity)
+    await projects.create(Project("old"))
+    members = f"{await queue(root, 'mine')}/members"
+
+    async def replace_project() -> None:
+        await projects.delete("old")
+        await projects.create(Project("old"))
+
+    before_call(monkeypatch, image_members.AddImageMember, "perform", 1, replace_project)
+    assert (await root.post(members, json={"member": "old"})).status_code == 400
+    assert (await root.get(members)).json()["members"] == []
+
+
 async def test_a_flavor_offered_during_a_deletion_is_withdrawn(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
     """As with an image, a later project of that name would get it."""
     root, flavors = await api.user("ops", "root", admin=True), "/compute/v2.1/flavors"
