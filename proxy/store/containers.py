@@ -420,6 +420,14 @@ class Containers:
             )
         return one, other
 
+    async def is_deleted(self, target: ObjectName) -> bool:
+        """Whether its container is gone, by a deletion that can't be undone any more."""
+        try:
+            catalog = await self.catalogs.settled_catalog(CONTAINER, container_key(target.account, target.container))
+        except Unavailable:
+            return False
+        return catalog is not None and not is_live(catalog)
+
     async def take_back_row(self, target: ObjectName, timestamp: int) -> None:
         """Delete the refused row of a write whose object was taken back. Any later row stays.
 

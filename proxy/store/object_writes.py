@@ -519,8 +519,9 @@ class Writes:
         except NoSuchContainer:
             # A deletion of the container that is about to be undone looks the same. So a write that has replaced
             # something stays: if the container is really gone, the auditor removes it. So does a degraded write,
-            # because handoffs don't know what it replaced.
-            if not result.replaced_timestamp and not result.degraded:
+            # because handoffs don't know what it replaced. Nor do primaries know what handoffs hold, so one device's
+            # deletion of the container is not enough.
+            if not result.replaced_timestamp and not result.degraded and await self._containers.is_deleted(target):
                 deleted = await self._commits.take_back(target, timestamp)
                 if plain_row_sent:  # with versions, the name's row also stands for the older ones
                     await self._containers.take_back_row(target, timestamp)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
+
 import pytest
 
 from proxy.store.containers import row_question
@@ -10,7 +12,16 @@ from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas.cluster import Replica
 from proxy.store.store import ObjectStore
 from replicator.copying.catalog_plan import put_row
-from storage_node.wire.operations import DeleteCatalog, ForgetRow, PutCatalog, PutObject, Row, Status
+from storage_node.wire.operations import (
+    DeleteCatalog,
+    ForgetRow,
+    GetCatalog,
+    PutCatalog,
+    PutObject,
+    PutRow,
+    Row,
+    Status,
+)
 from tests.proxy.removal.test_orphans import ACCOUNT, TARGET, leave_orphan, names_in, put
 from tests.sim.bodies import read_all
 from tests.sim.guests import LossyLink
@@ -39,6 +50,26 @@ async def row_on(small: SmallCluster, replica: Replica) -> Row:
     return row
 
 
+async def delete_container_on(small: SmallCluster, deleting: Replica) -> None:
+    """As a device does that has missed the object's row."""
+    placement = small.cluster.place(KEY)
+    row = await row_on(small, deleting)
+    for operation in (
+        ForgetRow(CONTAINER, placement.hash, row.name, row.timestamp, row.sub_timestamp),
+        DeleteCatalog(CONTAINER, placement.hash, KEY, small.cluster.clock.stamp()),
+    ):
+        assert (await deleting.client.call(operation)).status == Status.APPLIED
+
+
+@contextmanager
+def losing(replicas, *kinds):
+    """Operations of these kinds don't reach these devices."""
+    with pytest.MonkeyPatch.context() as patch:
+        for replica in replicas:
+            patch.setattr(replica, "client", LossyLink(replica.client, lambda operation: isinstance(operation, kinds)))
+        yield
+
+
 @pytest.mark.parametrize("on_handoffs", [False, True])
 async def test_a_refused_overwrite_does_not_delete_the_object(on_handoffs: bool) -> None:
     """The container's deletion failed halfway. Handoffs can't tell the writer that it has replaced something."""
@@ -47,12 +78,7 @@ async def test_a_refused_overwrite_does_not_delete_the_object(on_handoffs: bool)
         await store.create_container(ACCOUNT, b"c", {})
         await put(store, b"acknowledged")
         deleting, away, _ = placement.primaries
-        row = await row_on(small, deleting)
-        for operation in (
-            ForgetRow(CONTAINER, placement.hash, row.name, row.timestamp, row.sub_timestamp),
-            DeleteCatalog(CONTAINER, placement.hash, KEY, small.cluster.clock.stamp()),
-        ):
-            assert (await deleting.client.call(operation)).status == Status.APPLIED
+        await delete_container_on(small, deleting)
         await small.stop(small.nodes[away.device.id])
         if on_handoffs:
             for replica in small.cluster.place(TARGET.key).primaries:
@@ -62,6 +88,24 @@ async def test_a_refused_overwrite_does_not_delete_the_object(on_handoffs: bool)
             await put(store, b"refused")
 
         await small.start(small.nodes[away.device.id])
+        await store.create_container(ACCOUNT, b"c", {})
+        assert await read(store) in (b"acknowledged", b"refused")
+        assert await names_in(store) == [b"o"]
+
+
+async def test_a_refused_put_does_not_delete_an_object_that_only_handoffs_have() -> None:
+    """One device has deleted the container, and the object's primaries say that nothing was replaced."""
+    async with small_cluster(local=False) as small:
+        store, placement = small.store, small.cluster.place(KEY)
+        await store.create_container(ACCOUNT, b"c", {})
+        with losing(small.cluster.place(TARGET.key).primaries, PutObject):
+            await put(store, b"acknowledged")
+        deleting, away, _ = placement.primaries
+        await delete_container_on(small, deleting)
+
+        with losing([away], PutRow, GetCatalog, PutCatalog), pytest.raises(NoSuchContainer):
+            await put(store, b"refused")
+
         await store.create_container(ACCOUNT, b"c", {})
         assert await read(store) in (b"acknowledged", b"refused")
         assert await names_in(store) == [b"o"]
