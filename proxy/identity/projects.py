@@ -23,7 +23,7 @@ from typing import Any, Final
 from proxy.identity.directory_store import read_directory
 from proxy.identity.identity import Identity
 from proxy.identity.profiles import DEFAULT_DOMAIN, DEFAULT_PROJECT, LDAP_DOMAIN
-from proxy.identity.project_roles import take
+from proxy.identity.project_roles import Change, take
 from proxy.identity.registry import Domain, Project, Registry
 from proxy.identity.users import (
     Conflict,
@@ -79,13 +79,16 @@ class Projects:
         return (await self._change(add)).project(project.name)
 
     async def update(self, name: str, **changes: Any) -> Project:
-        """Change `description`, `enabled` or `tags`, and rename it to `new_name`. If one is refused, nothing changes."""
+        """Change `description`, `enabled` or `tags`, and rename it to `new_name`. If one is refused, nothing changes.
+
+        Enabling a project cancels its unfinished deletion.
+        """
         new_name = changes.pop("new_name", None)
         _check(replace(await self.get(name), **changes))
         project = await self.register(name)
         if new_name is not None:
-            await self.rename(name, new_name)
-        return (await self._change(lambda old: _with(old, replace(old.current(project), **changes)))).project(name)
+            await self._rename(project, new_name)
+        return (await self._change(partial(_updated, project, changes))).project(name)
 
     async def set_tag(self, name: str, tag: str, *, present: bool) -> None:
         """Add one tag to a project, or remove it."""
@@ -103,14 +106,17 @@ class Projects:
 
     async def rename(self, project_id: str, name: str) -> Project:
         """Give a project another name. Its ID stays, and no other project can take that as its name."""
-        if (old := await self.get(project_id)).current_name == name:
-            return old
+        return await self._rename(await self.register(project_id), name)
+
+    async def _rename(self, listed: Project, name: str) -> Project:
+        project_id = listed.name
+        if listed.current_name == name:
+            return listed
         if project_id == DEFAULT_PROJECT:
             raise Conflict(f"the project {project_id} is built in and can't be renamed")
         _check_new_name(name)
         self._identity.require_format_3("new names of projects")
         exists = await self._identity.users.has_project(name)
-        listed = await self.register(project_id)
 
         def renamed(registry: Registry) -> Registry:
             project = registry.current(listed)
@@ -172,6 +178,7 @@ class Projects:
                 await clear_cloud()
         await self._clear_accounts(project)
         await self._clear_users(project)
+        await self.check_deletable(name)  # its users could create buckets until now
         await self._change(partial(_unlisted, project))
         if clear_cloud is not None and not is_marked:
             await clear_cloud()
@@ -241,22 +248,30 @@ class Projects:
     async def _change(self, change: Callable[[Registry], Registry]) -> Registry:
         """Change the registry in a way that may disable or enable projects."""
         before = await self._identity.registry(fresh=True)
-        await self._mark_users(before, change(before))
+        await self._mark_users(partial(_marked_early, (before, change(before))))
         after = await self._identity.change_registry(change)
         latest = None
         while latest != (latest := await self._identity.registry(fresh=True)):  # somebody may have changed it back
-            await self._mark_users(latest)
+            await self._mark_users(partial(_marked, (latest,)))
         return after
 
-    async def _mark_users(self, *registries: Registry) -> None:
+    async def _mark_users(self, change: Change) -> None:
         """Set `suspended` of all users. For those who get it, a failed write that is not seen now must not appear later."""
-        users, change = self._identity.users, partial(_marked, registries)
+        users = self._identity.users
         for listed in await users.all():
             with suppress(UnknownUser):
                 name = listed.user.full_name
                 record = await users.read(name, final=True) if change(listed).profile.suspended else listed
                 if record.user.iam is None and change(record) != record:
                     await self._identity.change_profile(name, change)
+
+
+def _updated(listed: Project, changes: dict[str, Any], registry: Registry) -> Registry:
+    project = replace(registry.current(listed), **changes)
+    if project.deleting and changes.get("enabled"):  # the new generation stops a deletion that is still running
+        registry = replace(registry, deletion_count=registry.deletion_count + 1)
+        project = replace(project, deleting=False, generation=registry.deletion_count)
+    return _with(registry, project)
 
 
 def _unlisted(project: Project, registry: Registry) -> Registry:
@@ -277,6 +292,11 @@ def _unlisted(project: Project, registry: Registry) -> Registry:
 def _marked(registries: tuple[Registry, ...], record: UserRecord) -> UserRecord:
     suspended = not all(registry.is_project_enabled(record.user.home) for registry in registries)
     return record if suspended == record.profile.suspended else with_profile(record, suspended=suspended)
+
+
+def _marked_early(registries: tuple[Registry, ...], record: UserRecord) -> UserRecord:
+    """Before the registry is written, nobody is unmarked: `registries` may be stale, and the write may fail."""
+    return record if record.profile.suspended else _marked(registries, record)
 
 
 def _without_project(name: str, record: UserRecord) -> UserRecord:

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 REGISTRY_BYTES_MAX: Final = 4 * 1024 * 1024
 _NAME: Final = ObjectName(RESERVED_ACCOUNT, b"\x00registry", b"registry")
+_FLAG_BYTES: Final = len(', "deleting": true')
+"""A full registry may grow by so much, so that projects can still be disabled and deleted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,12 +63,14 @@ class Project:
     generation: int = 0
     """The registry's `deletion_count` when it was listed. A later project of this name has a higher one."""
     deleting: bool = False
-    """Its deletion has begun. This is never taken back."""
+    """Its deletion has begun. Only a new generation clears this."""
 
     def check_not_deleting(self) -> None:
         """Raises Conflict if nothing may be granted in it any more."""
         if self.deleting:
-            raise Conflict(f"project {self.name} is being deleted; if that was interrupted, delete it again")
+            raise Conflict(
+                f"project {self.name} is being deleted; if that was interrupted, delete it again or enable it"
+            )
 
     @property
     def current_name(self) -> str:
@@ -127,7 +131,7 @@ class Registry:
     user_names: Mapping[str, UserName] = field(default_factory=dict)
     catalog: Catalog = field(default_factory=Catalog)
     deletion_count: int = 0
-    """How many projects were deleted since the cluster has data format 3."""
+    """How many deletions of projects were finished or cancelled since the cluster has data format 3."""
 
     def project(self, name: str) -> Project:
         """A project's settings, listed or not."""
@@ -137,7 +141,7 @@ class Registry:
         """A project that was listed, as it is now. Raises NotFound if it was deleted, even if another has its name."""
         found = self.projects.get(project.name)
         if found is None or found.generation != project.generation:
-            raise NotFound(f"project {project.name} was deleted meanwhile")
+            raise NotFound(f"project {project.name} was deleted meanwhile, or its deletion was cancelled")
         return found
 
     def project_named(self, name: str) -> str | None:
@@ -238,7 +242,7 @@ class RegistryStore:
 
         def change_data(before: bytes | None) -> bytes:
             after = _encode(change(EMPTY if before is None else _decode(before)))
-            if len(after) > REGISTRY_BYTES_MAX and len(after) > len(before or b"") + len("false"):
+            if len(after) > REGISTRY_BYTES_MAX and len(after) > len(before or b"") + _FLAG_BYTES:
                 raise Conflict(f"projects and groups take at most {REGISTRY_BYTES_MAX >> 20} MiB; delete unused ones")
             return after
 

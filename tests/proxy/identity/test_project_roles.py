@@ -95,6 +95,54 @@ async def test_an_interrupted_deletion_keeps_the_name_and_refuses_grants(world: 
     await replace_project(world)
 
 
+async def test_a_bucket_that_is_created_meanwhile_stops_the_deletion(world: World) -> None:
+    """A later project would inherit it. Enabling the project makes it usable again."""
+    with pytest.raises(Conflict, match="still has buckets"):
+        await world.projects.delete("old", partial(world.identity.store.create_container, "AUTH_old", b"late", {}))
+    assert (await world.projects.update("old", description="kept")).state == "deleting"
+    assert (await world.projects.update("old", enabled=True)).state == "enabled"
+    await set_role(world)
+    assert [grant.role for grant in await world.members.grants()] == ["member"]
+
+
+async def test_a_cancelled_deletion_stops(world: World) -> None:
+    """It was stalled, not dead."""
+    with pytest.raises(NotFound, match="cancelled"):
+        await world.projects.delete("old", partial(world.projects.update, "old", enabled=True))
+    assert [grant.role for grant in await world.members.grants()] == ["member"]
+
+
+async def test_a_stalled_deletion_does_not_enable_another_project(world: World, monkeypatch) -> None:
+    """It has read the registry before that project was disabled."""
+    owner = await world.proxy.owner("other")
+
+    async def overtake() -> None:
+        await world.projects.delete("old")
+        await world.projects.update("other", enabled=False)
+
+    before_call(monkeypatch, world.projects, "_mark_users", 1, overtake)
+    with pytest.raises(NotFound):
+        await world.projects.delete("old")
+    world.wait()
+    assert not await owner.can("PUT", "/bucket")
+
+
+async def test_a_stalled_update_does_not_rename_the_later_project(world: World, monkeypatch) -> None:
+    """The renaming is for the generation that the update began with."""
+    before_call(monkeypatch, world.identity, "change_registry", 2, partial(replace_project, world))
+    with pytest.raises(NotFound):
+        await world.projects.update("old", new_name="new")
+    assert (await world.projects.get("old")).current_name == "old"
+
+
+async def test_a_project_can_be_deleted_from_a_full_registry(world: World, monkeypatch) -> None:
+    """The mark makes the registry larger at first."""
+    await world.projects.register("old")
+    monkeypatch.setattr("proxy.identity.registry.REGISTRY_BYTES_MAX", 1)
+    await world.projects.delete("old")
+    assert not await world.identity.users.has_project("old")
+
+
 def test_an_outage_is_not_taken_for_an_earlier_format() -> None:
     """The devices could be back for the write, which would then not be fenced."""
     cluster = SimpleNamespace(replicas={0: SimpleNamespace(client=SimpleNamespace(connected=False))})
