@@ -224,7 +224,7 @@ async def _prepare(
         network = replace(subnets.new_network(draft.id, names.get("name", draft.name), project, chosen), **names)
         store.add(connection, network)
         network = qos.with_first_policy(connection, network, request.qos_policy)
-        network = admin_state.switch_network(connection, tools.pools, network, request.up)
+        network = admin_state.switch_network(connection, network, request.up)
         quotas.check(connection, project, "networks")
         host_limits.check(connection, project, "networks")
         for other in others:
@@ -390,7 +390,7 @@ class UpdateNetwork(InProject[NetworkRecord]):
                 network, servers = qos.set_network_policy(connection, network, self.qos_policy or "")
                 concerned.update(servers)
             if self.up not in (None, network.up):
-                network = admin_state.switch_network(connection, context.controller.tools.pools, network, self.up)
+                network = admin_state.switch_network(connection, network, self.up)
                 concerned.update(each.server_id for each in store.all_of(connection, PortRecord, network_id=network.id))
             return annotate(connection, network, self.notes)
 

@@ -19,7 +19,7 @@ from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.fencing import forget_bmc
-from scheduler.lifecycle.networking.admin_state import check_mappable
+from scheduler.lifecycle.networking.plain_bridges import check_mappable
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name

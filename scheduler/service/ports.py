@@ -161,7 +161,7 @@ class CreatePort(InProject[PortRecord]):
         ports.assign(connection, network, port.id, self.addresses)
         wanted = _Settings(names, self.protected, self.address_pairs, self.qos_policy)
         port = _configure(context, connection, port, network, wanted)
-        port = admin_state.switch_port(connection, context.controller.tools.pools, port, network, self.up)
+        port = admin_state.switch_port(connection, port, network, self.up)
         port = _with_device(connection, port, self.device_id, self.device_owner)
         return annotate(connection, changed(connection, port, name=check_text("name", self.name)), self.notes)
 
@@ -203,7 +203,7 @@ class UpdatePort(InProject[PortRecord]):
                 )
                 concerned = {port.server_id} | security_groups.referring_servers(connection, groups)
             if self.up not in (None, port.up):
-                port = admin_state.switch_port(connection, context.controller.tools.pools, port, network, self.up)
+                port = admin_state.switch_port(connection, port, network, self.up)
                 xcp_limits.check_ports(connection, [port])
                 concerned |= {port.server_id} | security_groups.referring_servers(connection, port.group_ids)
             port = _with_device(connection, port, self.device_id, self.device_owner)

@@ -16,12 +16,13 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.network_plan import DHCP6_PREFIX_MIN
 from scheduler.errors import RequestError
+from scheduler.lifecycle.networking.plain_bridges import is_plain_bridge
 from scheduler.networks import ports
 from scheduler.networks.addresses import Block, host_address, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.xcp_limits import pool_kinds
 from scheduler.records import store
-from scheduler.records.networks import AddressRecord, NetworkRecord, Protection, SubnetRecord
+from scheduler.records.networks import AddressRecord, NetworkRecord, SubnetRecord
 
 ROUTES_MAX: Final = 20
 """With the default route and the one to the metadata address, they fit into one DHCP option."""
@@ -32,7 +33,7 @@ def obstacle(connection: Connection, network: NetworkRecord, block: Block) -> st
     """Why the subnet can have no DHCP; empty if it can."""
     if not network.vni and not pool_kinds(connection).is_libvirt_only:
         return f"network {network.name} is no overlay, and XCP-ng hosts serve no DHCP"
-    if not (network.vni or network.vlan) and network.protection is Protection.NONE:
+    if is_plain_bridge(connection, network):
         return f"network {network.name} is a plain bridge without protection, on which hosts serve no DHCP"
     if block.version == 6 and block.prefixlen < DHCP6_PREFIX_MIN:
         return f"DHCPv6 serves at most a /{DHCP6_PREFIX_MIN}, and {block} is larger"

@@ -12,12 +12,13 @@ from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.errors import RequestError
+from scheduler.lifecycle.networking.plain_bridges import is_plain_bridge
 from scheduler.lifecycle.operations import InUse
 from scheduler.networks import xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.protection import policy_of
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord, Protection
+from scheduler.records.networks import NetworkRecord, PortRecord
 from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
 
 NUMBER_MAX: Final = (1 << 31) - 1
@@ -80,15 +81,11 @@ def policy_for(connection: Connection, name: str, project: str, network: Network
         return ""
     policy = references.find_qos_policy(connection, name, project)
     require_hosts(connection)
-    if _is_plain_bridge(network):
+    if is_plain_bridge(connection, network):
         raise Unenforceable(
             f"hosts cannot limit bandwidth on network {network.name}: it is a plain bridge without protection"
         )
     return policy.id
-
-
-def _is_plain_bridge(network: NetworkRecord) -> bool:
-    return not (network.vni or network.vlan) and network.protection is Protection.NONE
 
 
 def set_network_policy(connection: Connection, network: NetworkRecord, name: str) -> tuple[NetworkRecord, set[str]]:
@@ -102,7 +99,7 @@ def set_network_policy(connection: Connection, network: NetworkRecord, name: str
 
 def with_first_policy(connection: Connection, network: NetworkRecord, name: str) -> NetworkRecord:
     """A new network with the named policy, or else with its project's default one if hosts can enforce that."""
-    if not name and not _is_plain_bridge(network) and xcp_limits.pool_kinds(connection).has_libvirt:
+    if not name and not is_plain_bridge(connection, network) and xcp_limits.pool_kinds(connection).has_libvirt:
         defaults = store.all_of(connection, QosPolicyRecord, project=network.project, is_default=True)
         name = defaults[0].id if defaults else ""
     return set_network_policy(connection, network, name)[0] if name else network

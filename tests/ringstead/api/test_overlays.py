@@ -17,7 +17,7 @@ from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.lifecycle.actions.servers import network_of
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.overlays import VNI_FIRST, free_vni
-from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, RuleRecord
 from scheduler.service import networks, ports
@@ -25,6 +25,7 @@ from scheduler.service.errors import ServiceError
 from scheduler.service.hosts import DisableHost
 from scheduler.service.network_quotas import SetNetworkQuota
 from scheduler.service.pools import SetPool
+from scheduler.service.qos_policies import CreateQosPolicy
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_front_ends import ringstead
 from tests.scheduler.served import served_cloud
@@ -161,23 +162,38 @@ async def test_provider_networks_are_in_the_plan_with_their_device(hosts, cloud_
     ]
 
 
-async def test_nothing_is_down_on_a_vlan_that_is_mapped_onto_a_plain_bridge(hosts, cloud_of):
-    """No agent sees its frames there. Whichever of the mapping and the state comes second is refused."""
+@pytest.mark.parametrize(
+    ("feature", "update", "used", "unused"),
+    [
+        ("admin_state_up", networks.UpdateNetwork, {"up": False}, {"up": True}),
+        ("admin_state_up", ports.UpdatePort, {"up": False}, {"up": True}),
+        ("bandwidth", networks.UpdateNetwork, {"qos_policy": "slow"}, {"qos_policy": ""}),
+        ("bandwidth", ports.UpdatePort, {"qos_policy": "slow"}, {"qos_policy": ""}),
+        (
+            "DHCP",
+            networks.UpdateSubnet,
+            {"change": SubnetChange(dhcp_asked=True, dhcp_required=True)},
+            {"change": SubnetChange(dhcp_asked=False)},
+        ),
+    ],
+)
+async def test_a_vlan_on_a_plain_bridge_refuses_what_needs_an_agent(hosts, cloud_of, feature, update, used, unused):
+    """No agent sees its frames there. Whichever of the mapping and the feature comes second is refused."""
     hosts[0].status = replace(hosts[0].status, makes_vlans=True)
     async with cloud_of() as cloud:
         network = await create(cloud, "tagged", "10.7.0.0/24", vlan=7, protection=Protection.NONE)
-        await cloud.ask(ports.CreatePort("spare", "demo", "tagged"))
+        await cloud.ask(ports.CreatePort("tagged", "demo", "tagged"))
+        await cloud.ask(CreateQosPolicy("slow", "demo"))
         mapping = SetPool(next(iter(cloud.controller.tools.pools.links)), {network.pool_network: "br0"})
-        switches = (networks.UpdateNetwork("tagged", "demo", up=False), ports.UpdatePort("spare", "demo", up=False))
-        for off in switches:
-            await cloud.ask(off)
-            with pytest.raises(ServiceError, match="admin_state_up"):
-                await cloud.ask(mapping)
-            await cloud.ask(replace(off, up=True))
         await cloud.ask(mapping)
-        for off in switches:
-            with pytest.raises(ServiceError, match="admin_state_up"):
-                await cloud.ask(off)
+        with pytest.raises(ServiceError, match=feature):
+            await cloud.ask(update("tagged", "demo", **used))
+        await cloud.ask(replace(mapping, networks={network.pool_network: ""}))
+        await cloud.ask(update("tagged", "demo", **used))
+        with pytest.raises(ServiceError, match=feature):
+            await cloud.ask(mapping)
+        await cloud.ask(update("tagged", "demo", **unused))
+        await cloud.ask(mapping)
 
 
 async def test_bad_networks_are_refused_with_the_reason(cloud_of):
