@@ -68,3 +68,12 @@ def inherited_metadata(connection: Connection, volume: VolumeRecord) -> dict[str
     """The image metadata for a copy or backup. Those have no image to take their firmware from, so it is named here."""
     image = store.find(connection, ImageRecord, volume.image_id)
     return {**(firmware_properties(image.firmware) if image else {}), **image_metadata(volume)}
+
+
+def pass_firmware_to_volumes(connection: Connection, image: ImageRecord) -> None:
+    """Before the image is removed: name its firmware in the volumes that have looked it up there so far."""
+    if not firmware_properties(image.firmware):
+        return
+    for each in store.all_of(connection, VolumeRecord, image_id=image.id):
+        if volume := store.find(connection, VolumeRecord, each.id, lock=True):
+            store.change(connection, VolumeRecord, volume.id, image_metadata=inherited_metadata(connection, volume))

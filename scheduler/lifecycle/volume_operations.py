@@ -17,7 +17,12 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import displayed, names_for
-from scheduler.lifecycle.image_catalog import check_minimums, firmware_properties, inherited_metadata
+from scheduler.lifecycle.image_catalog import (
+    check_minimums,
+    firmware_properties,
+    inherited_metadata,
+    pass_firmware_to_volumes,
+)
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.operations import (
     InUse,
@@ -468,6 +473,7 @@ def remove_image(desk: TransactionContext, name: str) -> ImageRecord:
     )
     if building or image.state is ImageState.SAVING:
         raise InUse(f"image {image.name} is being used; wait until that is done")
+    pass_firmware_to_volumes(desk.connection, image)
     store.remove(desk.connection, ImageRecord, image.id)
     for each in (image, *data_images(image)):
         if store.find(desk.connection, DeletedImageRecord, each.id) is None:

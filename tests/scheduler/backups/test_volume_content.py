@@ -276,6 +276,24 @@ async def test_a_copy_of_a_built_boot_volume_keeps_its_firmware(site: Site, way:
     assert site.vm("web")["HVM_boot_params"].get("firmware") == "uefi"
 
 
+async def test_a_built_boot_volume_keeps_its_firmware_without_its_image(site: Site) -> None:
+    """So do the clones and snapshots that are made after the image was deleted."""
+    await site.ask(images.RegisterImage("efi", "raw", MIB, MIB, "debian", "md5", Firmware.UEFI))
+    await site.server("web", image="", block_devices=[BlockDevice(image="efi", size_bytes=8 * MIB, boot=True)])
+    await site.do(servers.DeleteServer("web", "demo"))
+    await site.ask(images.DeleteImage("efi"))
+    await site.do(volumes.CreateVolume("copy", "demo", source="web-root"))
+    await site.do(volumes.SnapshotVolume("web-root", "demo", "kept"))
+    sources = {
+        "a": {"volume": "web-root"},
+        "b": {"volume": "copy"},
+        "c": {"snapshot": site.records(SnapshotRecord)[0].id},
+    }
+    for name, source in sources.items():
+        await site.server(name, image="", block_devices=[BlockDevice(**source, boot=True)])
+    assert [site.vm(name)["HVM_boot_params"].get("firmware") for name in sources] == ["uefi"] * 3
+
+
 async def test_a_backup_of_a_snapshot_has_the_snapshots_content(site: Site) -> None:
     """It outlives the snapshot, and the volume's next backup still reads only the changes."""
     site.serve_nbd()
