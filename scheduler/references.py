@@ -173,7 +173,9 @@ def find_network(connection: Connection, name: str, project: str) -> NetworkReco
     if any(project in ("", each.project) for each in matches):
         return owned(connection, NetworkRecord, name, project)
     if not public:
-        raise store.NoSuchRecord(f"there is no network {name[:60]!r}; `ringstead network create` makes one")
+        raise store.NoSuchRecord(
+            f"there is no network {name[:60]!r}; check the name or id, or create the network first"
+        )
     if len(public) > 1:
         raise store.AmbiguousName(
             f"several networks are called {name!r}; use the id: {', '.join(n.id for n in public)}"

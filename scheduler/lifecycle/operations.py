@@ -525,7 +525,7 @@ def idle_server(
     desk.not_locked(server)
     desk.not_busy("server", server.name, server.id)
     if server.rescue_image and not rescued_too:
-        raise WrongStateForThis(f"server {server.name} is in rescue; end that first with `ringstead server unrescue`")
+        raise WrongStateForThis(f"server {server.name} is in rescue; unrescue it first")
     if server.state not in (states or _SETTLED):
         may = " or ".join(sorted(state.value for state in states or _SETTLED))
         fault = f" ({server.fault})" if server.fault else ""

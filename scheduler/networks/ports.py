@@ -162,7 +162,7 @@ def _require_address(network: NetworkRecord, addresses: Sequence[AddressRecord])
     if not addresses and network.protection is not Protection.NONE:
         raise Unenforceable(
             f"network {network.name} has no subnet, and {network.protection.value} needs the server's address:"
-            " add one with `ringstead subnet create`"
+            " create a subnet on the network first"
         )
 
 
@@ -256,7 +256,7 @@ def _free_mac(connection: Connection, written: str) -> str:
 
 def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> PortRecord:
     if network.state is not NetworkState.ACTIVE:
-        raise RequestError(f"network {network.name} is {network.state.value}; `ringstead task list` shows the work")
+        raise RequestError(f"network {network.name} is {network.state.value}; this needs one that is active")
     store.add(connection, port)
     quotas.check(connection, port.project, "ports")
     host_limits.check(connection, port.project, "ports")
@@ -382,7 +382,7 @@ def take(connection: Connection, subnet: SubnetRecord, address: str, owner_id: s
         store.add(connection, record)
     except store.NameTaken:
         raise AddressTaken(
-            f"{address} is in use in subnet {subnet.name}; `ringstead network show` lists the addresses in use"
+            f"{address} is in use in subnet {subnet.name}; choose another address, or leave it out"
         ) from None
     return record
 

@@ -572,7 +572,7 @@ class RemoveCard(InProject[CardWork]):
             ]
             if not macs:
                 raise store.NoSuchRecord(
-                    f"server {server.name} has no card {self.card[:60]!r}; `ringstead server show` lists them"
+                    f"server {server.name} has no card {self.card[:60]!r}; name one by its MAC, address or port id"
                 )
             if len(macs) > 1:
                 raise store.AmbiguousName(f"server {server.name} has several such cards; name one: {', '.join(macs)}")

@@ -208,7 +208,7 @@ _ACTIONS: Final[Mapping[str, Action]] = {
 }
 _REFUSED: Final = {
     "changePassword": "a running guest's password can't be set from outside; give adminPass to a rebuild or rescue",
-    "createBackup": "use `ringstead backup create`",
+    "createBackup": "use createImage, or have an administrator run `ringstead backup create`",
     "os-resetState": "states follow the pool; `ringstead reconcile` repairs differences",
     **dict.fromkeys(("addFixedIp", "removeFixedIp"), "use the Network API"),
     **dict.fromkeys(("os-getSPICEConsole", "os-getRDPConsole"), "open the VNC console"),

@@ -69,7 +69,7 @@ async def find_type(call: Call, wanted: str) -> Json:
     for view in await _types(call):
         if wanted in (view["id"], view["name"]):
             return view
-    raise ApiError(404, f"there is no volume type {wanted!r}; `ringstead volume type create` makes one")
+    raise ApiError(404, f"there is no volume type {wanted!r}; `openstack volume type list` shows those that exist")
 
 
 @routes.get("/types", Rule.READER)

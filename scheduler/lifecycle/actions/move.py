@@ -163,7 +163,7 @@ async def move_server(job: Job) -> Outcome:
 async def _leave_iso(job: Job, server: ServerRecord, pool_id: str) -> tuple[str, ...]:
     """A move with disks ejects CDs (`xapi_vm_migrate.ml`, `find_cds_to_eject`), and would leave their copies behind."""
     if server.rescue_image:
-        raise Refused(f"server {server.name} runs from a rescue CD, which cannot move; `ringstead server unrescue` it")
+        raise Refused(f"server {server.name} runs from a rescue CD, which cannot move; unrescue it first")
     await change_verbs(job.tools.pools.hypervisor(pool_id)).remove_disk(server.id, Companion.ISO.of(server.disk_id))
     await job.tools.database.transact(lambda c: store.change(c, ServerRecord, server.id, iso=""))
     return (f"ISO {server.iso} was ejected: a CD does not move to other storage",)

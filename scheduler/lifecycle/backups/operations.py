@@ -166,7 +166,7 @@ def delete_backup(desk: TransactionContext, name: str, project: str) -> tuple[Ba
     if backup.locked_until_s > desk.now_s:
         raise InUse(f"backup {backup.name} is locked until {_time(backup.locked_until_s):%F %T} UTC")
     if not mark_for_deletion(desk.connection, backup):
-        raise Busy(f"backup {backup.name} is being read or written; `ringstead task list` shows by which task")
+        raise Busy(f"backup {backup.name} is being read or written; wait until that is done")
     return replace(backup, state=BackupState.DELETING), prune(desk, backup)
 
 

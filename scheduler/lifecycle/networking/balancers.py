@@ -83,7 +83,7 @@ def _allocate(
 ) -> AddressRecord:
     versions = {version_of(each) for each in store.all_of(connection, SubnetRecord, network_id=network.id)}
     if not versions:
-        raise RequestError(f"network {network.name} has no subnet; add one with `ringstead subnet create`")
+        raise RequestError(f"network {network.name} has no subnet; create a subnet on it first")
     if address := ports.choose(connection, network, wanted, port.id):
         return ports.allocate(connection, network, port.id, [address], [parse_address(address).version])[0]
     return ports.allocate(connection, network, port.id, versions=[min(versions)])[0]

@@ -97,7 +97,7 @@ def set_gateway(
         ports.remove_port(connection, old.record.id)
     if network:
         if not store.count_of(connection, SubnetRecord, network_id=network.id):
-            raise RequestError(f"network {network.name} has no subnet; add one with `ringstead subnet create`")
+            raise RequestError(f"network {network.name} has no subnet; create a subnet on it first")
         ports.assign(connection, network, _new_port(transaction, router, network).id, wanted)
     # The operator has switched source NAT off for one network only.
     store.change(connection, RouterRecord, router.id, network_id=network.id if network else "", snat=True)

@@ -55,7 +55,7 @@ def _allocate(
     address = ports.choose(connection, network, wanted)
     found = ports.allocate(connection, network, owner_id, [address] if address else [], versions=[4])
     if not found:
-        raise RequestError(f"network {network.name} has no IPv4 subnet; add one with `ringstead subnet create`")
+        raise RequestError(f"network {network.name} has no IPv4 subnet; create a subnet on it first")
     return found[0]
 
 
@@ -287,4 +287,4 @@ def route_to_address(
             return port, ip.address, routers[ip.subnet.id]
     if stay:
         raise RequestError(f"{owner} is not behind the router that forwards the other ports of {floating.name}")
-    raise NoRouter(f"no router connects {owner} to the network of {floating.name}; `ringstead router create` makes one")
+    raise NoRouter(f"no router connects {owner} to the network of {floating.name}; connect the two with a router first")

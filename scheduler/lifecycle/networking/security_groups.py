@@ -74,7 +74,7 @@ def delete_group(connection: Connection, name: str, project: str) -> SecurityGro
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)
     if members(connection, group):
-        raise InUse(f"security group {group.name} has servers; `ringstead security-group detach` takes them out")
+        raise InUse(f"security group {group.name} has servers; take them out of the group first")
     for rule in store.all_of(connection, RuleRecord, remote_group_id=group.id):
         if rule.group_id != group.id:
             other = store.get(connection, SecurityGroupRecord, rule.group_id)

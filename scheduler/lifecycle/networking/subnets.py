@@ -207,7 +207,9 @@ def delete_network(transaction: TransactionContext, name: str, project: str) -> 
     network = references.owned(connection, NetworkRecord, name, project)
     transaction.not_busy("network", network.name, network.id)
     if any(store.count_of(connection, kind, network_id=network.id) for kind in (PortRecord, FloatingIpRecord)):
-        raise InUse(f"network {network.name} is in use; `ringstead network show` lists what to remove first")
+        raise InUse(
+            f"network {network.name} is in use; first remove its servers, ports, routers, load balancers and floating IPs"
+        )
     if not network.vlan:
         forget_network(connection, network.id)
         return network, None
@@ -346,7 +348,9 @@ def delete_subnet(connection: Connection, name: str, project: str) -> SubnetReco
     lock(connection)
     subnet = references.owned(connection, SubnetRecord, name, project)
     if dhcp.is_in_use(connection, subnet):
-        raise InUse(f"subnet {subnet.name} is in use; `ringstead network show` lists what to remove first")
+        raise InUse(
+            f"subnet {subnet.name} is in use; first remove its servers, ports, routers, load balancers and floating IPs"
+        )
     release_addresses(connection, subnet.id)
     store.remove(connection, SubnetRecord, subnet.id)
     return subnet

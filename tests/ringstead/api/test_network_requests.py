@@ -51,6 +51,21 @@ async def test_what_is_down_is_down_in_the_plan(api, hosts):
     assert "plain bridge" in message(await root.create("network", 400, admin_state_up=False, **plain))
 
 
+async def test_advice_needs_no_command_of_the_operator(api):
+    """A member has only the API, and cannot run `ringstead`."""
+    neutron = Neutron(await api.user())
+    network, subnet = await neutron.lan()
+    port = {"network_id": network, "fixed_ips": [{"ip_address": "10.1.0.9"}]}
+    await neutron.create("port", **port)
+    for refusal, advice in (
+        (await neutron.create("port", 404, network_id="unknown"), "create the network first"),
+        (await neutron.create("port", 409, **port), "choose another address"),
+        (await neutron.send("DELETE", f"subnets/{subnet}", 409), "remove"),
+    ):
+        assert "`ringstead" not in str(refusal)
+        assert advice in str(refusal)
+
+
 async def test_bulk_requests_make_all_or_nothing(api):
     """In the order of the request, and only for projects of the caller's."""
     neutron = Neutron(await api.user())
