@@ -28,11 +28,10 @@ from scheduler.lifecycle.operations import (
     check_own_root,
     check_zone,
     idle_server,
-    power,
     ready_image,
-    submit_unshelve,
 )
 from scheduler.lifecycle.server_notes import ServerNotes
+from scheduler.lifecycle.server_operations import power, submit_unshelve
 from scheduler.lifecycle.task_data import ImageData, PowerData, RebuildData, ResizeData, ServerSize, StartData
 from scheduler.networks import router_config
 from scheduler.records import store

@@ -19,8 +19,9 @@ from scheduler.lifecycle.backups import operations, planner, restores, schedules
 from scheduler.lifecycle.backups.description import RestoredServer
 from scheduler.lifecycle.backups.operations import Source
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
+from scheduler.lifecycle.creation_operations import first_task
 from scheduler.lifecycle.networking.hosts import check_unmanaged
-from scheduler.lifecycle.operations import TransactionContext, check_id, check_zone, first_task
+from scheduler.lifecycle.operations import TransactionContext, check_id, check_zone
 from scheduler.lifecycle.task_data import Uses
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind

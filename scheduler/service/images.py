@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.errors import RequestError
-from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle import snapshot_operations, volume_operations
 from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records import store
@@ -250,7 +250,7 @@ class CaptureImage(InProject[ImageWork]):
         object_name = f"image-{context.controller.tools.new_id()}"
 
         def work(transaction: TransactionContext) -> ImageWork:
-            image, task = operations.capture_image(
+            image, task = snapshot_operations.capture_image(
                 transaction, self.server, self.project, self.name, self.format, object_name, private=not self.public
             )
             store.change(transaction.connection, ImageRecord, image.id, properties=self.properties)

@@ -19,7 +19,7 @@ from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle import change_operations, operations
+from scheduler.lifecycle import change_operations, creation_operations, server_operations
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.networking import host_routers, hosts, keeper, router_kinds, routers
 from scheduler.lifecycle.networking.fabric import fabric_status, host_count
@@ -301,7 +301,9 @@ class CreateRouter(InProject[RouterWork]):
 
         def create(transaction: TransactionContext) -> tuple[RouterRecord, int]:
             connection = transaction.connection
-            server, task = operations.create_server(transaction, _with_image(connection, wanted, offer.router_image))
+            server, task = creation_operations.create_server(
+                transaction, _with_image(connection, wanted, offer.router_image)
+            )
             store.change(connection, ServerRecord, server.id, restart=Restart.ALWAYS, start_order=-1)
             if self.external:
                 context.check_addresses(connection, self.external, self.project, self.address)
@@ -518,7 +520,7 @@ class DeleteRouter(InProject[RouterWork]):
                 host_routers.delete(transaction.connection, router)
                 return RouterWork(router, None)
             routers.check_no_floating(transaction.connection, router)
-            task = operations.delete_server(transaction, router.id, self.project)[1]
+            task = server_operations.delete_server(transaction, router.id, self.project)[1]
             check_unused(transaction.connection, router)  # it takes the networking lock, which comes after the server's
             return RouterWork(router, task.id)
 

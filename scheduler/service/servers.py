@@ -17,7 +17,14 @@ from scheduler.drivers.hypervisor import PowerAction, VmFacts
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import running_instance_id
-from scheduler.lifecycle import operations
+from scheduler.lifecycle import (
+    creation_operations,
+    group_operations,
+    operations,
+    server_operations,
+    snapshot_operations,
+    takeover_operations,
+)
 from scheduler.lifecycle.change_operations import label_server, note_server
 from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
@@ -104,13 +111,13 @@ class CreateServer(Request[ServerWork]):
 
         def earlier(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord] | None:
             for known in store.all_of(transaction.connection, ServerRecord, id=wanted.id, project=wanted.project):
-                if begun := operations.first_task(transaction, known.id):
+                if begun := creation_operations.first_task(transaction, known.id):
                     return known, begun
             return None
 
         def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
             known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
-            return (known and earlier(transaction)) or operations.create_server(transaction, wanted)
+            return (known and earlier(transaction)) or creation_operations.create_server(transaction, wanted)
 
         # A repeated request gets its first answer, also if it would be refused by now.
         found = await context.request(earlier) if operations.check_id(wanted.id) else None
@@ -193,7 +200,7 @@ async def placement_report(context: Context, wanted: NewServer) -> PlacementRepo
     offering, unfit = await _offering(context, wanted)
 
     def read(transaction: TransactionContext) -> ServerRequest:
-        server = operations.new_server(transaction, wanted)
+        server = creation_operations.new_server(transaction, wanted)
         group = store.find(transaction.connection, GroupRecord, server.group_id) if server.group_id else None
         volumes = [
             references.owned(transaction.connection, VolumeRecord, name, wanted.project) for name in wanted.all_volumes
@@ -228,8 +235,12 @@ class AdoptServer(InProject[ServerWork]):
         own = {disk.disk_id for disk in pools.seen(pool_id).disks if disk.server_id and disk.server_id == vm.server_id}
         root_id = next((disk.disk_id for disk in vm.disks[:1] if disk.disk_id in own), "")
         own_id = "" if vm.unfinished else vm.server_id
-        found = operations.Found(pool_id, vm.uuid, vm.memory_bytes, vm.vcpu_count, root, may_be, own_id, root_id)
-        answer = await begin_work(context, lambda d: operations.adopt_server(d, self.name, self.project, found))
+        found = takeover_operations.Found(
+            pool_id, vm.uuid, vm.memory_bytes, vm.vcpu_count, root, may_be, own_id, root_id
+        )
+        answer = await begin_work(
+            context, lambda d: takeover_operations.adopt_server(d, self.name, self.project, found)
+        )
         deletes = await await_adoption(context.controller, answer.task_id, f"VM {vm.uuid}")
         return ServerWork(answer.server, answer.task_id, vm.uuid if deletes else "")
 
@@ -325,7 +336,7 @@ class DeleteServer(InProject[ServerWork]):
     action: ClassVar[str] = "server.delete"
 
     async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(context, lambda d: operations.delete_server(d, self.name, self.project))
+        return await begin_work(context, lambda d: server_operations.delete_server(d, self.name, self.project))
 
 
 @dataclass(frozen=True)
@@ -341,7 +352,7 @@ class SetServer(InProject[ServerDetails]):
 
     async def perform(self, context: Context) -> ServerDetails:
         def work(transaction: TransactionContext) -> ServerDetails:
-            server = operations.set_server(transaction, self.name, self.project, self.restart, self.start_order)
+            server = server_operations.set_server(transaction, self.name, self.project, self.restart, self.start_order)
             server = label_server(transaction, server, self.labels, self.description)
             server = note_server(transaction, server, self.notes)
             return server_details(transaction.connection, server)
@@ -381,7 +392,7 @@ class SwitchServer(InProject[ServerWork]):
 
     async def perform(self, context: Context) -> ServerWork:
         return await begin_work(
-            context, lambda d: operations.power(d, self.name, self.project, self.power, or_hard=self.or_hard)
+            context, lambda d: server_operations.power(d, self.name, self.project, self.power, or_hard=self.or_hard)
         )
 
 
@@ -399,7 +410,7 @@ class MigrateServer(InProject[ServerWork]):
 
         def work(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
             hosts = [store.named(transaction.connection, HostRecord, self.host).id] if self.host else []
-            return operations.migrate_server(transaction, self.name, self.project, hosts, self.zone)
+            return server_operations.migrate_server(transaction, self.name, self.project, hosts, self.zone)
 
         answer = await begin_work(context, work)
         name = answer.server.record.name
@@ -416,7 +427,7 @@ class SnapshotServer(InProject[ServerWork]):
 
     async def perform(self, context: Context) -> ServerWork:
         return await begin_work(
-            context, lambda d: operations.snapshot_server(d, self.name, self.project, self.snapshot)[:2]
+            context, lambda d: snapshot_operations.snapshot_server(d, self.name, self.project, self.snapshot)[:2]
         )
 
 
@@ -429,7 +440,7 @@ class DeleteServerSnapshot(InProject[ServerWork]):
 
     async def perform(self, context: Context) -> ServerWork:
         return await begin_work(
-            context, lambda d: operations.delete_snapshot(d, self.name, self.project, self.snapshot)
+            context, lambda d: snapshot_operations.delete_snapshot(d, self.name, self.project, self.snapshot)
         )
 
 
@@ -441,7 +452,9 @@ class RevertServer(InProject[ServerWork]):
     snapshot: str
 
     async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(context, lambda d: operations.revert_server(d, self.name, self.project, self.snapshot))
+        return await begin_work(
+            context, lambda d: snapshot_operations.revert_server(d, self.name, self.project, self.snapshot)
+        )
 
 
 # ---------------------------------------------------------------------------------------------------------------- groups
@@ -456,7 +469,7 @@ class CreateGroup(InProject[GroupRecord]):
 
     async def perform(self, context: Context) -> GroupRecord:
         return await context.controller.request(
-            lambda d: operations.create_group(d, self.name, self.project, self.policy)
+            lambda d: group_operations.create_group(d, self.name, self.project, self.policy)
         )
 
 
@@ -495,4 +508,4 @@ class DeleteGroup(InProject[GroupRecord]):
     action: ClassVar[str] = "group.delete"
 
     async def perform(self, context: Context) -> GroupRecord:
-        return await context.controller.request(lambda d: operations.delete_group(d, self.name, self.project))
+        return await context.controller.request(lambda d: group_operations.delete_group(d, self.name, self.project))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from scheduler.lifecycle import operations
+from scheduler.lifecycle import creation_operations, operations, takeover_operations
 from scheduler.lifecycle.task_guard import seen_marks
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
@@ -89,7 +89,7 @@ async def await_claim(controller: Controller, task_id: int, complaint: str, with
     """Wait for a task to have its claim. NoPlace if it has failed by then, with nothing left of what was not placed."""
     task = await controller.await_place(task_id, within_s)
     if task.state is TaskState.FAILED:
-        await controller.request(lambda transaction: operations.withdraw(transaction, task))
+        await controller.request(lambda transaction: creation_operations.withdraw(transaction, task))
         raise operations.NoPlace(f"{complaint}: {task.error}", task.data.lacks)
 
 
@@ -102,6 +102,6 @@ async def await_adoption(controller: Controller, task_id: int, what: str) -> boo
     if task.kind in ("delete", "volume-delete"):
         return True
     if task.state is TaskState.FAILED:
-        await controller.request(lambda transaction: operations.withdraw_adoption(transaction, task))
+        await controller.request(lambda transaction: takeover_operations.withdraw_adoption(transaction, task))
         raise operations.NoPlace(f"{what} is not taken over: {task.error}", task.data.lacks)
     return False

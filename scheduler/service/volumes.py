@@ -13,7 +13,7 @@ from scheduler.disk_ids import cached_image
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.errors import RequestError
-from scheduler.lifecycle import operations, tasks, volume_operations
+from scheduler.lifecycle import creation_operations, operations, takeover_operations, tasks, volume_operations
 from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwritable, restorable
 from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS, image_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata
@@ -130,7 +130,7 @@ class CreateVolume(InProject[VolumeWork]):
 
         def create(transaction: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
             known = references.repeated(transaction.connection, VolumeRecord, chosen, self.project, pools)
-            if known is not None and (begun := operations.first_task(transaction, known.id)):
+            if known is not None and (begun := creation_operations.first_task(transaction, known.id)):
                 return known, begun
             saved = (
                 restorable(transaction.connection, self.backup, self.project, self.size_bytes) if self.backup else None
@@ -269,8 +269,8 @@ class AdoptVolume(InProject[VolumeWork]):
         may_be = disk.copy_of if disk.unnamed else ""
         is_volume = not (disk.server_id or disk.snapshot_of or is_temporary(disk.disk_id) or cached_image(disk.disk_id))
         own_id = disk.disk_id if is_volume and not disk.unfinished else ""
-        found = operations.Found(pool_id, disk.uuid, disk_bytes=disk.size_bytes, may_be=may_be, own_id=own_id)
-        answer = await _begin(context, lambda d: operations.adopt_volume(d, self.name, self.project, found))
+        found = takeover_operations.Found(pool_id, disk.uuid, disk_bytes=disk.size_bytes, may_be=may_be, own_id=own_id)
+        answer = await _begin(context, lambda d: takeover_operations.adopt_volume(d, self.name, self.project, found))
         deletes = await await_adoption(context.controller, answer.task_id, f"disk {disk.uuid}")
         return VolumeWork(answer.volume, answer.task_id, disk.uuid if deletes else "")
 

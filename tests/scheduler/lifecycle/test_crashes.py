@@ -21,7 +21,7 @@ from scheduler.drivers.hypervisor import (
     TryAgain,
     Unreachable,
 )
-from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle import server_operations, snapshot_operations, volume_operations
 from scheduler.lifecycle.task_data import PowerData
 from scheduler.records.types import TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
@@ -38,13 +38,13 @@ def build(world: World) -> list[TaskRecord]:
 
 def remove(world: World) -> list[TaskRecord]:
     """A server deleted."""
-    return [world.ask(lambda desk: operations.delete_server(desk, "first", "demo"))[1]]
+    return [world.ask(lambda desk: server_operations.delete_server(desk, "first", "demo"))[1]]
 
 
 def move(world: World) -> list[TaskRecord]:
     """A server with its volume, to the other pool."""
     away = "r1z2" if world.server("first").pool_id == "p1" else "r1z1"
-    return [world.ask(lambda desk: operations.migrate_server(desk, "first", "demo", [], away))[1]]
+    return [world.ask(lambda desk: server_operations.migrate_server(desk, "first", "demo", [], away))[1]]
 
 
 def evacuate(world: World) -> list[TaskRecord]:
@@ -64,7 +64,7 @@ def small_things(world: World) -> list[TaskRecord]:
     name = ("first", "demo")
     return [
         world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))[1],
-        world.ask(lambda desk: operations.snapshot_server(desk, *name, "before"))[1],
+        world.ask(lambda desk: snapshot_operations.snapshot_server(desk, *name, "before"))[1],
         world.ask(lambda desk: desk.submit("power", world.ids["first"], "demo", action=PowerAction.REBOOT.name)),
         world.ask(
             lambda desk: desk.submit(
@@ -81,7 +81,7 @@ def offload(world: World) -> list[TaskRecord]:
     data = PowerData(action=PowerAction.CUT, shelve=True, offload=True)
     return [
         world.ask(lambda desk: desk.submit("power", server.id, "demo", **data)),
-        world.ask(lambda desk: operations.submit_unshelve(desk, server, away)),
+        world.ask(lambda desk: server_operations.submit_unshelve(desk, server, away)),
     ]
 
 

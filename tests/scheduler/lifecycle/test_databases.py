@@ -8,7 +8,7 @@ from sqlalchemy import Engine
 from trio.testing import MockClock
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.lifecycle import machine, operations, tasks, volume_operations
+from scheduler.lifecycle import group_operations, machine, server_operations, tasks, volume_operations
 from scheduler.lifecycle.actions import move, volumes
 from scheduler.lifecycle.actions import servers as server_actions
 from scheduler.lifecycle.actions.table import Action
@@ -34,7 +34,7 @@ async def live(world: World) -> None:
         for controller in (one, two):
             await nursery.start(controller.run)
         await trio.sleep(3)
-        world.ask(lambda desk: operations.create_group(desk, "apart", "demo", "anti-affinity"))
+        world.ask(lambda desk: group_operations.create_group(desk, "apart", "demo", "anti-affinity"))
         for number in range(3):
             world.create(f"s{number}", group="apart")
         world.create("plain", zone="z1")
@@ -43,8 +43,8 @@ async def live(world: World) -> None:
         await settle(world)
         world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "plain"))
         await settle(world)
-        world.ask(lambda desk: operations.migrate_server(desk, "plain", "demo", [], "z2"))
-        world.ask(lambda desk: operations.delete_server(desk, "s1", "demo"))
+        world.ask(lambda desk: server_operations.migrate_server(desk, "plain", "demo", [], "z2"))
+        world.ask(lambda desk: server_operations.delete_server(desk, "s1", "demo"))
         await settle(world)
         await leave_a_host(world, one)
         nursery.cancel_scope.cancel()
@@ -101,7 +101,7 @@ async def _overtaken(world: World) -> None:
     await (await world.hands()).run_until_idle()
     held = world.claims.of(server.id)
     assert held
-    world.ask(lambda desk: operations.delete_server(desk, "one", "demo"))
+    world.ask(lambda desk: server_operations.delete_server(desk, "one", "demo"))
 
     stopped, later = _taken_twice(world)
     tools, _ = world.tools()

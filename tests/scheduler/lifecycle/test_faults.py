@@ -6,7 +6,7 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle import snapshot_operations, volume_operations
 from scheduler.records.types import TaskState
 from tests.scheduler.lifecycle.world import GIB, World, work_until_closed
 
@@ -64,12 +64,12 @@ def test_a_server_says_what_failed() -> None:
         executor = await world.hands()
         world.create("web")
         await executor.run_until_idle()
-        world.ask(lambda desk: operations.snapshot_server(desk, "web", "demo", "monday"))
+        world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "web", "demo", "monday"))
         await executor.run_until_idle()
         assert "no room for a snapshot" in world.server("web").fault
         assert world.server("web").state.value == "active"
         broken.clear()
-        world.ask(lambda desk: operations.snapshot_server(desk, "web", "demo", "monday"))
+        world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "web", "demo", "monday"))
         await executor.run_until_idle()
         assert world.server("web").fault == ""
 

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import MigrationFailed
 from scheduler.errors import RequestError
-from scheduler.lifecycle import operations
+from scheduler.lifecycle import group_operations, server_operations
 from scheduler.placement.claim import Batch, Role
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_settled
@@ -19,7 +19,7 @@ from tests.scheduler.lifecycle.world import World, work_until_closed
 
 async def three_together(world: World) -> str:
     """Three servers of an affinity group, started; the host that they share."""
-    world.ask(lambda desk: operations.create_group(desk, "crew", "demo", "affinity"))
+    world.ask(lambda desk: group_operations.create_group(desk, "crew", "demo", "affinity"))
     for name in "abc":
         world.create(name, group="crew", zone="z1")
     await (await world.hands()).run_until_idle()
@@ -126,7 +126,7 @@ def test_one_member_is_not_moved_alone() -> None:
         world = World(hosts=3)
         await three_together(world)
         with pytest.raises(RequestError, match=r"share its host with b, c \(affinity group crew\).*host evacuate"):
-            world.ask(lambda desk: operations.migrate_server(desk, "a", "demo", [], ""))
+            world.ask(lambda desk: server_operations.migrate_server(desk, "a", "demo", [], ""))
         return world
 
     check_settled(trio.run(history, clock=MockClock(autojump_threshold=0)))

@@ -20,7 +20,7 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerAction, TryAgain, Unreachable
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle import group_operations, server_operations, volume_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
@@ -126,13 +126,13 @@ def ask(world: World, request: Request) -> None:
             case "create-together":
                 world.create(name, group="together")
             case "delete":
-                world.ask(lambda desk: operations.delete_server(desk, name, "demo"))
+                world.ask(lambda desk: server_operations.delete_server(desk, name, "demo"))
             case "migrate":
-                world.ask(lambda desk: operations.migrate_server(desk, name, "demo", [], ""))
+                world.ask(lambda desk: server_operations.migrate_server(desk, name, "demo", [], ""))
             case "stop":
-                world.ask(lambda desk: operations.power(desk, name, "demo", PowerAction.SHUT_DOWN))
+                world.ask(lambda desk: server_operations.power(desk, name, "demo", PowerAction.SHUT_DOWN))
             case "start":
-                world.ask(lambda desk: operations.power(desk, name, "demo", PowerAction.START))
+                world.ask(lambda desk: server_operations.power(desk, name, "demo", PowerAction.START))
             case "volume":
                 world.ask(lambda desk: volume_operations.create_volume(desk, name, "demo", GIB))
             case "attach":
@@ -150,8 +150,8 @@ def ask(world: World, request: Request) -> None:
 async def live(history: History) -> World:
     """The history, and the healing after it."""
     world = World(hosts=2, memory_gib=2, sr_gib=6)
-    world.ask(lambda desk: operations.create_group(desk, "apart", "demo", "anti-affinity"))
-    world.ask(lambda desk: operations.create_group(desk, "together", "demo", "affinity"))
+    world.ask(lambda desk: group_operations.create_group(desk, "apart", "demo", "anti-affinity"))
+    world.ask(lambda desk: group_operations.create_group(desk, "together", "demo", "affinity"))
     fate = Fate(world, history)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keep_controller, world, fate, "one")

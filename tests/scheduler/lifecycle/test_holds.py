@@ -9,7 +9,15 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState, TryAgain, Unreachable
-from scheduler.lifecycle import held_operations, holds, operations, tasks, volume_operations
+from scheduler.lifecycle import (
+    held_operations,
+    holds,
+    operations,
+    server_operations,
+    snapshot_operations,
+    tasks,
+    volume_operations,
+)
 from scheduler.lifecycle.executor import END_MARKS_S
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Remedy
@@ -25,11 +33,11 @@ from tests.scheduler.lifecycle.world import GIB, Step, World
 
 ROOT = Caller("root", admin=True)
 REQUESTS: dict[str, Callable[[TransactionContext], tuple[object, TaskRecord]]] = {
-    "revert": lambda desk: operations.revert_server(desk, "db", "demo", "monday"),
-    "reset": lambda desk: operations.power(desk, "db", "demo", PowerAction.RESET),
-    "migrate": lambda desk: operations.migrate_server(desk, "db", "demo", [], ""),
-    "delete": lambda desk: operations.delete_server(desk, "db", "demo"),
-    "snapshot-delete": lambda desk: operations.delete_snapshot(desk, "db", "demo", "monday"),
+    "revert": lambda desk: snapshot_operations.revert_server(desk, "db", "demo", "monday"),
+    "reset": lambda desk: server_operations.power(desk, "db", "demo", PowerAction.RESET),
+    "migrate": lambda desk: server_operations.migrate_server(desk, "db", "demo", [], ""),
+    "delete": lambda desk: server_operations.delete_server(desk, "db", "demo"),
+    "snapshot-delete": lambda desk: snapshot_operations.delete_snapshot(desk, "db", "demo", "monday"),
     "volume-create": lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB),
 }
 
@@ -45,7 +53,7 @@ async def a_world() -> World:
     world.create("db")
     await work(world)
     write(world, b"monday")
-    world.ask(lambda desk: operations.snapshot_server(desk, "db", "demo", "monday"))
+    world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "db", "demo", "monday"))
     await work(world)
     return world
 
@@ -284,7 +292,7 @@ async def test_the_operator_drops_a_held_task(autojump_clock: MockClock) -> None
     world, task = await held_revert()
     assert world.ask(lambda desk: held_operations.drop_task(desk, task.id)).state is TaskState.FAILED
     await trio.sleep(1)
-    _, stop = world.ask(lambda desk: operations.power(desk, "db", "demo", PowerAction.SHUT_DOWN))
+    _, stop = world.ask(lambda desk: server_operations.power(desk, "db", "demo", PowerAction.SHUT_DOWN))
     await work(world)
     assert (world.task(stop.id).state, read(world)) == (TaskState.DONE, b"tuesday")
     check_settled(world)

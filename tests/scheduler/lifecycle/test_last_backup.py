@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle import server_operations, volume_operations
 from scheduler.lifecycle.actions.table import ACTIONS
 from scheduler.lifecycle.backups.operations import create_backup
 from scheduler.lifecycle.machine import Event
@@ -70,7 +70,7 @@ class Cloud(World):
         self.ask(lambda desk: create_backup(desk, source, **wanted))
 
     def delete(self, name: str) -> TaskRecord:
-        delete = operations.delete_server if name == "web" else volume_operations.delete_volume
+        delete = server_operations.delete_server if name == "web" else volume_operations.delete_volume
         return self.ask(lambda desk: delete(desk, name, "demo"))[1]
 
 

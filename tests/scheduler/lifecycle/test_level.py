@@ -6,7 +6,7 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import MigrationFailed
-from scheduler.lifecycle import operations
+from scheduler.lifecycle import server_operations, snapshot_operations
 from scheduler.lifecycle.actions import level as level_actions
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_settled
@@ -23,9 +23,9 @@ async def crowd(world: World) -> None:
     await executor.run_until_idle()
     for server in world.records(ServerRecord):
         if server.host_id != "p1h1":
-            world.ask(lambda desk, name=server.name: operations.migrate_server(desk, name, "demo", ["p1h1"], ""))  # type: ignore[misc]
+            world.ask(lambda desk, name=server.name: server_operations.migrate_server(desk, name, "demo", ["p1h1"], ""))  # type: ignore[misc]
     await executor.run_until_idle()
-    world.ask(lambda desk: operations.snapshot_server(desk, "s0", "demo", "before"))
+    world.ask(lambda desk: snapshot_operations.snapshot_server(desk, "s0", "demo", "before"))
     await executor.run_until_idle()
     assert crowd_sizes(world) == {"p1h1": 6}
 

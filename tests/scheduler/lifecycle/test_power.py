@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.lifecycle.operations import TransactionContext, power
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.server_operations import power
 from scheduler.records.types import TaskRecord
 from tests.scheduler.site import Site
 

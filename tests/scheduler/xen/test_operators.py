@@ -25,7 +25,12 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle import (
+    creation_operations,
+    server_operations,
+    snapshot_operations,
+    volume_operations,
+)
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
@@ -263,22 +268,22 @@ class Operators(RuleBasedStateMachine):
     def create(self, name, stopped):
         """A server, from one of the pools' templates."""
         wanted = NewServer(name, "demo", "small", template="Alpine Linux 3", stopped=stopped)
-        self._order("create", lambda desk: operations.create_server(desk, wanted))
+        self._order("create", lambda desk: creation_operations.create_server(desk, wanted))
 
     @rule(name=st.sampled_from(NAMES))
     def delete(self, name):
         """A server, with all that goes with it."""
-        self._order("delete", lambda desk: operations.delete_server(desk, name, "demo"))
+        self._order("delete", lambda desk: server_operations.delete_server(desk, name, "demo"))
 
     @rule(name=st.sampled_from(NAMES), action=st.sampled_from([PowerAction.START, PowerAction.CUT]))
     def power(self, name, action):
         """Start and stop."""
-        self._order(action.value, lambda desk: operations.power(desk, name, "demo", action))
+        self._order(action.value, lambda desk: server_operations.power(desk, name, "demo", action))
 
     @rule(name=st.sampled_from(NAMES), zone=st.sampled_from(["", "r1z1", "r1z2"]))
     def migrate(self, name, zone):
         """To another host or pool."""
-        self._order("migrate", lambda desk: operations.migrate_server(desk, name, "demo", [], zone))
+        self._order("migrate", lambda desk: server_operations.migrate_server(desk, name, "demo", [], zone))
 
     @rule(name=st.sampled_from(NAMES))
     def snapshot(self, name):
@@ -286,10 +291,10 @@ class Operators(RuleBasedStateMachine):
         server = next((server for server in self.cloud.records(ServerRecord) if server.name == name), None)
         kept = [] if server is None else [s for s in self.cloud.records(SnapshotRecord) if s.server_id == server.id]
         if kept:
-            self._order("revert", lambda desk: operations.revert_server(desk, name, "demo", "kept"))
-            self._order("forget", lambda desk: operations.delete_snapshot(desk, name, "demo", "kept"))
+            self._order("revert", lambda desk: snapshot_operations.revert_server(desk, name, "demo", "kept"))
+            self._order("forget", lambda desk: snapshot_operations.delete_snapshot(desk, name, "demo", "kept"))
         else:
-            self._order("snapshot", lambda desk: operations.snapshot_server(desk, name, "demo", "kept"))
+            self._order("snapshot", lambda desk: snapshot_operations.snapshot_server(desk, name, "demo", "kept"))
 
     @rule(name=st.sampled_from(NAMES))
     def volume(self, name):

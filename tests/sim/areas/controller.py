@@ -37,7 +37,15 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.database import open_engine
 from scheduler.drivers.hypervisor import PowerState, Refused, Unreachable
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import held_operations, holds, operations, tasks, volume_operations
+from scheduler.lifecycle import (
+    creation_operations,
+    held_operations,
+    holds,
+    operations,
+    snapshot_operations,
+    tasks,
+    volume_operations,
+)
 from scheduler.lifecycle.actions import servers
 from scheduler.lifecycle.actions.table import ACTIONS
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
@@ -152,7 +160,7 @@ class Controllers(Clients):
         executor = await cloud.hands()
         cloud.create("db")
         await executor.run_until_idle()
-        cloud.ask(lambda desk: operations.snapshot_server(desk, "db", "demo", "monday"))
+        cloud.ask(lambda desk: snapshot_operations.snapshot_server(desk, "db", "demo", "monday"))
         await executor.run_until_idle()
         if self._habit == "volume reverts":
             cloud.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB))
@@ -302,7 +310,7 @@ class Controllers(Clients):
                 self._backup = database.serialize()
 
     def _revert(self, random: Random, desk: TransactionContext) -> None:
-        self._reverts[operations.revert_server(desk, "db", "demo", "monday")[0].id] += 1
+        self._reverts[snapshot_operations.revert_server(desk, "db", "demo", "monday")[0].id] += 1
 
     def _revert_volume(self, random: Random, desk: TransactionContext) -> None:
         snapshot = _any(random, desk, SnapshotRecord, lambda each: bool(each.volume_id))
@@ -310,7 +318,7 @@ class Controllers(Clients):
 
     def _create(self, random: Random, desk: TransactionContext) -> None:
         if random.random() < 0.4:
-            operations.create_server(desk, operations.NewServer(next(self._names), "demo", "small", "debian"))
+            creation_operations.create_server(desk, operations.NewServer(next(self._names), "demo", "small", "debian"))
         else:
             volume_operations.create_volume(desk, next(self._names), "demo", GIB)
 

@@ -16,7 +16,7 @@ from ringstead.api.console.text_lists import pairs, pairs_field, words
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import POWER_STATES
+from scheduler.lifecycle.server_operations import POWER_STATES
 from scheduler.networks.ports import NewCard
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service import adoption, changes, networks, security_groups, servers

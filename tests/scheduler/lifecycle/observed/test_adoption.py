@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
-from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle import operations, server_operations, takeover_operations, volume_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Kind, foreign
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
-from scheduler.lifecycle.operations import Found
+from scheduler.lifecycle.takeover_operations import Found
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskState, VolumeRecord
@@ -113,7 +113,7 @@ def test_of_two_that_claim_to_be_a_server_neither_is_touched() -> None:
         assert uuid in unclear.text
         assert "backup" in unclear.text
         await repair.repair(tools, found)
-        _, deletion = world.ask(lambda desk: operations.delete_server(desk, "first", "demo"))
+        _, deletion = world.ask(lambda desk: server_operations.delete_server(desk, "first", "demo"))
         hands = await world.hands()
         await hands.run_until_idle()
         assert world.task(deletion.id).state is TaskState.OPEN
@@ -122,10 +122,10 @@ def test_of_two_that_claim_to_be_a_server_neither_is_touched() -> None:
         assert (pool.vms, pool.disks) == before
         pool.vms["other"] = replace(pool.vms["backup"], uuid="other", copy_of="", unnamed=False)
         with pytest.raises(operations.Busy):
-            world.ask(lambda desk: operations.adopt_server(desk, "first", "demo", Found(pool_id, "other")))
+            world.ask(lambda desk: takeover_operations.adopt_server(desk, "first", "demo", Found(pool_id, "other")))
         server = world.server("first").id
         named = Found(pool_id, uuid, may_be=server)
-        _, task = world.ask(lambda desk: operations.adopt_server(desk, "first", "demo", named))
+        _, task = world.ask(lambda desk: takeover_operations.adopt_server(desk, "first", "demo", named))
         assert task.id == deletion.id
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
         assert server not in {each.id for each in world.records(ServerRecord)}
@@ -150,7 +150,7 @@ def test_a_volumes_deletion_goes_on_with_the_disk_that_is_named() -> None:
         await hands.run_until_idle()
         assert disk.uuid in world.task(deletion.id).error
         named = Found(pool.uuid, disk.uuid, may_be=volume)
-        _, task = world.ask(lambda desk: operations.adopt_volume(desk, "data", "demo", named))
+        _, task = world.ask(lambda desk: takeover_operations.adopt_volume(desk, "data", "demo", named))
         assert task.id == deletion.id
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
         assert world.records(VolumeRecord) == []
@@ -174,7 +174,7 @@ def test_a_clone_becomes_a_server_of_its_own() -> None:
         ]
         hands = await world.hands()
         found = Found(pool_id, "copy", 512 << 20, 1, GIB)
-        _, task = world.ask(lambda desk: operations.adopt_server(desk, "second", "demo", found))
+        _, task = world.ask(lambda desk: takeover_operations.adopt_server(desk, "second", "demo", found))
         task = await work_until_closed(hands, world, task)
         assert task.state is TaskState.DONE, task.error
         assert (world.server("second").state, world.server("second").vm_uuid) == (ServerState.STOPPED, "copy")
@@ -201,7 +201,9 @@ def test_a_restored_backup_takes_the_place_of_a_lost_server() -> None:
         await repair.repair(tools, [lost])
         assert pool.vms["restored"].server_id == ""
         hands = await world.hands()
-        _, task = world.ask(lambda desk: operations.adopt_server(desk, "first", "demo", Found(pool_id, "restored")))
+        _, task = world.ask(
+            lambda desk: takeover_operations.adopt_server(desk, "first", "demo", Found(pool_id, "restored"))
+        )
         assert (await work_until_closed(hands, world, task)).state is TaskState.DONE
         assert world.server("first").state is ServerState.STOPPED
         check_settled(world)
@@ -221,7 +223,7 @@ def test_a_vm_without_a_record(known: bool) -> None:
         vm, disks = pool.vms[uuid], [pool.disks[disk.disk] for disk in pool.vms[uuid].disks]
         if known:
             hands = await world.hands()
-            world.ask(lambda desk: operations.delete_server(desk, "first", "demo"))
+            world.ask(lambda desk: server_operations.delete_server(desk, "first", "demo"))
             await hands.run_until_idle()
             assert uuid not in pool.vms
         else:

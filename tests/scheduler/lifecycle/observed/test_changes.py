@@ -12,7 +12,8 @@ from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import REBOOT_S, Watcher
-from scheduler.lifecycle.operations import power, revert_server, set_server, snapshot_server
+from scheduler.lifecycle.server_operations import power, set_server
+from scheduler.lifecycle.snapshot_operations import revert_server, snapshot_server
 from scheduler.lifecycle.volume_operations import attach_volume, create_volume, detach_volume
 from scheduler.records.types import HostRecord, ServerState, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_settled

@@ -1,0 +1,253 @@
+"""The request for a new server: its record, volumes, ports and `build` task are written in one transaction.
+
+The task's first stage finds out whether there is capacity. If there is none, the new record is removed again (`withdraw`),
+and so is that of a new volume.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.drivers.limits import check_disk_bytes
+from scheduler.errors import RequestError
+from scheduler.first_boot.devices import tag_devices
+from scheduler.first_boot.servers import forget_first_boot, record_first_boot
+from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.image_catalog import check_minimums, firmware_named, inherited_metadata
+from scheduler.lifecycle.labels import check_description, labelled
+from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.new_server import BlockDevice, NewServer
+from scheduler.lifecycle.operations import (
+    TransactionContext,
+    WrongStateForThis,
+    check_name,
+    check_storage,
+    check_zone,
+    ready_image,
+)
+from scheduler.lifecycle.task_data import BuildData
+from scheduler.networks import ports
+from scheduler.placement.request import DISKS_MAX
+from scheduler.records import store
+from scheduler.records.templates import data_images
+from scheduler.records.types import (
+    GroupRecord,
+    HostRecord,
+    ImageRecord,
+    ServerOptions,
+    ServerRecord,
+    ServerState,
+    SnapshotRecord,
+    TaskRecord,
+    TaskState,
+    VolumeRecord,
+    VolumeState,
+)
+from scheduler.records.volume_types import VolumeTypeRecord
+from scheduler.references import volume_snapshot
+
+
+def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
+    """The record that the server would have; nothing is written. RequestError, NoSuchRecord."""
+    connection = desk.connection
+    check_name("server", wanted.name)
+    check_name("project", wanted.project)
+    flavor = references.find_flavor(connection, wanted.flavor, None if desk.by_admin else wanted.project)
+    image = ready_image(connection, wanted.image, wanted.project) if wanted.image else None
+    boot = _boot_volume(connection, wanted)
+    if boot is None and (image is None) == (not wanted.template):
+        raise RequestError("a server is made from an image or from a template: name one of the two")
+    disk_bytes = wanted.disk_bytes or max(flavor.disk_bytes, image.disk_bytes if image and not image.is_iso else 0)
+    if image is not None and not image.is_iso and disk_bytes < image.disk_bytes:
+        raise RequestError(f"image {image.name} holds a disk of {image.disk_bytes} bytes; {disk_bytes} are too few")
+    check_disk_bytes(boot.size_bytes if boot else disk_bytes)
+    origin = store.find(connection, ImageRecord, boot.image_id) if boot else image
+    if origin is not None:
+        check_minimums(origin, boot.size_bytes if boot else disk_bytes, flavor.memory_mib)
+    group, index = _group(desk, wanted)
+    options = ServerOptions(
+        same_host_as=tuple(
+            references.owned(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
+        ),
+        different_host_from=tuple(
+            references.owned(connection, ServerRecord, name, wanted.project).id for name in wanted.different_host_from
+        ),
+        required_traits=tuple(sorted({*flavor.required_traits, *wanted.required_traits})),
+        forbidden_traits=tuple(sorted({*flavor.forbidden_traits, *wanted.forbidden_traits})),
+        required_tags=flavor.required_tags,
+        boot_volume=boot.name if boot else "",
+        storage=check_storage(wanted.storage),
+        data_disk_bytes=tuple(each.disk_bytes for each in data_images(image)) if image else (),
+    )
+    if both := {*options.required_traits} & {*options.forbidden_traits}:
+        raise RequestError(f"trait {min(both)} is both required and forbidden")
+    server = ServerRecord(
+        wanted.id or desk.new_id(),
+        wanted.name,
+        wanted.project,
+        ServerState.BUILDING,
+        flavor.memory_mib,
+        flavor.vcpus,
+        boot.size_bytes if boot else disk_bytes,
+        boot.id if boot else desk.new_id(),
+        flavor.name,
+        desk.now_s,
+        image_id=image.id if image is not None else "",
+        template=wanted.template,
+        zone=check_zone(desk, wanted.zone),
+        group_id=group.id if group is not None else "",
+        member_index=index,
+        network="" if ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
+        options=options,
+        firmware=wanted.firmware
+        or (origin.firmware if origin else firmware_named(boot.image_metadata if boot else {})),
+        iso=image.name if image and image.is_iso else "",
+        description=check_description(wanted.description),
+        creator=desk.user,
+        **wanted.notes.changes(),
+    )
+    return labelled(server, wanted.labels)
+
+
+def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | None:
+    if not wanted.boot_volume:
+        return None
+    if wanted.image or wanted.template or wanted.disk_bytes or wanted.storage:
+        raise RequestError("a server that boots from a volume takes no image, template, disk size or kind of storage")
+    return references.owned(connection, VolumeRecord, wanted.boot_volume, wanted.project)
+
+
+def _group(desk: TransactionContext, wanted: NewServer) -> tuple[GroupRecord | None, int]:
+    """The server group and the lowest member number that nobody has."""
+    if not wanted.group:
+        return None, 0
+    group = references.owned(desk.connection, GroupRecord, wanted.group, wanted.project, lock=True)
+    taken = {server.member_index for server in store.all_of(desk.connection, ServerRecord, group_id=group.id)}
+    return group, next(index for index in range(len(taken) + 1) if index not in taken)
+
+
+def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRecord, TaskRecord]:
+    """Record the server and have it built. NameTaken, Busy, RequestError, NoSuchRecord."""
+    names: dict[str, Any] = {}
+    if wanted.any_name:
+        server_id = wanted.id or desk.new_id()
+        names = names_for(desk.connection, ServerRecord, server_id, wanted.name, project=wanted.project)
+        wanted = replace(wanted, id=server_id, name=names["name"])
+    devices = _block_devices(desk, wanted)
+    boot = next((key for key, device in devices.items() if device.boot), wanted.boot_volume)
+    server = replace(new_server(desk, replace(wanted, boot_volume=boot)), **names)
+    existing = [*wanted.all_volumes, *(key for key, device in devices.items() if device.volume)]
+    volumes = [references.owned(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in existing]
+    store.add(desk.connection, server)
+    record_first_boot(desk.connection, server, wanted.first_boot, desk.secrets)
+    for volume in volumes:
+        desk.not_busy("volume", volume.name, volume.id)
+        if volume.state is not VolumeState.AVAILABLE:
+            raise WrongStateForThis(
+                f"volume {volume.name} is {volume.state.value}; only an available one can be attached"
+            )
+        if volume.reserved:
+            raise WrongStateForThis(f"volume {volume.name} is reserved; end its reservation first")
+        if volume.read_only and volume.id == server.disk_id:
+            raise RequestError(
+                f"volume {volume.name} is read-only, and a server writes to the volume that it boots from"
+            )
+        store.change(desk.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
+    for key, device in devices.items():
+        store.change(
+            desk.connection, VolumeRecord, key, server_id=server.id, delete_with_server=device.delete_with_server
+        )
+    cards = ports.wanted_cards(desk.connection, wanted.project, wanted.network, wanted.cards)
+    added = ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
+    tags = {server.disk_id: wanted.root_tag} | {key: device.tag for key, device in devices.items()}
+    tag_devices(desk.connection, server, tags | {port.mac: card.tag for port, card in zip(added, cards, strict=True)})
+    data = BuildData(
+        stopped=wanted.stopped,
+        volume_order=tuple(devices),
+        only_hosts=tuple(_only_hosts(desk, wanted)),
+        plain_cards=() if wanted.no_network else None,
+    )
+    return server, desk.submit("build", server.id, server.project, **data)
+
+
+def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, BlockDevice]:
+    """By volume id. New volumes are recorded (`scheduler.lifecycle.server_volumes`)."""
+    if len(wanted.block_devices) >= DISKS_MAX:
+        raise RequestError(f"a server has at most {DISKS_MAX} disks")
+    if sum(device.boot for device in wanted.block_devices) + bool(wanted.boot_volume) > 1:
+        raise RequestError("a server boots from one volume only")
+    found = {}
+    for index, device in enumerate(wanted.block_devices):
+        if device.volume:
+            volume = references.owned(desk.connection, VolumeRecord, device.volume, wanted.project)
+        else:
+            volume = _new_volume(desk, f"{wanted.name}-{'root' if device.boot else index}", wanted.project, device)
+            store.add(desk.connection, volume)
+        found[volume.id] = device
+    return found
+
+
+def _new_volume(desk: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
+    connection, volume_id = desk.connection, desk.new_id()
+    image = ready_image(connection, device.image, project) if device.image else None
+    snapshot, parent = volume_snapshot(connection, device.snapshot, project) if device.snapshot else (None, None)
+    if image and image.is_iso:
+        raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
+    needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0
+    if 0 < device.size_bytes < needed:
+        raise RequestError(f"the source of a volume has {needed} bytes; {device.size_bytes} are too few")
+    kind = store.named(connection, VolumeTypeRecord, device.type) if device.type else None
+    return VolumeRecord(
+        volume_id,
+        names_for(connection, VolumeRecord, volume_id, name, project=project)["name"],
+        project,
+        VolumeState.CREATING,
+        check_disk_bytes(device.size_bytes or needed),
+        desk.now_s,
+        type=kind.name if kind else "",
+        type_id=kind.id if kind else "",
+        image_id=image.id if image else "",
+        source_snapshot_id=snapshot.id if snapshot else "",
+        image_metadata=inherited_metadata(connection, parent) if parent else {},
+        bootable=device.boot or image is not None,
+        creator=desk.user,
+    )
+
+
+def _only_hosts(desk: TransactionContext, wanted: NewServer) -> list[str]:
+    """The named host, or those in the pool of the snapshots that are copied; empty for any."""
+    snapshots = [each.snapshot for each in wanted.block_devices if each.snapshot]
+    pools = {store.get(desk.connection, SnapshotRecord, each).pool_id for each in snapshots}
+    hosts = [store.named(desk.connection, HostRecord, wanted.host)] if wanted.host else []
+    if len(pools | {host.pool_id for host in hosts}) > 1:
+        raise RequestError("a server's host and the snapshots that it is made from must be in one pool")
+    if pools and not hosts:
+        hosts = store.all_of(desk.connection, HostRecord, pool_id=pools.pop())
+    return [host.id for host in hosts]
+
+
+def first_task(desk: TransactionContext, subject: str) -> TaskRecord | None:
+    """The task that created a server or volume, as it is now: what a repeated request for it is answered with."""
+    found = store.all_of(desk.connection, TaskRecord, subject=subject)
+    # The last one: an earlier request with this id may have found no room.
+    return next((task for task in reversed(found) if task.kind in ("build", "volume-create")), None)
+
+
+def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
+    """Forget a server or volume for which no place was found, as if it had not been asked for: nobody wants to clean up
+    what never was. Whatever had a place once stays, with what went wrong."""
+    unplaced = task.state is TaskState.FAILED and task.stage == MACHINES[task.kind].first and task.round == 0
+    if not unplaced:
+        return
+    server = store.find(desk.connection, ServerRecord, task.subject)
+    volume = store.find(desk.connection, VolumeRecord, task.subject)
+    if task.kind == "build" and server is not None and server.state is ServerState.ERROR:
+        forget_first_boot(desk.connection, server.id)
+        store.remove(desk.connection, ServerRecord, server.id)
+        ports.release_server(desk.connection, server.id)
+    if task.kind == "volume-create" and volume is not None and volume.state is VolumeState.ERROR:
+        store.remove(desk.connection, VolumeRecord, volume.id)

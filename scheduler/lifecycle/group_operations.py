@@ -1,0 +1,31 @@
+"""Requests about server groups. Pools know nothing of groups, so these need no task."""
+
+from __future__ import annotations
+
+from scheduler import references
+from scheduler.errors import RequestError
+from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.placement.request import Policy
+from scheduler.records import store
+from scheduler.records.types import GroupRecord, ServerRecord
+
+
+def create_group(desk: TransactionContext, name: str, project: str, policy: str) -> GroupRecord:
+    """A server group. RequestError, NameTaken."""
+    check_name("server group", name)
+    check_name("project", project)
+    if policy not in {known.value for known in Policy}:
+        raise RequestError(f"policy {policy!r} is none of {', '.join(known.value for known in Policy)}")
+    group = GroupRecord(desk.new_id(), name, project, policy)
+    store.add(desk.connection, group)
+    return group
+
+
+def delete_group(desk: TransactionContext, name: str, project: str) -> GroupRecord:
+    """An empty server group. InUse."""
+    group = references.owned(desk.connection, GroupRecord, name, project, lock=True)
+    members = store.count_of(desk.connection, ServerRecord, group_id=group.id)
+    if members:
+        raise InUse(f"server group {group.name} has {members} servers; delete them first")
+    store.remove(desk.connection, GroupRecord, group.id)
+    return group

@@ -1,0 +1,126 @@
+"""Requests that decide whether and where a server runs: power, restart policy, migration and deletion."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from scheduler import references
+from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import RequestError
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.operations import TransactionContext, check_zone, idle_server
+from scheduler.lifecycle.task_data import (
+    UNSHELVE,
+    DeleteData,
+    MoveData,
+    PowerData,
+    ResizeData,
+    ServerSize,
+    power_action,
+)
+from scheduler.placement.request import Policy
+from scheduler.records import store
+from scheduler.records.types import GroupRecord, Restart, ServerRecord, ServerState, TaskRecord
+
+START_ORDER_MAX: Final = 1_000_000
+POWER_STATES: Final = {
+    PowerAction.START: {ServerState.STOPPED},
+    PowerAction.SHUT_DOWN: {ServerState.ACTIVE},
+    PowerAction.CUT: {ServerState.ACTIVE, ServerState.PAUSED, ServerState.SUSPENDED},
+    PowerAction.REBOOT: {ServerState.ACTIVE},
+    PowerAction.RESET: {ServerState.ACTIVE, ServerState.PAUSED},
+    PowerAction.PAUSE: {ServerState.ACTIVE},
+    PowerAction.UNPAUSE: {ServerState.PAUSED},
+    PowerAction.SUSPEND: {ServerState.ACTIVE},
+    PowerAction.RESUME: {ServerState.SUSPENDED, ServerState.PAUSED},
+}
+"""The states in which each action is accepted."""
+
+
+def power(
+    desk: TransactionContext, name: str, project: str, action: PowerAction, *, or_hard: bool = False
+) -> tuple[ServerRecord, TaskRecord]:
+    """Start, stop, reboot, pause, suspend, resume. A hard stop or reboot replaces a clean one that waits for the guest."""
+    if action in (PowerAction.CUT, PowerAction.RESET):
+        server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
+        task = tasks.open_task(desk.connection, server.id)
+        if task and not task.cancelled and power_action(task) in (PowerAction.SHUT_DOWN, PowerAction.REBOOT):
+            desk.not_locked(server)
+            tasks.cancel_open(desk.connection, server.id)
+            return server, desk.submit("power", server.id, server.project, **PowerData(action=action))
+    server = idle_server(
+        desk, name, project, sorted(POWER_STATES[action], key=lambda state: state.value), rescued_too=True
+    )
+    if server.is_offloaded:
+        return server, submit_unshelve(desk, server, "")
+    if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
+        action = PowerAction.UNPAUSE
+    return server, desk.submit("power", server.id, server.project, **PowerData(action=action, or_hard=or_hard))
+
+
+def submit_unshelve(desk: TransactionContext, server: ServerRecord, zone: str) -> TaskRecord:
+    """Have an offloaded server placed and started. See `scheduler.lifecycle.offloading`."""
+    data = ResizeData(start=True, wanted=ServerSize(flavor=server.flavor), action=UNSHELVE, to_zone=zone)
+    return desk.submit("resize", server.id, server.project, **data)
+
+
+def set_server(
+    desk: TransactionContext, name: str, project: str, restart: str, start_order: int | None
+) -> ServerRecord:
+    """When it is started without being asked to, and in which order; what is empty or None stays. RequestError."""
+    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
+    desk.not_locked(server)
+    changes: dict[str, Any] = {}
+    if restart:
+        if restart not in {each.value for each in Restart}:
+            raise RequestError(f"restart {restart[:40]!r} is none of {', '.join(each.value for each in Restart)}")
+        changes["restart"] = Restart(restart)
+    if start_order is not None:
+        if abs(start_order) > START_ORDER_MAX:
+            raise RequestError(f"start order {start_order} is outside -{START_ORDER_MAX}..{START_ORDER_MAX}")
+        changes["start_order"] = start_order
+    if changes:
+        store.change(desk.connection, ServerRecord, server.id, **changes)
+    return store.find(desk.connection, ServerRecord, server.id) or server
+
+
+def delete_server(desk: TransactionContext, name: str, project: str) -> tuple[ServerRecord, TaskRecord]:
+    """Whatever is being done with it is given up first."""
+    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
+    desk.not_locked(server)
+    task = tasks.open_task(desk.connection, server.id)
+    if task is not None and task.kind == "delete":
+        return server, task
+    tasks.cancel_open(desk.connection, server.id)
+    store.change(desk.connection, ServerRecord, server.id, state=ServerState.DELETING)
+    pool = "" if task is None else task.data.pool
+    return server, desk.submit("delete", server.id, server.project, **DeleteData(pool=pool, vm=server.vm_uuid))
+
+
+def migrate_server(
+    desk: TransactionContext, name: str, project: str, to_hosts: Sequence[str], to_zone: str
+) -> tuple[ServerRecord, TaskRecord]:
+    """To one of these hosts (ids), into this zone, or anywhere else than it is."""
+    server = idle_server(desk, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
+    if server.host_id in to_hosts and len(to_hosts) == 1:
+        raise RequestError(f"server {server.name} is on that host already")
+    zone = check_zone(desk, to_zone)
+    _check_moves_alone(desk, server)
+    runs = server.state is ServerState.ACTIVE
+    data = MoveData(to_hosts=tuple(to_hosts), to_zone=zone, from_host=server.host_id, live=runs)
+    return server, desk.submit("migrate", server.id, server.project, **data)
+
+
+def _check_moves_alone(desk: TransactionContext, server: ServerRecord) -> None:
+    """A server is not asked to leave those that it must share a host with. RequestError."""
+    group = store.find(desk.connection, GroupRecord, server.group_id) if server.group_id else None
+    if group is None or group.policy != Policy.AFFINITY.value:
+        return
+    members = store.all_of(desk.connection, ServerRecord, group_id=group.id)
+    others = [other.name for other in members if other.id != server.id and other.host_id]
+    if others:
+        raise RequestError(
+            f"server {server.name} must share its host with {', '.join(sorted(others)[:5])} (affinity group {group.name}); "
+            "they move together when their host or zone is emptied: `ringstead host evacuate`, `zone drain`"
+        )
