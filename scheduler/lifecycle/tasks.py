@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import dataclasses
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
@@ -73,11 +73,9 @@ def open_task(connection: Connection, subject: str) -> TaskRecord | None:
     return next(iter(store.all_of(connection, TaskRecord, subject=subject, state=TaskState.OPEN)), None)
 
 
-def open_subjects(connection: Connection, *, ignored_ids: Collection[int] = ()) -> frozenset[str]:
+def open_subjects(connection: Connection) -> frozenset[str]:
     """What open tasks are about, the servers that volumes are put into or taken out of included."""
     query = select(TASKS.c.subject, TASKS.c.data).where(TASKS.c.state == TaskState.OPEN.value)
-    if ignored_ids:
-        query = query.where(TASKS.c.id.not_in(ignored_ids))
     found = {name for subject, data in connection.execute(query) for name in (subject, Uses.of(data).server)}
     return frozenset(found) - {""}
 

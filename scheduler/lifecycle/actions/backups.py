@@ -33,7 +33,6 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import boot_test, description
-from scheduler.lifecycle.backups.deletions import waiting_deletions
 from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.lifecycle.machine import Event
@@ -123,8 +122,7 @@ def _idle_source(connection: Connection, backup: BackupRecord) -> tuple[Source, 
     if source is None:
         raise Gone(f"{backup.source_kind.value} {backup.source_name} was deleted")
     volumes = [volume] if volume else store.all_of(connection, VolumeRecord, server_id=source.id)
-    subjects = {source.id, *(key for each in volumes for key in (each.id, each.server_id))}
-    if tasks.open_subjects(connection, ignored_ids=waiting_deletions(connection, subjects)) & subjects:
+    if tasks.open_subjects(connection) & {source.id, *(key for each in volumes for key in (each.id, each.server_id))}:
         raise TryAgain(f"{backup.source_kind.value} {source.name} is busy with another task")
     return source, volumes
 

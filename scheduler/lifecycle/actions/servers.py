@@ -38,7 +38,6 @@ from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.lifecycle import from_image, server_volumes, tasks
 from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.networks import match_cards, put_cards, read_ports_to_build, unfit_for
-from scheduler.lifecycle.backups.deletions import check_no_backup_awaited
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
@@ -248,7 +247,6 @@ def _state(server_id: str, state: ServerState, *, shelved: bool = False) -> Any:
 
 async def destroy_server(job: Job) -> Outcome:
     """Remove whatever any pool that the server has to do with holds of it."""
-    await job.tools.database.look_up(lambda c: check_no_backup_awaited(c, job.task))
     server = await job.tools.database.transact(lambda c: store.find(c, ServerRecord, job.task.subject))
     hypervisors = await pools_of(job)
     if server is not None and not server.vm_uuid:

@@ -10,7 +10,6 @@ from sqlalchemy import Connection
 from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, Refused
 from scheduler.errors import Conflict, NoValidSr, RequestError
 from scheduler.lifecycle.actions.servers import assert_identified
-from scheduler.lifecycle.backups.deletions import check_no_backup_awaited
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
@@ -109,7 +108,6 @@ async def create_volume(job: Job) -> Outcome:
 
 async def delete_disk(job: Job) -> Outcome:
     """The volume's disk and its snapshots', wherever its claim or its record says that they are."""
-    await job.tools.database.look_up(lambda c: check_no_backup_awaited(c, job.task))
     subject = job.task.subject
     volume = await job.tools.database.transact(lambda c: store.find(c, VolumeRecord, subject))
     snapshots = await job.tools.database.transact(lambda c: store.all_of(c, SnapshotRecord, volume_id=subject))

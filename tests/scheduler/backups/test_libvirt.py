@@ -15,7 +15,7 @@ from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.actions.backups import _Export
 from scheduler.lifecycle.backups.operations import snapshot_id
-from scheduler.lifecycle.operations import BlockDevice, NewServer
+from scheduler.lifecycle.operations import NewServer
 from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import TASKS
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
@@ -244,17 +244,3 @@ async def test_an_attached_volume_is_grown_and_copied_and_then_reverted(site: Si
     await site.do(volumes.DeleteVolumeSnapshot("data", "demo", kept))
     assert [await holds(site, name) for name in ("clone", "from-image")] == [{3: 1, 12: 2}] * 2
     assert [await holds(site, name) for name in ("data", "from-backup", "from-snapshot")] == [{3: 1}] * 3
-
-
-async def test_a_last_backup_survives_the_deletion_that_follows_it(site: Site, hosts: TestHosts) -> None:
-    """Of an attached volume that is deleted with its running server."""
-    await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, zone="z3"))
-    await site.server("web", image="idle", zone="z3", block_devices=[BlockDevice("data", delete_with_server=True)])
-    write(site, hosts, "web", 1, 3, 1)
-    backup = await site.ask(backups.CreateBackup("last", "demo", volume="data"))
-    await site.ask(servers.DeleteServer("web", "demo"))
-    assert not (await site.controller.await_task(backup.task_id, 60)).error
-    await site.settle()
-    assert site.records(VolumeRecord) == []
-    await site.do(volumes.CreateVolume("copy", "demo", backup=site.records(BackupRecord)[0].id, zone="z3"))
-    assert await holds(site, "copy") == {3: 1}

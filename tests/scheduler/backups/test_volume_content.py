@@ -25,17 +25,8 @@ from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import TASKS, VOLUMES
-from scheduler.records.types import (
-    Firmware,
-    ImageRecord,
-    ImageState,
-    SnapshotRecord,
-    TaskRecord,
-    TaskState,
-    VolumeRecord,
-)
+from scheduler.records.types import Firmware, ImageRecord, ImageState, SnapshotRecord, TaskRecord, VolumeRecord
 from scheduler.service import backups, changes, images, servers, volumes
 from scheduler.service.volume_backups import BackUpVolume, RestoreVolumeBackup
 from scheduler.service.volume_images import UploadVolume
@@ -228,35 +219,6 @@ async def test_a_restore_does_not_overtake_the_commands_backup(
     await site.settle()
     await site.do(backups.RestoreNewVolume("new", "demo", "copy", "data"))
     assert site.read("copy") == later
-
-
-@pytest.mark.parametrize("stage", ["snapshot_for_backup", "export_backup"])
-@pytest.mark.parametrize("source", ["volume", "server", "server's volume"])
-async def test_a_deletion_waits_for_the_accepted_backup(
-    site: Site, monkeypatch: pytest.MonkeyPatch, source: str, stage: str
-) -> None:
-    """Also for Block Storage's backup of a volume that is deleted with its server. The task says what it waits for."""
-    content, delay = await site.volume("data"), Delay(monkeypatch, stage)
-    if source != "volume":
-        await site.server("web", block_devices=[BlockDevice("data", delete_with_server=True)])
-    requests = {
-        "volume": backups.CreateBackup("last", "demo", volume="data"),
-        "server": backups.CreateBackup("last", "demo", server="web"),
-        "server's volume": BackUpVolume("data", "demo", force=True),
-    }
-    await site.ask(requests[source])
-    backup_task = site.records(TaskRecord)[-1]
-    await delay.reached.wait()
-    await site.ask(volumes.DeleteVolume("data", "demo") if source == "volume" else servers.DeleteServer("web", "demo"))
-    while (deletion := site.records(TaskRecord)[-1]).state is TaskState.OPEN and not deletion.error:
-        await site.controller.await_task(deletion.id, 0.05)
-    delay.go.set()
-    assert not (await site.controller.await_task(backup_task.id, 20)).error
-    assert "waits for backup" in deletion.error
-    await site.settle()
-    assert (site.records(VolumeRecord), await site.leftovers()) == ([], [])
-    await site.do(backups.RestoreNewVolume(site.records(BackupRecord)[0].id, "demo", "copy", "data"))
-    assert site.read("copy") == content
 
 
 async def test_the_newest_snapshot_is_the_one_taken_last(site: Site) -> None:
