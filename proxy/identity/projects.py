@@ -168,20 +168,25 @@ class Projects:
     async def delete(self, name: str, clear_cloud: Callable[[], Awaitable[object]] | None = None) -> None:
         """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources.
 
-        `clear_cloud` removes what the cloud has granted to the project. It runs once new grants are refused.
+        `clear_cloud` removes what the cloud has granted to the project, and raises if the project has resources there.
         """
         project = await self.register(name)
         await self.check_deletable(name)
         if is_marked := self._identity.can_fence():
             await self._identity.change_registry(lambda old: _with(old, replace(old.current(project), deleting=True)))
-            if clear_cloud is not None:
-                await clear_cloud()
+            await self._clear_cloud(project, clear_cloud)
         await self._clear_accounts(project)
         await self._clear_users(project)
-        await self.check_deletable(name)  # its users could create buckets until now
+        await self.check_deletable(name)  # its users could create buckets and servers until now
+        await self._clear_cloud(project, clear_cloud)
         await self._change(partial(_unlisted, project))
         if clear_cloud is not None and not is_marked:
             await clear_cloud()
+
+    async def _clear_cloud(self, project: Project, clear: Callable[[], Awaitable[object]] | None) -> None:
+        if clear is not None:
+            await self.current(project)
+            await clear()
 
     async def _clear_accounts(self, project: Project) -> None:
         store = self._identity.store

@@ -105,6 +105,23 @@ async def test_a_bucket_that_is_created_meanwhile_stops_the_deletion(world: Worl
     assert [grant.role for grant in await world.members.grants()] == ["member"]
 
 
+async def test_a_server_that_is_created_meanwhile_stops_the_deletion(world: World, monkeypatch) -> None:
+    """The cloud is asked again after the members have lost their roles."""
+    servers = []
+
+    async def create_server() -> None:
+        servers.append("late")
+
+    async def clear_cloud() -> None:
+        if servers:
+            raise Conflict("still has servers")
+
+    before_call(monkeypatch, world.identity, "change_profile", 1, create_server)
+    with pytest.raises(Conflict, match="still has servers"):
+        await world.projects.delete("old", clear_cloud)
+    assert (await world.projects.get("old")).state == "deleting"
+
+
 async def test_a_cancelled_deletion_stops(world: World) -> None:
     """It was stalled, not dead."""
     with pytest.raises(NotFound, match="cancelled"):
