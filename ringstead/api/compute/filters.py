@@ -92,7 +92,7 @@ def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSum
 def _wanted_statuses(call: Call) -> set[str]:
     texts = call.request.query_params.getlist("status")
     if at_least(call, 38) and not all(map(_STATUSES.fullmatch, texts)):
-        raise call.query.wrong("status", "is no status of a server")
+        raise call.query.wrong("status", "must be a status of a server, such as ACTIVE or SHUTOFF")
     return {text.upper() for text in texts}
 
 
