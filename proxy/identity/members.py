@@ -27,7 +27,7 @@ from proxy.identity.profiles import (
     Profile,
     ProjectRole,
 )
-from proxy.identity.project_roles import give, take
+from proxy.identity.project_roles import Change, give, take
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Group, Project, Registry, UserName
 from proxy.identity.trusts import Trusts
@@ -235,9 +235,7 @@ class Members:
 
         await self._change_user_roles(user_id, listed, change, present)
 
-    async def _change_user_roles(
-        self, user_id: str, project: Project | None, change: Callable[[UserRecord], UserRecord], adds: bool
-    ) -> None:
+    async def _change_user_roles(self, user_id: str, project: Project | None, change: Change, adds: bool) -> None:
         """Without a project, the roles are for the system."""
         if project is None:
             await self._identity.change_profile(user_id, change)
@@ -273,19 +271,19 @@ class Members:
         one, where = ExtraAssignment(scope, role_id), "for the system" if scope == SYSTEM else f"in {scope}"
         absent = f"{user_id or 'the group'} was not given the role {name} {where}"
 
-        def changed(registry: Registry) -> Group:
+        def changed_group(registry: Registry) -> Group:
             if listed is not None:
                 _check_project(registry, listed, present)
             group = registry.group(group_id)
             return replace(group, extra=_toggled(group.extra, one, present, absent))
 
-        def change(record: UserRecord) -> UserRecord:
+        def changed_user(record: UserRecord) -> UserRecord:
             return with_profile(record, extra=_toggled(record.profile.extra, one, present, absent))
 
         if user_id:
-            await self._change_user_roles(user_id, listed, change, present)
+            await self._change_user_roles(user_id, listed, changed_user, present)
         else:
-            await self._save(group_id, changed)
+            await self._save(group_id, changed_group)
 
     async def grants(self, *, effective: bool = False) -> list[Grant]:
         """The assignments of built-in roles in projects; see `all_grants`."""

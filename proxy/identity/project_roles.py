@@ -9,7 +9,7 @@ either sees the mark, or the deletion sees its token. See docs/decisions/project
 
 Invariants, from data format 3 on:
 - No role is stored after the project's deletion has passed that user.
-- A record with a role in a later project differs from all that it was before, so a stalled removal is refused.
+- A grant in a later project stores a new token, so a stalled removal sees a changed record and is refused.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ def inherited_metadata(connection: Connection, volume: VolumeRecord) -> dict[str
 
 
 def pass_firmware_to_volumes(connection: Connection, image: ImageRecord) -> None:
-    """Before the image is removed: name its firmware in the volumes that have looked it up there so far."""
+    """Copy the image's firmware into the metadata of its volumes, so that they keep it once the image is removed."""
     if not firmware_properties(image.firmware):
         return
     for each in store.all_of(connection, VolumeRecord, image_id=image.id):

@@ -1,9 +1,9 @@
 """Networks whose NICs sit directly on a bridge of the libvirt hosts, where no network agent sees their frames.
 
-Hosts serve no DHCP there, limit no bandwidth and keep nothing down. A VLAN network becomes one when the operator maps it
-onto a bridge, so whichever of the mapping and such a feature comes second is refused.
+DHCP, QoS and `admin_state_up: false` need that agent, so they are refused there. An unprotected VLAN network becomes a
+plain bridge when the operator maps it onto one. That mapping is refused while the network uses any of the three.
 
-The records decide, also while no host answers: a VLAN's name in the pools has spaces, so only a mapping makes it a bridge.
+No host needs to be asked: a VLAN's name in the pools has spaces, so it can't be the name of an existing bridge.
 """
 
 from __future__ import annotations
