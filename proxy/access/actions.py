@@ -39,6 +39,9 @@ class Action(Enum):
     PUT_OBJECT_VERSION_TAGGING = "PutObjectVersionTagging"
     DELETE_OBJECT_VERSION = "DeleteObjectVersion"
     DELETE_OBJECT_VERSION_TAGGING = "DeleteObjectVersionTagging"
+    REPLICATE_OBJECT = "ReplicateObject"
+    REPLICATE_DELETE = "ReplicateDelete"
+    REPLICATE_TAGS = "ReplicateTags"
     BYPASS_GOVERNANCE_RETENTION = "BypassGovernanceRetention"
     """Asked for beside a deletion or a new retention."""
     ABORT_MULTIPART_UPLOAD = "AbortMultipartUpload"
@@ -84,6 +87,7 @@ class Action(Enum):
     GET_LIFECYCLE_CONFIGURATION = "GetLifecycleConfiguration"
     PUT_LIFECYCLE_CONFIGURATION = "PutLifecycleConfiguration"
     GET_REPLICATION_CONFIGURATION = "GetReplicationConfiguration"
+    PUT_REPLICATION_CONFIGURATION = "PutReplicationConfiguration"
 
     MANAGE_BUCKET = "ManageBucket"
     """All else that concerns a bucket, and Swift's changes of a container's metadata. What others than its owner may be let
@@ -140,12 +144,15 @@ LOCKS: Final = frozenset(
     )
 )
 """What no ACL gives: a stranger could keep objects there for ever."""
+REPLICATES: Final = frozenset((Action.REPLICATE_OBJECT, Action.REPLICATE_DELETE, Action.REPLICATE_TAGS))
+"""What another site needs besides the right to write. No ACL gives it, because a replica is dated by its sender."""
 POLICY_UPKEEP: Final = frozenset((Action.GET_BUCKET_POLICY, Action.PUT_BUCKET_POLICY, Action.DELETE_BUCKET_POLICY))
 """What an administrator may do whatever a policy says, and nobody outside of the bucket's project."""
 ON_OBJECTS: Final = (
     READS
     | (WRITES - {Action.DELETE_OBJECTS})
     | LOCKS
+    | REPLICATES
     | {
         Action.BYPASS_GOVERNANCE_RETENTION,
         Action.GET_OBJECT_ACL,
@@ -168,8 +175,7 @@ WITHOUT_REQUESTS: Final = frozenset(
         "ObjectOwnerOverrideToBucketOwner", "PutAnalyticsConfiguration",
         "PutIntelligentTieringConfiguration",
         "PutMetricsConfiguration",
-        "PutReplicationConfiguration", "ReplicateDelete",
-        "ReplicateObject", "ReplicateTags", "RestoreObject",
+        "RestoreObject",
     )
 )  # fmt: skip
 """AWS's names for what no request does here. A policy may name them: allowed or denied, nothing of the kind happens."""

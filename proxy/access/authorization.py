@@ -35,7 +35,7 @@ from typing import Final, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
 from proxy.access.account_acl import ACTIONS_OF, level_of
-from proxy.access.actions import LISTS, LOCKS, OF_ACCOUNTS, ON_OBJECTS, POLICY_UPKEEP, READS, WRITES, Action
+from proxy.access.actions import LISTS, LOCKS, OF_ACCOUNTS, ON_OBJECTS, POLICY_UPKEEP, READS, REPLICATES, WRITES, Action
 from proxy.access.bucket_policy import compiled
 from proxy.access.conditions import NO_FACTS, Context, RequestFacts
 from proxy.access.container_acl import may_read, may_write, owns, without_project
@@ -121,7 +121,12 @@ _BY_OBJECT_ACL: Final = {
 """What S3's ACLs give: those of buckets the first, those of objects the second."""
 
 _IN_BUCKETS: Final = (
-    READS | LISTS | WRITES | LOCKS | {Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION, Action.GET_BUCKET_VERSIONING}
+    READS
+    | LISTS
+    | WRITES
+    | LOCKS
+    | REPLICATES
+    | {Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION, Action.GET_BUCKET_VERSIONING}
 )
 """What an access key for some buckets or prefixes can do in them. It changes no settings: they would outlast the key."""
 

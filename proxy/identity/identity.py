@@ -133,6 +133,8 @@ class Identity:
         self.random_bytes = random_bytes
         self._token_life_s = token_life_s
         self.signer = TokenSigner(_derive(cluster_key, b"tokens"))
+        self.sealer: Callable[[bytes], Sealer] = lambda purpose: Sealer(cluster_key, purpose, random_bytes)
+        """For other secrets that are stored under the cluster key."""
         self._secrets = Sealer(cluster_key, b"ringstead identity 1\x00secret keys", random_bytes)
         self.passwords = Passwords(random_bytes(32), monotonic, known_s)
         self.failures = FailureLimiter(monotonic)

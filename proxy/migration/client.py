@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -46,6 +47,7 @@ DOCUMENT_BYTES_MAX: Final = 8 * 1024**2
 """Twice a page of a thousand keys of the greatest length, percent-encoded."""
 _CHUNK_BYTES: Final = 256 * 1024
 _HISTORY_PAGE: Final = 100
+_SPACES: Final = re.compile(r"[ \t]+")
 _EMPTY_SHA256: Final = hashlib.sha256().hexdigest()
 
 
@@ -58,10 +60,9 @@ class SourceClient:
         parts = urlsplit(source.url)
         self.source = source
         self._now_us = now_us
-        self._host = f"{source.bucket}.{parts.netloc}" if source.host_style else parts.netloc
-        self._root = parts.path if source.host_style else f"{parts.path}/{quote(source.bucket)}"
+        self._root = source.root
         self._pool = urllib3.connection_from_url(
-            f"{parts.scheme}://{self._host}",
+            f"{parts.scheme}://{source.host}",
             maxsize=CONNECTIONS,
             timeout=urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=TIMEOUT_S),
             retries=urllib3.Retry(total=1, connect=0, respect_retry_after_header=False),
@@ -85,7 +86,7 @@ class SourceClient:
             self._pool.urlopen,
             method,
             f"{path}?{text}" if text else path,
-            headers=self._signed(method, path, text, headers or {}),
+            headers=signed_headers(self.source, self._now_us(), method, path, text, headers or {}),
             redirect=False,
             preload_content=method == "HEAD",
             decode_content=False,
@@ -143,21 +144,29 @@ class SourceClient:
             log.warning("the old server does not answer", url=self.source.url, reason=str(error) or "timeout")
             raise SourceUnavailable("the old server does not answer") from error
 
-    def _signed(self, method: str, path: str, query: str, more: Mapping[str, str]) -> dict[str, str]:
-        """A request's headers, with Signature Version 4. Path and query are canonical already."""
-        source = self.source
-        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self._now_us() // 1_000_000))
-        headers = {**more, "host": self._host, "x-amz-content-sha256": _EMPTY_SHA256, "x-amz-date": date}
-        if source.session_token:
-            headers["x-amz-security-token"] = source.session_token
-        names = ";".join(sorted(headers))
-        lines = "".join(f"{name}:{value}\n" for name, value in sorted(headers.items()))
-        canonical = "\n".join((method, path, query, lines, names, _EMPTY_SHA256))
-        scope = f"{date[:8]}/{source.region}/s3/aws4_request"
-        to_sign = f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
-        signature = hmac.digest(signing_key(source.secret_key, date[:8], source.region), to_sign.encode(), "sha256")
-        fields = f"Credential={source.access_key}/{scope}, SignedHeaders={names}, Signature={signature.hex()}"
-        return {**headers, "authorization": f"AWS4-HMAC-SHA256 {fields}"}
+
+def signed_headers(
+    server: SourceBucket,
+    now_us: int,
+    method: str,
+    path: str,
+    query: str,
+    more: Mapping[str, str],
+    payload_hash: str = _EMPTY_SHA256,
+) -> dict[str, str]:
+    """A request's headers, with Signature Version 4. Path and query are canonical already, and names in lower case."""
+    date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now_us // 1_000_000))
+    headers = {**more, "host": server.host, "x-amz-content-sha256": payload_hash, "x-amz-date": date}
+    if server.session_token:
+        headers["x-amz-security-token"] = server.session_token
+    names = ";".join(sorted(headers))
+    lines = "".join([f"{name}:{_SPACES.sub(' ', value).strip(' ')}\n" for name, value in sorted(headers.items())])
+    canonical = "\n".join((method, path, query, lines, names, payload_hash)).encode("utf-8", "surrogateescape")
+    scope = f"{date[:8]}/{server.region}/s3/aws4_request"
+    to_sign = f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{hashlib.sha256(canonical).hexdigest()}"
+    signature = hmac.digest(signing_key(server.secret_key, date[:8], server.region), to_sign.encode(), "sha256")
+    fields = f"Credential={server.access_key}/{scope}, SignedHeaders={names}, Signature={signature.hex()}"
+    return {**headers, "authorization": f"AWS4-HMAC-SHA256 {fields}"}
 
 
 class SourceResponse:

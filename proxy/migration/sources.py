@@ -13,6 +13,7 @@ import base64
 import json
 from dataclasses import asdict, dataclass, field
 from typing import Final
+from urllib.parse import quote, urlsplit
 
 from proxy.store.model import SourceUnavailable
 from proxy.store.names import container_key
@@ -26,7 +27,7 @@ CA_BYTES_MAX: Final = 8192
 
 @dataclass(frozen=True, slots=True)
 class SourceBucket:
-    """A bucket on an old S3 server."""
+    """A bucket on another S3 server: the source of a migration, or the target of replication."""
 
     url: str
     bucket: str
@@ -41,6 +42,18 @@ class SourceBucket:
     keep_locks: bool = True
     keep_encryption: bool = True
     """Whether copies get the locks, and the kind of encryption, that objects have there."""
+
+    @property
+    def host(self) -> str:
+        """The Host header."""
+        server = urlsplit(self.url).netloc
+        return f"{self.bucket}.{server}" if self.host_style and self.bucket else server
+
+    @property
+    def root(self) -> str:
+        """The bucket's path."""
+        path = urlsplit(self.url).path
+        return path if self.host_style else f"{path}/{quote(self.bucket)}"
 
 
 def seal(source: SourceBucket, cluster_key: bytes, account: str, container: bytes, nonce: bytes) -> str:

@@ -41,6 +41,7 @@ from proxy.store.object_lock import check_deletion
 from proxy.store.replicas.locking import DeviceTime, hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.quorum import Confirm
+from proxy.store.sites.changes import Kind
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import unlink_expired
 from proxy.store.version_names import is_version, own_name, version_id
@@ -124,6 +125,7 @@ class Expiry:
         else:
             await self._unlist(version.key, timestamp, entry.timestamp)
         named = is_version(stored) or store.containers.last_settings(stored).versioning
+        await store.changes.add(stored, object_info(entry, version_id=version_id(stored)), Kind.DELETED)
         with expiring():
             await store.events.removed(own_name(stored), hold.timestamp, version_id(stored) if named else "")
         if noted is not None:

@@ -25,6 +25,7 @@ from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.newest_version import name_of
 from proxy.store.replicas.quorum import Confirm
+from proxy.store.sites.changes import Kind
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import is_version, null_row, position, version_id, version_name
 from storage_node.wire.operations import Entry, PutObject
@@ -53,13 +54,15 @@ async def cover_version(store: ObjectStore, target: ObjectName, expired: Version
     meta = pack_meta("", MARKER_TYPE, 0, {IMPORTED: str(hold.timestamp)}, home)
     placement = store.cluster.place(stored.key)
     result = await hold.commit(PutObject(placement.hash, stored.key, timestamp, meta, b"", False, hold.timestamp))
-    payload = version_payload(stored, object_info(Entry(timestamp, timestamp, False, 0, meta)))
+    marker = object_info(Entry(timestamp, timestamp, False, 0, meta), version_id=version_id(stored))
+    payload = version_payload(stored, marker)
     await store.late_rows.write(stored if is_version(stored) else null_row(target), timestamp, 0, 0, payload)
     if row is None or row.deleted:
         await store.late_rows.write(target, timestamp, 0, 0, b"", deleted=True)
     elif listed_objects((row,))[0].timestamp <= max(entry.meta_timestamp, object_info(entry).modified_timestamp):
         await store.late_rows.write(target, max(timestamp, row.timestamp + 1), 0, 0, b"", deleted=True)
     await store.leftover_segments.after(stored.key, noted, result)
+    await store.changes.add(target, marker, Kind.CREATED)
     with expiring():
         await store.events.removed(target, hold.timestamp, version_id(stored), marker=True)
 

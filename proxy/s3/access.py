@@ -96,6 +96,8 @@ ACTIONS: Final[Mapping[str, Action]] = {
     "PutBucketNotificationConfiguration": Action.PUT_BUCKET_NOTIFICATION,
     "PutBucketOwnershipControls": Action.PUT_BUCKET_OWNERSHIP_CONTROLS,
     "PutBucketPolicy": Action.PUT_BUCKET_POLICY,
+    "PutBucketReplication": Action.PUT_REPLICATION_CONFIGURATION,
+    "DeleteBucketReplication": Action.PUT_REPLICATION_CONFIGURATION,
     "PutBucketRequestPayment": Action.PUT_BUCKET_REQUEST_PAYMENT,
     "PutBucketTagging": Action.PUT_BUCKET_TAGGING,
     "PutBucketVersioning": Action.PUT_BUCKET_VERSIONING,

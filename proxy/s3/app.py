@@ -36,6 +36,7 @@ from proxy.s3.buckets.lifecycle import Lifecycle
 from proxy.s3.buckets.notifications import Notifications
 from proxy.s3.buckets.object_lock import ObjectLocks
 from proxy.s3.buckets.policies import Policies
+from proxy.s3.buckets.replication import ReplicationSettings
 from proxy.s3.buckets.subresources import Subresources
 from proxy.s3.buckets.versioning import Versioning
 from proxy.s3.buckets.website import WebsiteSettings
@@ -49,6 +50,7 @@ from proxy.s3.objects.importing import admit_import
 from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
 from proxy.s3.objects.post import Posting
+from proxy.s3.objects.replicas import Replicas
 from proxy.s3.objects.upload_admission import UploadAdmission
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.encryption import ENCRYPTION_HEADERS, check_encryption
@@ -57,10 +59,13 @@ from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.known_headers import check_known
 from proxy.s3.request.names import split_target
 from proxy.s3.request.query_headers import split_query
+from proxy.s3.request.replicas import REPLICA_HEADER
 from proxy.s3.request.routing import choose_operation
 from proxy.s3.request.unknown_hosts import UnknownHosts
 from proxy.s3.settings import S3Settings
 from proxy.s3.slow import SlowAnswers
+from proxy.sites.registry import SEALING_PURPOSE
+from proxy.sites.service import Sites
 from proxy.store.bucket_names import BucketNames
 from proxy.store.model import NotModified, StoreError
 from proxy.store.store import ObjectStore
@@ -94,6 +99,8 @@ class S3App:
         self._store = store
         registry = BucketNames(store, now_us)
         self._access = BucketAccess(store, registry)
+        self._replicas = Replicas(store, self._access)
+        self.sites = Sites(store, identity.sealer(SEALING_PURPOSE))
         self._unknown_hosts = UnknownHosts(store, registry, settings)
         self._authenticator = Authenticator(identity, settings, pool or HashPool(), now_us)
         self._customer_key_networks = parse_networks(settings.customer_key_http_networks)
@@ -115,6 +122,7 @@ class S3App:
             **AccessLogging(store).operations(),
             **InventorySettings(store).operations(),
             **Notifications(store, settings.settle_s).operations(),
+            **ReplicationSettings(self.sites).operations(),
             **WebsiteSettings(store).operations(),
             **Policies(store, settings.settle_s).operations(),
             **Versioning(store, settings.settle_s).operations(),
@@ -211,6 +219,8 @@ class S3App:
         if IMPORT in headers:
             await admit_import(self._store, self._access, call)
         request.account = call.account
+        if REPLICA_HEADER in headers:
+            return await self._replicas.receive(call, run)
         return await run(call)
 
     async def _admit(self, call: Call) -> None:

@@ -92,7 +92,7 @@ class Admission:
                 await reservation.add(Usage(body.length or 0, int(bucket == container)))
                 metered = MeteredBody(body, reservation) if body.length is None else body
                 info = await self._writes.put_object(account, container, name, metered, request)
-        if container in self._containers.watched and request.conditions.imported is None:
+        if container in self._containers.watched and _is_news(request.conditions):
             await self._events.written(ObjectName(account, container, name), info, created=True)
         if self._containers.cluster.monotonic() > until_s and bucket == container:
             await self._check_settings(settings, info)
@@ -117,7 +117,7 @@ class Admission:
         with closing(self._reservation(settings, target, request)) as reservation:
             await reservation.add(Usage(0 if manifest.owned else size_bytes, 1))
             info = await self._writes.put_manifest(*target, manifest, etag, size_bytes, request)
-        if request.conditions.imported is None:
+        if _is_news(request.conditions):
             await self._events.written(target, info, created=True)
         if self._containers.cluster.monotonic() > until_s:
             await self._check_settings(settings, info)
@@ -169,7 +169,7 @@ class Admission:
                 target = ObjectName(account, container, name)
                 await self._events.removed(target, gone.deleted_timestamp or begun, version or "")
             raise
-        if container in self._containers.watched and conditions.imported is None:
+        if container in self._containers.watched and _is_news(conditions):
             marker = info.delete_marker and version is None
             timestamp = info.timestamp if marker else max(begun or stamp(), info.timestamp + 1)
             await self._events.removed(ObjectName(account, container, name), timestamp, info.version, marker=marker)
@@ -217,3 +217,8 @@ class Admission:
             return Usage((await self._reads.head_object(*target, raw_manifest=True)).size_bytes, 1)
         except NoSuchObject:
             return Usage()
+
+
+def _is_news(conditions: Conditions) -> bool:
+    """Whether a write causes notifications: a replica does, as at AWS, and an import does not."""
+    return conditions.imported is None or conditions.replica is not None

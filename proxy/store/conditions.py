@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from proxy.store.expiry_queue import delete_at_of
 from proxy.store.model import Conditions, NoSuchObject, NotModified, ObjectInfo, PreconditionFailed
+from proxy.store.sites.marks import data_provenance
 
 OTHER_EXPIRY = "X-If-Delete-At and X-Delete-At do not match"
 _SECOND_US = 1_000_000
@@ -52,6 +53,8 @@ def check_write(conditions: Conditions, info: ObjectInfo | None) -> None:
         if conditions.if_size_bytes is not None or conditions.if_modified_at_us is not None:
             raise NoSuchObject("a condition on size or time, but there is no such object")
         return
+    if conditions.if_written_before and data_provenance(info).timestamp >= conditions.if_written_before:
+        raise PreconditionFailed("the object here is as new or newer", "If-Unmodified-Since")
     if conditions.if_size_bytes not in (None, info.size_bytes):
         raise PreconditionFailed("the object has another size", "x-amz-if-match-size")
     modified_s = info.modified_us // _SECOND_US

@@ -51,6 +51,9 @@ SYMLINK = "sys:symlink"
 """Where a symbolic link leads (proxy.store.symlinks). Only in clusters of data format 3."""
 MANIFEST_ETAG = "sys:manifest-etag"
 """Of a static large object: the MD5 of its list of segments as Swift shows it. Only in clusters of data format 3."""
+TAGGING = "sys:tagging"
+REDIRECT = "sys:website-redirect-location"
+"""S3's tags as a query string, and where a website redirects the object to."""
 UNLINKED = "unlinked"
 """The ETag of a delete marker that was given its `Conditions.position`. Swift's clients are not shown such a marker."""
 NO_METADATA: Metadata = MappingProxyType({})
@@ -271,6 +274,15 @@ class ContainerListing:
     truncated: bool
 
 
+class Provenance(NamedTuple):
+    """Where something that was replicated between sites comes from (proxy.store.sites.marks)."""
+
+    timestamp: int
+    """When it was written at its origin."""
+    path: tuple[str, ...] = ()
+    """The ids of the buckets that it has passed, the origin first."""
+
+
 @dataclass(frozen=True, slots=True)
 class Conditions:
     """Preconditions of a read or write, as RFC 9110 section 13 has them. Etags without quotes; ("*",) is any."""
@@ -300,6 +312,10 @@ class Conditions:
     """Archives what the write would replace, and returns the conditions that pin that state (see archives)."""
     archived: bool = False
     """The writer has seen to the container's archive, if there is one."""
+    replica: tuple[Provenance, Provenance] | None = None
+    """A write from another site, with the provenance of its data and of its description. `imported` names its version."""
+    if_written_before: int = 0
+    """Only while the object, if there is one, was first written before this timestamp, at whichever site."""
 
     def __bool__(self) -> bool:
         return self is not NO_CONDITIONS and bool(
@@ -314,6 +330,7 @@ class Conditions:
             or self.position
             or self.keep is not None
             or self.archived
+            or self.if_written_before
             or self.if_delete_at_s is not None
         )
 

@@ -32,7 +32,7 @@ import trio
 from proxy.store.conditions import check_write
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info, pack_meta, row_payload
-from proxy.store.imported import check_import, is_stored
+from proxy.store.imported import check_import, check_replica, is_stored
 from proxy.store.late_rows import LateRows
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -285,7 +285,8 @@ class Commits:
         hold = await self._hold(target, conditions)
         if conditions.imported is not None and not conditions.position:
             try:
-                await check_import(self._containers, own_name(target), conditions.imported)
+                check = check_import if conditions.replica is None else check_replica
+                await check(self._containers, own_name(target), conditions.imported)
             except BaseException:
                 await hold.release()
                 raise

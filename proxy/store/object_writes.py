@@ -4,7 +4,8 @@ Idea. Small bodies travel inside one frame; large ones stream through `Upload`. 
 listed by `object_commits`; this module does what has to happen before and after.
 
 What a write replaces or deletes may own parts, which have to be noted before (proxy.store.leftover_segments). When
-an object is to expire, the queue is told before it is written (proxy.store.expiry_queue).
+an object is to expire, the queue is told before it is written (proxy.store.expiry_queue). A change in a replicated
+bucket is queued afterwards (proxy.store.sites.changes).
 
 Invariants:
 - Nothing is acknowledged that a majority of the object's and of the row's replicas do not have on stable storage.
@@ -61,6 +62,7 @@ from proxy.store.model import (
     ObjectInfo,
     ObjectLocked,
     ObjectStream,
+    Provenance,
     PutObjectRequest,
     Unavailable,
 )
@@ -73,6 +75,8 @@ from proxy.store.replicas.locking import DeviceTime, hold_object
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import Confirm, WriteResult, write_newest
 from proxy.store.replicas.upload import Upload
+from proxy.store.sites.changes import ChangeLog, Kind
+from proxy.store.sites.marks import REPLICA, REPLICA_UPDATE, description_of, pack_provenance
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, stored_name, version_id
 from proxy.store.versions import Versions
@@ -117,6 +121,7 @@ class Writes:
         self._versions = versions
         self._now_us = now_us
         self.conversion_queue = ConversionQueue(containers)
+        self.changes = ChangeLog(containers)
 
     async def put_object(
         self, account: str, container: bytes, name: bytes, body: BodySource, request: PutObjectRequest
@@ -247,6 +252,7 @@ class Writes:
             else:
                 payload = payload_of(updated)
                 degraded = await self._late_rows.write(target, found.timestamp, timestamp, info.size_bytes, payload)
+            await self.changes.add(own, updated, Kind.UPDATED)
             return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
         raise Unavailable("the object is being written by others all the time; retry")
 
@@ -259,11 +265,12 @@ class Writes:
         *,
         touch: bool = False,
         imported_time: int = 0,
+        provenance: Provenance | None = None,
     ) -> ObjectInfo:
         """Replace a version's metadata by what `change` makes of the version, which nobody changes or deletes meanwhile.
 
         `change` is also told the time by the devices' clocks (`DeviceTime`). `touch`: Last-Modified is renewed.
-        `imported_time`: as in `Conditions`.
+        `imported_time`: as in `Conditions`. `provenance`: of a description that comes from another site.
 
         Raises as `update_object`, and what `change` raises.
         """
@@ -282,6 +289,8 @@ class Writes:
             metadata = _redated(stored, change(info, time.now_us), info, touch=touch)
             if imported_time and not self._containers.last_settings(target).versioning:
                 metadata = _dated(metadata, imported_time)
+            if provenance is not None:
+                metadata = {**metadata, REPLICA_UPDATE: pack_provenance(provenance)}
             meta = repacked(stored, replace(info, content_type=kind, metadata=metadata))
             held[:] = [(entry, info, meta)]
 
@@ -292,6 +301,7 @@ class Writes:
         entry = Entry(found.timestamp, hold.timestamp, False, info.size_bytes, meta, found.manifest)
         degraded = touch and await self._versions.list_written(stored, entry, current=current)
         updated = replace(object_info(entry), version=told.version)
+        await self.changes.add(target, updated, Kind.UPDATED)
         return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
 
     async def copy_object(
@@ -353,6 +363,7 @@ class Writes:
         result, degraded = await self._commits.delete(target, found.placement, conditions)
         degraded |= await self._versions.after_plain_deletion(target)
         await self._leftover_segments.after(target.key, noted, result)
+        await self.changes.add(target, info, Kind.DELETED)
         return replace(info, consistency=DEGRADED) if degraded else info
 
     async def delete_container(self, account: str, container: bytes, confirm: Confirm | None = None) -> None:
@@ -370,13 +381,15 @@ class Writes:
         """Delete the newest version for those who ask for none by its id."""
         stored = await self._versions.place(target, conditions.position or conditions.imported)
         home = self._containers.container_timestamp(stored.account, stored.container)
-        meta = pack_meta(UNLINKED if conditions.position else "", MARKER_TYPE, 0, _dated({}, conditions.imported), home)
+        metadata = _marked(_dated({}, conditions.imported), conditions)
+        meta = pack_meta(UNLINKED if conditions.position else "", MARKER_TYPE, 0, metadata, home)
         noted = await self._leftover_segments.before_put(stored)
         timestamp, result = await self._commits.put_bytes(stored, b"", meta, conditions)
         entry = Entry(timestamp, timestamp, False, 0, meta)
         degraded = await self._versions.list_written(stored, entry)
         await self._leftover_segments.after(stored.key, noted, result)
         info = replace(object_info(entry), version=version_id(stored))
+        await self.changes.add(target, info, Kind.CREATED)
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
 
     async def _delete_version(
@@ -413,6 +426,7 @@ class Writes:
             timestamp, result = await self._commits.put_tombstone(stored, found.placement)
         degraded = await self._versions.unlist(stored, timestamp, found.entry.timestamp)
         await self._leftover_segments.after(stored.key, noted, result)
+        await self.changes.add(target, info, Kind.DELETED)
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
 
     async def announce_end(self, target: ObjectName, due_s: int | None) -> None:
@@ -497,7 +511,9 @@ class Writes:
             imported = conditions.imported_time  # listings sort a null version by the time that it shows
         if imported or IMPORTED in metadata or MODIFIED in metadata:
             metadata = _dated(metadata, imported)
-        if imported or not is_version(target):
+        if conditions.replica or REPLICA in metadata or REPLICA_UPDATE in metadata:
+            metadata = _marked(metadata, conditions)
+        if (imported and not conditions.replica) or not is_version(target):
             return metadata
         return with_default(self._containers.last_settings(target).object_lock, metadata, self._now_us())
 
@@ -533,6 +549,7 @@ class Writes:
             self._late_rows.add(target.key)
             raise
         await self._leftover_segments.after(target.key, noted, result)
+        await self.changes.add(target, info, Kind.CREATED)
         degraded = row_degraded or result.degraded
         if not degraded and manifest is None:
             return info
@@ -545,9 +562,15 @@ def _dated(metadata: Metadata, imported: int | None) -> Metadata:
     return {**own, IMPORTED: str(imported)} if imported else own
 
 
+def _marked(metadata: Metadata, conditions: Conditions) -> Metadata:
+    """Metadata that says where a replica comes from. A copy of a replica does not inherit that."""
+    own = {name: value for name, value in metadata.items() if name not in (REPLICA, REPLICA_UPDATE)}
+    return own | dict(zip((REPLICA, REPLICA_UPDATE), map(pack_provenance, conditions.replica or ()), strict=False))
+
+
 def _with_content_of(metadata: Metadata, stored: Metadata) -> Metadata:
     """New metadata with the items that say what the stored object is. Its writer may have looked at an earlier object."""
-    items = (SYMLINK, MANIFEST_ETAG)
+    items = (SYMLINK, MANIFEST_ETAG, REPLICA)
     others = {name: value for name, value in metadata.items() if name not in items}
     return others | {name: stored[name] for name in items if name in stored}
 
@@ -555,6 +578,9 @@ def _with_content_of(metadata: Metadata, stored: Metadata) -> Metadata:
 def _redated(stored: ObjectName, metadata: Metadata, old: ObjectInfo, *, touch: bool) -> Metadata:
     """New metadata for a stored object, whose Last-Modified stays unless `touch`. An imported version's always stays."""
     dated = _dated(metadata, 0 if touch and not is_version(stored) else int(old.metadata.get(IMPORTED, 0)))
+    dated = {name: value for name, value in dated.items() if name != REPLICA_UPDATE}
+    if REPLICA_UPDATE in old.metadata and not touch and description_of(metadata) == description_of(old.metadata):
+        dated[REPLICA_UPDATE] = old.metadata[REPLICA_UPDATE]
     return dated if touch else {**dated, MODIFIED: str(old.changed_timestamp or old.timestamp)}
 
 

@@ -21,6 +21,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     conversion_queue    objects that were not stored where they belong
     transitions         one version, converted to another storage policy or class
     events              notifications, queued for their targets
+    changes             what is to be replicated to other sites
     archives            copies of what is replaced, in Swift's older versioning
     admission           quotas before a write, and events after it
 
@@ -99,7 +100,8 @@ class ObjectStore:
             containers, reads, commits, self.late_rows, self.expiry_queue, self.leftover_segments, versions, now_us
         )
         self.conversion_queue = writes.conversion_queue
-        self.transitions = Transitions(cluster, reads, self.late_rows)
+        self.changes = writes.changes
+        self.transitions = Transitions(cluster, reads, self.late_rows, self.changes)
         self.events = Publisher(containers)
         admission = Admission(accounts, containers, reads, writes, self.events, now_us)
         self.archives = admission.archives

@@ -40,7 +40,9 @@ from proxy.store.replicas.locking import Hold, hold_object
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.quorum import Confirm, shortage
 from proxy.store.replicas.upload import Upload
+from proxy.store.sites.changes import ChangeLog, Kind
 from proxy.store.streams import StreamBody
+from proxy.store.version_names import version_id
 from proxy.store.wanted_storage import is_in_place, layout_for
 from storage_node.fragments import same_data
 from storage_node.timestamp import TRANSITION_SPAN
@@ -88,7 +90,8 @@ class _Order:
 class Transitions:
     """Conversions of one cluster's objects."""
 
-    def __init__(self, cluster: Cluster, reads: Reads, late_rows: LateRows) -> None:
+    def __init__(self, cluster: Cluster, reads: Reads, late_rows: LateRows, changes: ChangeLog) -> None:
+        self._changes = changes
         self._cluster = cluster
         self._reads = reads
         self._late_rows = late_rows
@@ -135,6 +138,7 @@ class Transitions:
             done = Converted(True, await self._copy(order, found, info))
         if info.storage.storage_class != order.storage.storage_class:
             await self._relist(order.stored)
+        await self._changes.add(order.stored, replace(info, version=version_id(order.stored)), Kind.UPDATED)
         return done._replace(changed=True)
 
     async def _convert_parts(self, order: _Order, found: Version, info: ObjectInfo) -> Converted:

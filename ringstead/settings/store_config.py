@@ -362,6 +362,16 @@ class DaemonsConfig(ServiceConfig):
         0.5, "How often the queues of notification targets are looked at. Seconds.", minimum=0.05, maximum=60.0
     )
     notifier_events_per_s: float = setting(1_000.0, "How many events a node sends in a second.", minimum=0.1)
+    mirror_interval_s: float = setting(
+        1.0, "How often the queues of replicated buckets are looked at. Seconds.", minimum=0.05, maximum=60.0
+    )
+    mirror_comparison_interval_s: float = setting(
+        86_400.0, "How often a replicated bucket is compared with its target. Seconds.", minimum=1.0
+    )
+    mirror_keys_per_s: float = setting(
+        5_000.0, "How many keys a node replicates to other sites, or compares, in a second.", minimum=0.1
+    )
+    mirror_transfers: int = setting(32, "How many keys go to one target at a time.", minimum=1, maximum=256)
     inventory_rows_per_s: float = setting(5_000.0, "How many objects inventory reports list in a second.", minimum=1.0)
     aborter_age_s: float = setting(
         7 * 86400.0,

@@ -65,6 +65,7 @@ from proxy.store.model import (
     ListQuery,
     NoSuchContainer,
     NoSuchObject,
+    ObjectInfo,
     ObjectLocked,
     PreconditionFailed,
     StoreError,
@@ -74,6 +75,7 @@ from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.replicas.newest import Version, find_certainly, find_version
 from proxy.store.replicas.newest_version import name_of
 from proxy.store.settings import SOURCE
+from proxy.store.sites.ledger import FAILED, PENDING, replication_status
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import initiated_us, split_marker
 from proxy.store.version_listing import ListedVersion, list_versions
@@ -270,9 +272,17 @@ class Expiration:
         confirm = partial(self._confirm, target, rules, kept)
         if kept:
             await cover_version(store, target, version, confirm)
+        elif await self._awaits_replication(target, object_info(entry)):
+            return None
         else:
             await self._expiry.delete_version(version, entry, take, confirm)
         return rule_id
+
+    async def _awaits_replication(self, target: ObjectName, info: ObjectInfo) -> bool:
+        """As at AWS, no rule deletes what the other site still lacks."""
+        store, place = self._store, target[:2]
+        links = (store.cached_settings(*place) or await store.settings(*place)).links
+        return await replication_status(store.containers, links, target.name, info) in (PENDING, FAILED)
 
     def _ended_by(self, rules: Rules, target: ObjectName, version: Version, until_us: int) -> str | None:
         """The rule by which a version has ended; None: there is none, or nothing to end."""
@@ -374,6 +384,8 @@ class Expiration:
         candidate = Candidate(target.name, info.size_bytes, info.modified_us, tags_of(info.metadata))
         found = still_due(rules, due, candidate, lines, self._day_us)
         if found is None or found.at_us > until_us:
+            return None
+        if await self._awaits_replication(target, object_info(version.entry, version_id=due.version)):
             return None
         await self._expiry.delete_version(version, version.entry, take, partial(self._confirm, target, rules, True))
         return found.rule.id

@@ -63,6 +63,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_certainly
+from proxy.store.sites.changes import Kind
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import etag_of_parts, parts_container
 from proxy.store.version_names import NULL, stored_name
@@ -200,6 +201,7 @@ class Completion:
         ):
             raise _NotOnMajority("too few devices have the object that this upload became; retry")
         await self._store.list_again(stored.key)
+        await self._store.changes.add(target, info, Kind.CREATED)
 
     async def _checksum(
         self, call: Call, upload: Upload, named: Sequence[NamedPart], parts: Sequence[Part]

@@ -28,6 +28,7 @@ from proxy.s3.access import check_segments, may_bypass
 from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
+from proxy.s3.objects.replicas import status_header
 from proxy.s3.objects.symlinks import describe_target, link_headers, open_target
 from proxy.s3.request.conditions import read_conditions, write_conditions
 from proxy.s3.request.encryption import (
@@ -156,6 +157,8 @@ class Objects:
             plain = _describe(info, headers.get(b"x-amz-checksum-mode") is not None)
             if call.settings.lifecycle:
                 plain += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
+            if call.settings.links:
+                plain += await status_header(self._store, call, info)
             return Response(200, plain, small)
         try:
             if info.manifest is not None:
@@ -197,6 +200,8 @@ class Objects:
         answer += link_headers(own)
         if call.settings.lifecycle:
             answer += expiration_header(call.settings.lifecycle, call.key, own, self._day_us)
+        if call.settings.links:
+            answer += await status_header(self._store, call, own)
         if selection.partial:
             span = b"bytes %d-%d/%d" % (selection.start, selection.stop - 1, info.size_bytes)
             answer.append((b"content-range", span))

@@ -16,12 +16,13 @@ from proxy.http.conditions import preconditions
 from proxy.http.dates import parse_http_date_us
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.request.imports import IMPORT, imported_timestamp
+from proxy.s3.request.replicas import REPLICA_HEADER, ReplicaWrite
 from proxy.store.model import NO_CONDITIONS, Conditions
 
 _ETAGS_MAX = 64
 _SIZE, _TIME = b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time"
 _OF_READS = frozenset((b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since"))
-_OF_WRITES = frozenset((b"if-match", b"if-none-match", b"if-unmodified-since", IMPORT, _SIZE, _TIME))
+_OF_WRITES = frozenset((b"if-match", b"if-none-match", b"if-unmodified-since", IMPORT, REPLICA_HEADER, _SIZE, _TIME))
 _NEVER = ("",)
 """An etag list that no object matches."""
 
@@ -68,6 +69,8 @@ def write_conditions(headers: Mapping[bytes, bytes]) -> Conditions:
             "If-None-Match", (none_match or b"").decode("latin-1"), "No entity tag in If-None-Match."
         )
     conditions = with_size_and_time(conditions, headers.get(_SIZE), headers.get(_TIME))
+    if REPLICA_HEADER in headers:
+        return ReplicaWrite.parse(headers[REPLICA_HEADER]).added_to(conditions)
     return replace(conditions, imported=imported_timestamp(headers[IMPORT])) if IMPORT in headers else conditions
 
 

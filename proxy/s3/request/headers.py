@@ -23,19 +23,21 @@ from proxy.http.dates import http_date
 from proxy.http.message import HeaderList
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.request.locks import lock_headers
+from proxy.s3.request.replicas import STATUS_HEADER
 from proxy.s3.request.tags import pack_tags, parse_tag_header, unpack_tags
 from proxy.s3.settings import USER_METADATA_BYTES_MAX
 from proxy.store.lifecycle import Candidate, Rules, Tags, ending
+from proxy.store.model import REDIRECT as REDIRECT
+from proxy.store.model import TAGGING as TAGGING
 from proxy.store.model import Metadata, ObjectInfo
 from proxy.store.object_lock import LEGAL_HOLD, RETENTION
+from proxy.store.sites.marks import REPLICA
 from proxy.store.version_names import NULL
 
 VERSION_ID: Final = b"x-amz-version-id"
 STORAGE_CLASS: Final = b"x-amz-storage-class"
 
 DEFAULT_CONTENT_TYPE = "binary/octet-stream"
-TAGGING = "sys:tagging"
-REDIRECT = "sys:website-redirect-location"
 
 _STANDARD: dict[bytes, str] = {
     b"cache-control": "cache-control",
@@ -160,6 +162,9 @@ def _append_metadata(headers: HeaderList, metadata: Metadata, with_checksums: bo
             header = b"x-amz-website-redirect-location"
         elif name in (RETENTION, LEGAL_HOLD):
             headers += lock_headers({name: value})
+            continue
+        elif name == REPLICA:
+            headers.append((STATUS_HEADER, b"REPLICA"))
             continue
         elif name == TAGGING:
             headers.append((b"x-amz-tagging-count", b"%d" % len(unpack_tags(value))))

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.cluster import bucket_policies
+from ringstead.commands.cluster.bucket_compare import compare
 from ringstead.commands.cluster.bucket_convert import convert
+from ringstead.commands.cluster.bucket_replicate import replicate
 from ringstead.commands.cluster.project_check import check_project as check_project
 from ringstead.commands.figures import size_text
 from ringstead.commands.options import config_option, data_option, json_option
@@ -23,9 +25,9 @@ if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
 
 
-@click.group(commands=[*bucket_policies.COMMANDS, convert])
+@click.group(commands=[*bucket_policies.COMMANDS, convert, replicate, compare])
 def bucket() -> None:
-    """Usage, quotas and storage policies of buckets."""
+    """Usage, quotas, storage policies and replication of buckets."""
 
 
 @bucket.command()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import click
 
-from ringstead.commands.cluster.buckets import check_project
+from ringstead.commands.cluster.project_check import check_project
 from ringstead.commands.figures import age_text
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, print_table
@@ -62,7 +62,7 @@ def add(
     if (exchange or routing_key) and not url.lower().startswith("amqp"):
         raise UsageError("--exchange and --routing-key are for amqp:// and amqps:// targets only")
     key = name if routing_key is None else routing_key
-    endpoint = Endpoint(url.strip(), _text(secret_file), _text(ca_file), exchange, key)
+    endpoint = Endpoint(url.strip(), file_text(secret_file), file_text(ca_file), exchange, key)
     if problem := endpoint.problem("--secret-file", "--ca-file"):
         raise UsageError(problem)
 
@@ -189,7 +189,8 @@ async def _find(notifier: Notifier, name: str) -> Target:
     return target
 
 
-def _text(file: BinaryIO | None) -> str:
+def file_text(file: BinaryIO | None) -> str:
+    """A short file that an option names; empty without one. Raises UsageError."""
     from ring.text import NotText, text_of
 
     if file is None:

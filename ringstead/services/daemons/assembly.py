@@ -15,6 +15,9 @@ from typing import Any, NamedTuple
 
 from proxy.conversion.work import ConversionWork
 from proxy.removal.orphans import AGE_S
+from proxy.sites.link_run import SiteSettings
+from proxy.sites.service import Sites
+from proxy.sites.work import SiteWork
 from proxy.store.bodies.freeing import Freeing
 from proxy.store.bodies.group_repair import GroupRepair
 from proxy.store.bodies.rewriting import replace_fragment
@@ -25,11 +28,13 @@ from replicator.daemons.collector import Collector, CollectorSettings
 from replicator.daemons.converter import Converter, ConverterSettings
 from replicator.daemons.expirer import Expirer, ExpirerSettings
 from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
+from replicator.daemons.queue_worker import QueueWorker, WorkerSettings
 from replicator.daemons.reaper import Reaper, ReaperSettings
 from replicator.daemons.rebuilder import Rebuilder, RebuilderSettings
 from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from replicator.daemons.updater import Updater, UpdaterSettings
+from replicator.pace import Pace
 from replicator.peers import Peers
 from ring.moves import MoveOrders
 from ringstead.services.daemons.store_daemons import (
@@ -129,3 +134,18 @@ def make_store_daemons(
         Collector(peers, freeing, settings.collector),
         Converter(ConversionWork(store), settings.converter, now_us=now_us),
     )
+
+
+def make_mirror(sites: Sites, settings: SiteSettings, keys_per_s: float) -> QueueWorker:
+    """The daemon that replicates buckets to other sites."""
+    worker = WorkerSettings(
+        name="mirror",
+        text="Replicates buckets to other sites.",
+        waits="changes that the other site does not have yet",
+        unit="keys",
+        units_per_s=keys_per_s,
+        interval_s=settings.interval_s,
+        retry_s_max=15.0,
+        parallel=32,
+    )
+    return QueueWorker(SiteWork(sites, settings, Pace), worker, sites.store.now_us)

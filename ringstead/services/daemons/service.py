@@ -28,7 +28,11 @@ from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.watch import HealthWatch, rebuilder_counts, replicator_backlog
 from proxy.reports.inventory import Inventories
 from proxy.reports.notifier import Notifier
+from proxy.sites.link_run import SiteSettings
+from proxy.sites.registry import SEALING_PURPOSE
+from proxy.sites.service import Sites
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import AborterSettings
 from replicator.daemons.auditor import AuditorSettings
@@ -52,7 +56,7 @@ from ringstead.processes.life import Stop
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
-from ringstead.services.daemons.assembly import DaemonSettings, make_store_daemons
+from ringstead.services.daemons.assembly import DaemonSettings, make_mirror, make_store_daemons
 from ringstead.services.daemons.control import DaemonControl
 from ringstead.services.daemons.node_figures import leave_figures
 from ringstead.services.daemons.state import DaemonState
@@ -127,7 +131,7 @@ def _make_daemons(config: DaemonsConfig, peers: Peers, generations: Generations,
         move_orders=lambda: generations.state.orders,
         lifecycle_file=config.state_file.with_name(f"{config.state_file.stem}-lifecycle.json"),
     )
-    return [*(daemon.daemon() for daemon in daemons), *_reporting_daemons(config, store)]
+    return [*(daemon.daemon() for daemon in daemons), *_reporting_daemons(config, store), _site_daemon(config, store)]
 
 
 def _settings_of(config: DaemonsConfig) -> DaemonSettings:
@@ -224,6 +228,14 @@ def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon
         store.now_us,
     )
     return [notifier.daemon(), inventory.daemon()]
+
+
+def _site_daemon(config: DaemonsConfig, store: ObjectStore) -> Daemon:
+    sites = Sites(store, Sealer(load_cluster_key(config.cluster_key_file), SEALING_PURPOSE))
+    settings = SiteSettings(
+        config.mirror_interval_s, config.mirror_comparison_interval_s, transfers=config.mirror_transfers
+    )
+    return make_mirror(sites, settings, config.mirror_keys_per_s).daemon()
 
 
 def _end_move(generations: Generations, epoch: int) -> None:

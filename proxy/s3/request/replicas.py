@@ -1,0 +1,87 @@
+"""The header by which one Ringstead cluster replicates to another (see proxy.store.sites.marks).
+
+    x-amz-ringstead-replica: probe                  HeadBucket answers with `ID VERSIONING LOCKABLE`
+    x-amz-ringstead-replica: VERB DATA DESCRIPTION  a write, with the provenance of the data and of the description
+
+    version    a PUT, upload or delete marker becomes the version whose id is DATA's timestamp; 412 if that exists
+    object     without versioning, a PUT, upload or DELETE replaces only what was written before DATA's timestamp
+    update     an empty PUT gives that version or object a new description, and stronger locks
+    locks      the same for locks alone
+
+Invariant: every request can be repeated, or arrive late, without undoing a later write.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from proxy.s3.errors import invalid_argument
+from proxy.store.model import Conditions, Provenance
+from proxy.store.sites.marks import pack_provenance, unpack_provenance
+from proxy.store.version_names import parse_id
+
+REPLICA_HEADER: Final = b"x-amz-ringstead-replica"
+STATUS_HEADER: Final = b"x-amz-replication-status"
+PROBE: Final = "probe"
+
+
+class Verb(StrEnum):
+    """What a write from another site does."""
+
+    VERSION = "version"
+    OBJECT = "object"
+    UPDATE = "update"
+    LOCKS = "locks"
+
+
+class ReplicaWrite(NamedTuple):
+    """The header of a write."""
+
+    verb: Verb
+    data: Provenance
+    description: Provenance
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """As it is sent."""
+        value = f"{self.verb} {pack_provenance(self.data)} {pack_provenance(self.description)}"
+        return {REPLICA_HEADER.decode(): value}
+
+    @classmethod
+    def parse(cls, value: bytes) -> ReplicaWrite:
+        """Raises InvalidArgument."""
+        text = value.decode("latin-1")
+        verb, *rest = text.split(" ", 2)
+        found = [provenance for word in rest if (provenance := unpack_provenance(word)) is not None]
+        if len(found) != 2 or verb not in list(Verb):
+            raise invalid_argument(REPLICA_HEADER.decode(), text[:64], "Only another cluster sends this header.")
+        return cls(Verb(verb), *found)
+
+    def added_to(self, conditions: Conditions) -> Conditions:
+        """The conditions of this write."""
+        written, both = self.data.timestamp, (self.data, self.description)
+        if self.verb is Verb.VERSION:
+            return replace(conditions, replica=both, imported=written)
+        return replace(conditions, replica=both, if_written_before=written, imported_time=written)
+
+
+class TargetState(NamedTuple):
+    """What a target bucket is."""
+
+    id: str
+    """Its `bucket_id`; empty if the server is not Ringstead."""
+    versioning: str
+    lockable: bool
+
+
+def pack_state(state: TargetState) -> bytes:
+    """The answer to a probe."""
+    return f"{state.id} {state.versioning or '-'} {state.lockable:d}".encode()
+
+
+def unpack_state(text: str) -> TargetState | None:
+    """The reverse; None if the text is not one. Later releases may add words."""
+    words = text.split()
+    return TargetState(words[0], words[1].strip("-"), words[2] == "1") if words[2:] and parse_id(words[0]) else None

@@ -1,0 +1,109 @@
+"""Compares a bucket with its target, for people. The ledger only says where a copy should be; the target is asked."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from enum import StrEnum
+from typing import NamedTuple
+
+from proxy.migration.history import SourceRow
+from proxy.s3.request.tags import parse_tag_document, unpack_tags
+from proxy.sites.errors import SiteError
+from proxy.sites.headers import has_same_content_headers, locks_in
+from proxy.sites.history import read_history
+from proxy.sites.listings import walk
+from proxy.sites.plan import Item, wanted
+from proxy.sites.target import Target
+from proxy.sites.upload import stored_by
+from proxy.store.model import TAGGING
+from proxy.store.sites.ledger import Copy, Ledger
+from proxy.store.sites.marks import stronger_locks
+from proxy.store.sites.rules import Link
+from proxy.store.version_names import NULL, parse_id
+
+
+class Finding(StrEnum):
+    """How a version compares."""
+
+    SAME = "same"
+    MISSING = "missing"
+    CONTENT = "other content"
+    METADATA = "other metadata"
+    TAGS = "other tags"
+    LOCKS = "weaker lock"
+    NOT_CURRENT = "not current"
+    EXTRA = "only at target"
+
+
+class Compared(NamedTuple):
+    """One version."""
+
+    key: bytes
+    version_id: str
+    finding: Finding
+
+
+async def compare(link: Link, ledger: Ledger, target: Target, *, deep: bool) -> AsyncGenerator[Compared]:
+    """Each version of both sides. `deep` also asks for headers, tags and locks. Raises SiteError, StoreError."""
+    async with aclosing(walk(link, ledger, target)) as keys:
+        async for key, rows in keys:
+            history = await read_history(target.store, ledger, target.name_of(key))
+            left, items = {row.version_id: row for row in rows}, wanted(link, key, history)
+            for item in items:
+                ids = target.ids_of(item.copy or Copy(item.version, item.written))
+                if target.state.id and ids[-1] not in left and NULL in left and left[NULL].etag == item.info.etag:
+                    ids = [NULL]  # this is the copy of a null version
+                listed = [left.pop(one, None) for one in ids]
+                row = listed[-1] or await _unlisted(target, key, ids[-1]) if ids else None
+                finding = _by_listing(item, row, rows if item is items[-1] else ())
+                if deep and row is not None and finding is Finding.SAME and not row.delete_marker:
+                    finding = await _by_metadata(target, key, item, row.version_id)
+                yield Compared(key, item.info.version, finding)
+            for version_id in left:
+                yield Compared(key, version_id, Finding.EXTRA)
+
+
+async def mark_outdated(ledger: Ledger, compared: Compared) -> None:
+    """Have the daemon's next comparison send a version's tags and locks again. It finds missing versions by itself."""
+    if compared.finding in (Finding.METADATA, Finding.TAGS, Finding.LOCKS):
+        copy = await ledger.copy_of(compared.key, parse_id(compared.version_id))
+        if copy is not None:
+            await ledger.record(compared.key, copy._replace(updated=0, locks={}))
+
+
+async def _unlisted(target: Target, key: bytes, version_id: str) -> SourceRow | None:
+    reply = await target.head(key, version_id)
+    if reply is None:
+        return None
+    size_bytes = int(reply.headers.get("content-length", "0"))
+    return SourceRow("", version_id, 0, stored_by(reply).etag, size_bytes, delete_marker=reply.status != 200)
+
+
+def _by_listing(item: Item, row: SourceRow | None, rivals: Sequence[SourceRow]) -> Finding:
+    """`rivals`: all rows of the key, if this version should be the current one."""
+    if row is None:
+        return Finding.MISSING
+    info = item.info
+    etags = (info.etag, item.copy.remote_etag if item.copy else "")
+    same = row.delete_marker if info.delete_marker else row.size_bytes == info.size_bytes and row.etag in etags
+    if not same:
+        return Finding.CONTENT
+    covered = row in rivals and any(one.latest and one.etag != row.etag for one in rivals)
+    return Finding.NOT_CURRENT if covered else Finding.SAME
+
+
+async def _by_metadata(target: Target, key: bytes, item: Item, version_id: str) -> Finding:
+    info, reply = item.info, await target.head(key, version_id)
+    if reply is None:
+        return Finding.MISSING
+    try:
+        if not has_same_content_headers(info, reply.headers):
+            return Finding.METADATA
+    except SiteError:  # S3 can't hold this metadata
+        return Finding.METADATA
+    if stronger_locks(locks_in(reply.headers), info.metadata, target.store.now_us()):
+        return Finding.LOCKS
+    version = {"versionId": version_id} if target.state.versioning else {}
+    tags = parse_tag_document((await target.client.request("GET", key, {"tagging": "", **version})).body)
+    return Finding.SAME if sorted(unpack_tags(info.metadata.get(TAGGING, ""))) == list(tags) else Finding.TAGS

@@ -1,0 +1,125 @@
+"""Brings one key up to date at a target: read its history, plan, act, and record each step in the ledger.
+
+Changes, retries and the comparison all come here. So a step that is repeated, or that a crash has left half done, needs
+no code of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+
+from proxy.sites.errors import RemoteError, SiteError
+from proxy.sites.history import read_changed, read_history
+from proxy.sites.plan import History, Item, Plan, came_from, plan, wanted
+from proxy.sites.target import Target, copy_of
+from proxy.sites.upload import Stored
+from proxy.store.model import NoSuchObject, StoreError, Unavailable
+from proxy.store.sites.changes import Change, Kind
+from proxy.store.sites.ledger import Copy, Ledger
+from proxy.store.sites.marks import locks_of
+from proxy.store.sites.rules import Link
+
+
+class KeySync:
+    """The keys of one link. `confirm` runs before each deletion, and raises if the link has changed."""
+
+    def __init__(self, link: Link, ledger: Ledger, target: Target, confirm: Callable[[], Awaitable[None]]) -> None:
+        self._link = link
+        self._ledger = ledger
+        self._target = target
+        self._confirm = confirm
+
+    async def sync(self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None) -> None:
+        """Follow `changes`, or look at all versions. `listed` are the key's version ids in a listing of the target.
+
+        Raises SiteError, StoreError.
+        """
+        target = self._target
+        only_changed = target.state.id and changes and all(change.kind != Kind.DELETED for change in changes)
+        read = read_changed if only_changed else read_history
+        history = await read(target.store, self._ledger, target.name_of(key), changes)
+        if listed is not None:
+            await self._forget_lost(key, history, listed)
+        steps = plan(self._link, key, history, target.state, versioned=bool(target.source.versioning))
+        refusals = await self._remove(key, steps)
+        for item in steps.adopt:
+            unchanged = item.info.meta_timestamp <= item.info.timestamp
+            await self._record(key, item, copy_of(item, Stored("", item.info.etag), current=unchanged))
+        if steps.send:
+            refusals += await self._send(key, steps.send, history)
+        for item in steps.update:
+            assert item.copy is not None
+            await self._update(key, item, item.copy)
+        if refusals:
+            raise refusals[0]
+
+    async def _forget_lost(self, key: bytes, history: History, listed: Collection[str]) -> None:
+        """The listing may be older than a copy, and MinIO does not list every key. So a HEAD decides."""
+        target = self._target
+        for item in wanted(self._link, key, history):
+            if item.copy is not None and not came_from(target.state, item.info):
+                version_id = target.ids_of(item.copy)[-1]
+                if version_id not in listed and (not version_id or await target.head(key, version_id) is None):
+                    await self._ledger.forget(key, item.version)
+                    del history.copies[item.version]
+
+    async def _remove(self, key: bytes, steps: Plan) -> list[Exception]:
+        """A deletion that does not succeed is noted in the ledger, because its tombstone may not last."""
+        refusals: list[Exception] = []
+        for copy in steps.forget:
+            await self._ledger.forget(key, copy.version)
+        for copy in (*steps.delete, *steps.cover):
+            await self._confirm()
+            done = True
+            try:
+                if steps.cover:
+                    await self._target.cover(key, copy)
+                else:
+                    done = await self._target.delete(key, copy)
+            except RemoteError as error:
+                if not error.status:
+                    raise
+                done = False
+                refusals.append(error)
+            if done:
+                await self._ledger.forget(key, copy.version)
+            elif not copy.deleted:
+                await self._ledger.record(key, copy._replace(deleted=True))
+        return refusals
+
+    async def _send(self, key: bytes, items: Sequence[Item], history: History) -> list[Exception]:
+        """A version that is refused for good does not hold up the later ones."""
+        target, refusals = self._target, list[Exception]()
+        found, current_etag = await target.find(key, items, history)
+        sequence = max((copy.sequence for copy in history.copies.values()), default=0)
+        for index, item in enumerate(items):
+            if index < len(found):
+                copy = found[index]
+            elif item is items[-1] and item.copy is not None and 0 < index == len(refusals):
+                break  # nothing has covered it after all
+            else:
+                try:
+                    copy = await target.send(key, item, current_etag)
+                except NoSuchObject:
+                    continue
+                except (SiteError, StoreError) as error:
+                    if isinstance(error, Unavailable) or (isinstance(error, RemoteError) and error.transient):
+                        raise
+                    refusals.append(error)
+                    continue
+                current_etag = copy.remote_etag
+            sequence = max(sequence + 1, target.store.now_us())
+            await self._record(key, item, copy._replace(sequence=sequence))
+        return refusals
+
+    async def _record(self, key: bytes, item: Item, copy: Copy) -> None:
+        if copy.updated == item.info.meta_timestamp:
+            await self._ledger.record(key, copy)
+        else:
+            await self._update(key, item, copy)
+
+    async def _update(self, key: bytes, item: Item, copy: Copy) -> None:
+        info = item.info
+        if not info.delete_marker:
+            await self._target.update(key, item, copy)
+        await self._ledger.record(key, copy._replace(updated=info.meta_timestamp, locks=locks_of(info.metadata)))

@@ -1,0 +1,61 @@
+"""Walks the source's listings, a link's ledger and the target's listing side by side, key by key.
+
+Invariant: memory grows with one page of each and with the versions of one key, not with the bucket.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, aclosing
+from os.path import commonprefix
+from typing import Final, TypeAlias
+
+from proxy.migration.history import SourceRow
+from proxy.sites.target import Target
+from proxy.store.model import ListQuery
+from proxy.store.row_table import RowTable
+from proxy.store.sites.ledger import Ledger
+from proxy.store.sites.rules import Link
+from proxy.store.version_names import versions_container
+
+PAGE: Final = 1000
+_Line: TypeAlias = tuple[bytes, SourceRow | None]
+
+
+async def walk(
+    link: Link, ledger: Ledger, target: Target, marker: bytes = b""
+) -> AsyncGenerator[tuple[bytes, list[SourceRow]]]:
+    """Each key after `marker` that a rule covers and either side has, with its rows at the target."""
+    containers, source = target.store.containers, target.source
+    prefix = commonprefix([rule.prefix for rule in link.rules if rule.enabled]).encode()  # noqa: RUF071 (not paths)
+    names = (source.container, versions_container(source.container))
+    tables = [ledger.copies, *(RowTable(containers, name, source.account) for name in names)]
+    async with AsyncExitStack() as stack:
+        streams = [*(_keys(table, prefix, marker) for table in tables), _remote(target, prefix, marker)]
+        for stream in streams:
+            stack.push_async_callback(stream.aclose)
+        heads = [await anext(stream, None) for stream in streams]
+        while keys := [head[0] for head in heads if head is not None]:
+            key, rows = min(keys), []
+            for index, stream in enumerate(streams):
+                while (head := heads[index]) is not None and head[0] == key:
+                    rows += [] if head[1] is None else [head[1]]
+                    heads[index] = await anext(stream, None)
+            if key > marker and link.covers(key):  # MinIO lists some keys out of order
+                marker = key
+                yield key, rows
+
+
+async def _keys(table: RowTable, prefix: bytes, marker: bytes) -> AsyncGenerator[_Line]:
+    more = True
+    while more:
+        rows, more = await table.confirmed_page(ListQuery(prefix, marker=marker, limit=PAGE))
+        for row in rows:
+            marker = row.name
+            yield row.name.partition(b"\x00")[0], None
+
+
+async def _remote(target: Target, prefix: bytes, marker: bytes) -> AsyncGenerator[_Line]:
+    async with aclosing(target.client.rows(prefix, marker, versions=bool(target.state.versioning))) as rows:
+        async for row in rows:
+            yield row.key.encode(), row

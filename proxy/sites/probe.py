@@ -1,0 +1,63 @@
+"""Asks a target bucket what it is, and says whether a source can be replicated to it."""
+
+from __future__ import annotations
+
+from proxy.s3.request.replicas import PROBE, REPLICA_HEADER, TargetState, unpack_state
+from proxy.s3.xml import document, element
+from proxy.sites.client import RemoteClient, error_of, field_of
+from proxy.sites.errors import RemoteError, SiteError, TargetMissing
+from proxy.store.settings import ENABLED, SUSPENDED, ContainerSettings
+from proxy.store.sites.marks import bucket_id
+
+
+async def probe(client: RemoteClient) -> TargetState:
+    """Raises SiteError."""
+    header = REPLICA_HEADER.decode()
+    reply = await client.request("HEAD", headers={header: PROBE}, accept=(301, 400, 403, 404, 501))
+    if reply.status == 404:
+        raise TargetMissing(f"the remote has no bucket {client.address.bucket}; create it there")
+    if header in reply.headers and (state := unpack_state(reply.headers[header])) is not None:
+        return state
+    if reply.status == 501 and reply.headers.get("server") == "Ringstead":
+        raise SiteError("the remote runs an older Ringstead; upgrade it and run `ringstead upgrade finish` there")
+    region = reply.headers.get("x-amz-bucket-region", client.address.region)
+    if reply.status in (301, 400) and region != client.address.region:
+        raise SiteError(f"the target is in the region {region[:64]!r}; add a remote with that region and its address")
+    # The refusal of a HEAD has no message, so this is asked first.
+    versioning = await client.request("GET", query={"versioning": ""})
+    if reply.status in (301, 403):
+        raise error_of(reply)
+    lock = await client.request("GET", query={"object-lock": ""}, accept=(400, 404, 501))
+    lockable = lock.status == 200 and field_of(lock, "ObjectLockConfiguration", "ObjectLockEnabled") == ENABLED
+    return TargetState("", field_of(versioning, "VersioningConfiguration", "Status"), lockable)
+
+
+def check_pair(source: ContainerSettings, target: TargetState) -> None:
+    """Raises SiteError if the target could not keep what the source has."""
+    if target.id == bucket_id(source.account, source.container, source.created):
+        raise SiteError("the target is this same bucket; name another")
+    if target.versioning == SUSPENDED or (source.versioning and not target.versioning):
+        raise SiteError("the target bucket does not keep versions; enable its versioning")
+    if source.object_lock is not None and not target.lockable:
+        raise SiteError("the source has object lock and the target bucket does not; enable it there")
+
+
+async def create_target(client: RemoteClient, source: ContainerSettings) -> None:
+    """Create the bucket with the source's versioning and object lock. Raises RemoteError."""
+    region, body = client.address.region, b""
+    if region != "us-east-1":
+        body = document("CreateBucketConfiguration", element("LocationConstraint", region))
+    locked = {"x-amz-bucket-object-lock-enabled": "true"} if source.object_lock is not None else {}
+    await client.request("PUT", headers=locked, body=body)
+    if source.versioning and not locked:
+        enabled = document("VersioningConfiguration", element("Status", ENABLED))
+        await client.request("PUT", query={"versioning": ""}, body=enabled)
+
+
+async def check_keys(client: RemoteClient) -> None:
+    """Raises RemoteError unless this is an S3 server that knows the keys. They need not have the right to list buckets."""
+    try:
+        field_of(await client.request("GET"), "ListAllMyBucketsResult", "Buckets")
+    except RemoteError as error:
+        if error.code != "AccessDenied":
+            raise

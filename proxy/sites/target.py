@@ -1,0 +1,137 @@
+"""What replication can do to a target bucket. `ringstead_target` and `plain_target` do it for the two kinds of server.
+
+Invariant: no request bypasses a governance retention, shortens one, or releases a legal hold.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import Final
+
+from proxy.s3.request.replicas import TargetState
+from proxy.sites.client import RemoteClient
+from proxy.sites.errors import RemoteError, SiteError
+from proxy.sites.headers import description_headers, headers_of_locks, locks_in, storage_headers
+from proxy.sites.plan import History, Item, headers_digest
+from proxy.sites.transport import Reply
+from proxy.sites.upload import Stored, Uploader
+from proxy.store.dynamic_large import DLO
+from proxy.store.model import NO_METADATA, SYMLINK, CustomerKeyRequired, Metadata, ObjectInfo, ObjectLocked, Overwritten
+from proxy.store.names import ObjectName
+from proxy.store.object_lock import check_deletion
+from proxy.store.object_reads import OpenObject
+from proxy.store.settings import ContainerSettings
+from proxy.store.sites.ledger import Copy
+from proxy.store.sites.marks import locks_of, stronger_locks
+from proxy.store.store import ObjectStore
+from proxy.store.version_names import NULL
+
+_RETENTION_LEFT_US_MIN: Final = 2_000_000
+"""A retention that ends sooner could be over when it arrives, and would be refused."""
+
+
+class Target(ABC):
+    """One bucket of a remote, for one source. Asynchronous methods raise SiteError and StoreError."""
+
+    def __init__(self, store: ObjectStore, source: ContainerSettings, client: RemoteClient, state: TargetState) -> None:
+        self.store = store
+        self.source = source
+        self.client = client
+        self.state = state
+        self.uploader = Uploader(store, client)
+
+    @abstractmethod
+    async def find(self, key: bytes, send: Sequence[Item], history: History) -> tuple[list[Copy], str]:
+        """The copies that the first of these items have already, and the ETag of the current object there."""
+
+    @abstractmethod
+    async def send(self, key: bytes, item: Item, current_etag: str) -> Copy:
+        """Store a version or a delete marker. The copy needs an update if `updated` is 0."""
+
+    @abstractmethod
+    async def update(self, key: bytes, item: Item, copy: Copy) -> None:
+        """Give a copy the tags and locks of its version."""
+
+    @abstractmethod
+    async def cover(self, key: bytes, copy: Copy) -> None:
+        """Delete the current object there without a version id, unless a client has replaced this copy."""
+
+    @abstractmethod
+    def ids_of(self, copy: Copy) -> Sequence[str]:
+        """A copy's version ids there, the newest last."""
+
+    def name_of(self, key: bytes) -> ObjectName:
+        """The key at the source."""
+        return ObjectName(self.source.account, self.source.container, key)
+
+    async def head(self, key: bytes, version_id: str = "") -> Reply | None:
+        """Of a version, or of the current object; None if there is none. A delete marker counts only by its id."""
+        by_id = bool(version_id and self.state.versioning)
+        # 400: the id is not of this server's form, because the remote was replaced by another kind.
+        query, accept = ({"versionId": version_id}, (400, 404, 405)) if by_id else ({}, (404,))
+        reply = await self.client.request("HEAD", key, query, accept=accept)
+        is_marker = reply.status == 405 or reply.headers.get("x-amz-delete-marker") == "true"
+        return reply if reply.status == 200 or (by_id and is_marker) else None
+
+    async def delete(self, key: bytes, copy: Copy) -> bool:
+        """Delete a copy for good; False if a lock keeps it."""
+        if not self.state.versioning:
+            await self.cover(key, copy)
+            return True
+        for version_id in self.ids_of(copy):
+            if version_id == NULL:  # any object can have this id
+                there = await self.head(key, NULL)
+                if there is None or there.headers.get("etag", "").strip('"') != copy.remote_etag:
+                    continue
+            try:
+                await self.client.request("DELETE", key, {"versionId": version_id}, accept=(404,))
+            except RemoteError as error:
+                if error.transient or not await self._is_locked(key, version_id):
+                    raise
+                return False
+        return True
+
+    async def _is_locked(self, key: bytes, version_id: str) -> bool:
+        there = await self.head(key, version_id)
+        try:
+            check_deletion(locks_in(there.headers if there else {}), self.store.now_us(), bypass=False)
+        except ObjectLocked:
+            return True
+        return False
+
+    async def _open(self, key: bytes, item: Item) -> OpenObject:
+        """Raises NoSuchObject if the version was deleted or has expired."""
+        if SYMLINK in item.info.metadata or DLO in item.info.metadata:
+            raise SiteError("the target can't store Swift's symbolic links and dynamic large objects")
+        try:
+            opened = await self.store.open_object(*self.name_of(key), version=item.info.version)
+        except CustomerKeyRequired:
+            raise SiteError("it is encrypted with a customer's key (SSE-C), which the cluster does not have") from None
+        if opened.info.timestamp != item.info.timestamp:
+            raise Overwritten("the object is being overwritten; it will be tried again")
+        return opened
+
+    def _new_locks(self, info: ObjectInfo, present: Metadata = NO_METADATA) -> dict[str, str]:
+        return stronger_locks(present, info.metadata, self.store.now_us() + _RETENTION_LEFT_US_MIN)
+
+    def _headers(self, item: Item) -> dict[str, str]:
+        info = item.info
+        return description_headers(info) | storage_headers(info, item.rule) | headers_of_locks(self._new_locks(info))
+
+
+def copy_of(item: Item, stored: Stored, *, current: bool) -> Copy:
+    """The ledger's row for what was stored. `current`: it has the version's tags and locks."""
+    info = item.info
+    earlier = () if item.copy is None else tuple(one for one in item.copy.remote_ids if one != stored.version_id)
+    current = current or info.delete_marker
+    return Copy(
+        item.version,
+        item.written,
+        (*earlier, stored.version_id),
+        stored.etag,
+        info.meta_timestamp if current else 0,
+        headers_digest(info),
+        locks_of(info.metadata) if current else NO_METADATA,
+        delete_marker=info.delete_marker,
+    )

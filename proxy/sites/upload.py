@@ -1,0 +1,183 @@
+"""Sends the bytes of one version to a remote.
+
+As in the import, an object that was uploaded in parts is sent in the same parts, so its ETag and checksum stay. Each
+request has the MD5 that was stored with the data, so the remote keeps nothing that differs from it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import aclosing, suppress
+from functools import partial
+from itertools import accumulate
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+import trio
+
+from proxy.concurrency import for_each
+from proxy.s3.settings import PART_BYTES_MIN, PART_NUMBER_MAX
+from proxy.s3.xml import document, element
+from proxy.sites.client import RemoteClient, body_headers, field_of
+from proxy.sites.errors import RemoteError
+from proxy.sites.transport import Reply
+from proxy.store.entry import checksum_algorithm
+from proxy.store.model import NO_METADATA, Metadata, ObjectInfo, Unavailable
+from proxy.store.object_reads import OpenObject
+from proxy.store.store import ObjectStore
+from proxy.store.version_names import NULL
+
+T = TypeVar("T")
+PARTS_AT_ONCE: Final = 4
+RETRY_DELAYS_S: Final = (0.1, 1.0)
+_OWN_PART_BYTES: Final = 64 * 1024**2
+
+
+class Limit(Protocol):
+    """A bandwidth that transfers share."""
+
+    rate_per_s: float
+
+    async def take(self, count: float = 1.0) -> None:
+        """Wait until so many bytes may be sent."""
+
+
+class Stored(NamedTuple):
+    """What the remote has made of an upload."""
+
+    version_id: str
+    etag: str
+
+
+class _Piece(NamedTuple):
+    start: int
+    stop: int
+    etag: str = ""
+    """Its MD5, if that is known."""
+
+
+async def retried(attempt: Callable[[], Awaitable[T]]) -> T:
+    """What `attempt` gives, which is repeated twice after a passing failure at either site."""
+    for delay_s in RETRY_DELAYS_S:
+        try:
+            return await attempt()
+        except (RemoteError, Unavailable) as error:
+            if isinstance(error, RemoteError) and not error.transient:
+                raise
+        await trio.sleep(delay_s)
+    return await attempt()
+
+
+def stored_by(reply: Reply, etag: str = "") -> Stored:
+    """From the answer to a write or a HEAD."""
+    return Stored(reply.headers.get("x-amz-version-id") or NULL, (etag or reply.headers.get("etag", "")).strip('"'))
+
+
+class Uploader:
+    """Uploads to one bucket. `limit` can be replaced at any time."""
+
+    def __init__(self, store: ObjectStore, client: RemoteClient) -> None:
+        self._store = store
+        self._client = client
+        self.limit: Limit | None = None
+
+    async def upload(
+        self, key: bytes, opened: OpenObject, headers: Mapping[str, str], commit: Mapping[str, str]
+    ) -> Stored:
+        """`commit` are the headers of the request that makes the object. Raises RemoteError, StoreError."""
+        info = opened.info
+        if info.manifest is not None:
+            return await self._upload_parts(key, opened, headers, commit)
+        sent = {**headers, **commit, **_checksum(info.metadata, checksum_algorithm(info.metadata))}
+        return stored_by(await self._put(key, opened, _Piece(0, info.size_bytes, info.etag), NO_METADATA, sent))
+
+    async def _upload_parts(
+        self, key: bytes, opened: OpenObject, headers: Mapping[str, str], commit: Mapping[str, str]
+    ) -> Stored:
+        info, client = opened.info, self._client
+        assert info.manifest is not None
+        segments, pieces = info.manifest.segments, _pieces(info)
+        algorithm = checksum_algorithm(info.metadata) if info.manifest.owned and pieces[0].etag else ""
+        if algorithm:
+            kind = {"x-amz-checksum-type": info.metadata.get("checksum:type", "COMPOSITE")}
+            headers = {**headers, **kind, "x-amz-checksum-algorithm": algorithm}
+            commit = {**commit, **kind, **_checksum(info.metadata, algorithm)}
+        begun = await client.request("POST", key, {"uploads": ""}, headers)
+        query = {"uploadId": field_of(begun, "InitiateMultipartUploadResult", "UploadId")}
+        parts = [""] * len(pieces)
+
+        async def send(index: int) -> None:
+            checksum = {}
+            if algorithm:
+                part = segments[index]
+                stored = await self._store.head_object(part.account, part.container, part.name)
+                checksum = _checksum(stored.metadata, algorithm)
+            number = str(index + 1)
+            reply = await self._put(key, opened, pieces[index], {**query, "partNumber": number}, checksum)
+            fields = [("PartNumber", number), ("ETag", reply.headers.get("etag", ""))]
+            fields += [(f"Checksum{algorithm}", value) for value in checksum.values()]
+            parts[index] = f"<Part>{''.join(element(*field) for field in fields)}</Part>"
+
+        try:
+            await for_each(range(len(pieces)), lambda index: retried(partial(send, index)), PARTS_AT_ONCE)
+            reply = await client.request(
+                "POST", key, query, commit, document("CompleteMultipartUpload", "".join(parts))
+            )
+        except BaseException:
+            with trio.move_on_after(2, shield=True), suppress(RemoteError):
+                await client.request("DELETE", key, query)
+            raise
+        return stored_by(reply, field_of(reply, "CompleteMultipartUploadResult", "ETag"))
+
+    async def _put(
+        self, key: bytes, opened: OpenObject, piece: _Piece, query: Mapping[str, str], headers: Mapping[str, str]
+    ) -> Reply:
+        md5 = bytes.fromhex(piece.etag) if len(piece.etag) == 32 else await _md5_of(opened, piece)
+        put = partial(
+            self._client.request, "PUT", key, query, {**headers, **body_headers(piece.stop - piece.start, md5)}
+        )
+        if opened.small is not None or piece.start == piece.stop:
+            if self.limit is not None:
+                await self.limit.take(piece.stop - piece.start)
+            return await put(bytes(opened.small or b""))
+        async with aclosing(await opened.begin(piece.start, piece.stop)) as stream:
+            rest = memoryview(b"")
+
+            async def read() -> memoryview:
+                nonlocal rest
+                rest, limit = rest or memoryview(await stream.read()), self.limit
+                # In small steps, so that none of the transfers that share a low limit looks dead to the remote.
+                step = len(rest) if limit is None else max(1, int(limit.rate_per_s) // 16)
+                sent, rest = rest[:step], rest[step:]
+                if limit is not None:
+                    await limit.take(len(sent))
+                return sent
+
+            return await put(read)
+
+
+def _pieces(info: ObjectInfo) -> list[_Piece]:
+    """The parts of a manifest. Swift's segments can be too small or too many for S3."""
+    assert info.manifest is not None
+    segments = info.manifest.segments
+    plain = all(segment.whole and not segment.data and len(segment.etag) == 32 for segment in segments)
+    large = all(segment.size_bytes >= PART_BYTES_MIN for segment in segments[:-1])
+    if plain and large and 0 < len(segments) <= PART_NUMBER_MAX:
+        stops = accumulate(segment.size_bytes for segment in segments)
+        return [_Piece(stop - one.size_bytes, stop, one.etag) for one, stop in zip(segments, stops, strict=True)]
+    step = max(_OWN_PART_BYTES, -(-info.size_bytes // PART_NUMBER_MAX))
+    return [_Piece(start, min(start + step, info.size_bytes)) for start in range(0, info.size_bytes or 1, step)]
+
+
+async def _md5_of(opened: OpenObject, piece: _Piece) -> bytes:
+    digest = hashlib.md5(usedforsecurity=False)
+    async with aclosing(await opened.begin(piece.start, piece.stop)) as stream:
+        while data := await stream.read():
+            await trio.to_thread.run_sync(digest.update, data)
+    return digest.digest()
+
+
+def _checksum(metadata: Metadata, algorithm: str) -> dict[str, str]:
+    """The header with the checksum of these bytes. A checksum of checksums (`…-3`) is computed by the remote."""
+    value = metadata.get(f"checksum:{algorithm.lower()}", "-")
+    return {} if "-" in value else {f"x-amz-checksum-{algorithm.lower()}": value}

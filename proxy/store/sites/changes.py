@@ -1,0 +1,121 @@
+"""The queue of a link: which objects have changed since they were copied.
+
+Problem: a client must not wait for the other site, and its change must survive the proxy and an outage of days.
+
+Idea: as with notifications, the change is in a row on a majority before the client is answered. The changes that arrive
+while one row is being written share the next one, so a busy bucket pays for few rows. A change says only where to look;
+what is sent is read from the object.
+
+Rejected: writing the row after the answer. Each crash of a proxy would need a comparison of the whole bucket.
+
+Invariant: every acknowledged change is queued for each link that was set `CACHE_S` before its commit.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+import msgpack
+import trio
+
+from proxy.store.containers import Containers
+from proxy.store.model import ObjectInfo, StoreError, Unavailable
+from proxy.store.names import ObjectName, internal
+from proxy.store.row_table import RowTable
+from proxy.store.sites.marks import data_provenance
+from proxy.store.version_names import own_name, parse_id
+
+CHANGES_PER_ROW_MAX: Final = 50
+"""With keys of 1,024 bytes they fit a row's 64 KiB."""
+
+
+class Kind(IntEnum):
+    """What happened. The values are stored."""
+
+    CREATED = 0
+    UPDATED = 1
+    DELETED = 2
+
+
+class Change(NamedTuple):
+    """One change of one version."""
+
+    key: bytes
+    version: int
+    """The timestamp in its id; 0 for the null version."""
+    written: int
+    """The timestamp of its `data_provenance`, which tells null versions apart."""
+    kind: int
+
+
+def queue_of(containers: Containers, link_id: str) -> RowTable:
+    """A link's rows, the oldest first. The size of each is its number of changes."""
+    return RowTable(containers, b"\x00site-queue\x00" + link_id.encode())
+
+
+def changes_in(payload: bytes) -> list[Change]:
+    """Those of one row."""
+    return [Change(*fields) for fields in msgpack.unpackb(payload)]
+
+
+@dataclass
+class _Batch:
+    changes: list[Change] = field(default_factory=list)
+    ended: trio.Event = field(default_factory=trio.Event)
+    stored: bool = False
+
+
+class ChangeLog:
+    """Queues the changes of one process."""
+
+    def __init__(self, containers: Containers) -> None:
+        self._containers = containers
+        self._waiting: dict[str, list[_Batch]] = {}
+        """Has an entry for each link whose rows are being written."""
+
+    async def add(self, stored: ObjectName, info: ObjectInfo, kind: Kind) -> None:
+        """Queue a change that was committed, if its bucket is replicated. Raises Unavailable."""
+        containers = self._containers
+        account, container, key = target = own_name(stored)
+        if internal(container):
+            return
+        settings = containers.cached_settings(account, container)
+        if settings is None:
+            with suppress(StoreError):  # the next comparison finds what a new link has missed
+                await containers.settings(account, container)
+            settings = containers.last_settings(target)
+        for link in settings.links:
+            if link.covers(key):
+                await self._append(link.id, Change(key, parse_id(info.version), data_provenance(info).timestamp, kind))
+
+    async def _append(self, link_id: str, change: Change) -> None:
+        if link_id not in self._waiting:
+            self._waiting[link_id] = []
+            self._containers.cluster.start_soon(self._write_rows, link_id)
+        batches = self._waiting[link_id]
+        if not batches or len(batches[-1].changes) == CHANGES_PER_ROW_MAX:
+            batches.append(_Batch())
+        batch = batches[-1]
+        batch.changes.append(change)
+        await batch.ended.wait()
+        if not batch.stored:
+            raise Unavailable("the change could not be queued for replication; retry")
+
+    async def _write_rows(self, link_id: str) -> None:
+        """In a task of its own, so that a client that leaves fails no other."""
+        queue = queue_of(self._containers, link_id)
+        while batches := self._waiting.pop(link_id):
+            self._waiting[link_id] = []
+            async with trio.open_nursery() as nursery:
+                for batch in batches:
+                    nursery.start_soon(self._write, queue, batch)
+
+    async def _write(self, queue: RowTable, batch: _Batch) -> None:
+        with suppress(StoreError):
+            name = b"%016x" % self._containers.cluster.clock.stamp()
+            await queue.put(name, msgpack.packb(batch.changes), len(batch.changes))
+            batch.stored = True
+        batch.ended.set()

@@ -1,0 +1,156 @@
+"""What a link has copied, what it could not copy, and how far its comparison has come.
+
+Problem: a plain S3 server chooses its own version ids, so only the source can know which copy belongs to which version.
+And clients delete their originals when a version's status says COMPLETED, so that must not be a guess.
+
+Idea: one row for each copy, named as in the listing of versions: `KEY NUL AGE`, or `KEY NUL` for the null version.
+
+Rejected: the status in the version's metadata. That is a locked write for each copy, and it is lost with the version, just
+when a deletion needs it.
+
+Invariant: a row that is not marked as deleted is written only after the target has confirmed what it says.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgpack
+
+from proxy.store.containers import Containers
+from proxy.store.model import NO_METADATA, ListQuery, ObjectInfo
+from proxy.store.row_table import RowTable
+from proxy.store.sites.changes import queue_of
+from proxy.store.sites.marks import data_provenance
+from proxy.store.sites.rules import Link
+from proxy.store.version_names import parse_id
+from ring.versions import pack_age
+from storage_node.wire.operations import Row
+
+COMPLETED: Final = "COMPLETED"
+PENDING: Final = "PENDING"
+FAILED: Final = "FAILED"
+_PROGRESS: Final = b"\x00site-progress"
+
+
+class Copy(NamedTuple):
+    """One version at the target."""
+
+    version: int
+    written: int
+    """As in `Change`."""
+    remote_ids: tuple[str, ...] = ()
+    """Its version ids there, the newest last. It has several if it was sent again to become the current one."""
+    remote_etag: str = ""
+    updated: int = 0
+    """The timestamp of the source's metadata that it has; 0: not known."""
+    headers_digest: int = 0
+    locks: Mapping[str, str] = NO_METADATA
+    """What the source had when they were last sent."""
+    sequence: int = 0
+    """Orders the copies of a key as a plain S3 server lists them."""
+    delete_marker: bool = False
+    deleted: bool = False
+    """The source's version was deleted, and the target has not followed yet."""
+
+
+class Failure(NamedTuple):
+    """Why a key is not replicated."""
+
+    reason: str
+    since_us: int
+
+
+class Progress(NamedTuple):
+    """The state of a link's comparison with its target."""
+
+    rules_changed: int = 0
+    target_digest: str = ""
+    """What the comparison is of. If either changes, it starts again."""
+    marker: bytes | None = b""
+    """The last key that was compared; None between two comparisons."""
+    compared_count: int = 0
+    begun_us: int = 0
+    finished_us: int = 0
+    """When the last one ended; 0 until the existing objects are copied."""
+    problem: str = ""
+    """Why nothing can be copied at present."""
+
+
+def row_name(key: bytes, version: int) -> bytes:
+    """The name of a copy's row."""
+    return key + b"\x00" + (pack_age(version) if version else b"")
+
+
+def copy_in(row: Row) -> Copy:
+    """What a row says."""
+    return Copy(*msgpack.unpackb(row.payload, use_list=False))
+
+
+def failure_in(row: Row) -> Failure:
+    """The same of a row of failures, which is named by the key."""
+    return Failure(*msgpack.unpackb(row.payload))
+
+
+class Ledger:
+    """The tables of one link. Every asynchronous method raises Unavailable."""
+
+    def __init__(self, containers: Containers, link_id: str) -> None:
+        self._id = link_id.encode()
+        self.queue = queue_of(containers, link_id)
+        self.copies = RowTable(containers, b"\x00site-copies\x00" + self._id)
+        self.failures = RowTable(containers, b"\x00site-failures\x00" + self._id)
+        self._progress = RowTable(containers, _PROGRESS)
+
+    async def copy_of(self, key: bytes, version: int) -> Copy | None:
+        """By a majority."""
+        name = row_name(key, version)
+        rows, _ = await self.copies.confirmed_page(ListQuery(prefix=name, limit=1))
+        return copy_in(rows[0]) if rows and rows[0].name == name else None
+
+    async def record(self, key: bytes, copy: Copy) -> None:
+        """Add or replace a copy."""
+        await self.copies.put(row_name(key, copy.version), msgpack.packb(copy._replace(locks=dict(copy.locks))))
+
+    async def forget(self, key: bytes, version: int) -> None:
+        """Remove one."""
+        await self.copies.discard(row_name(key, version))
+
+    async def fail(self, key: bytes, reason: str, now_us: int) -> bool:
+        """Note a key that is to be retried; whether it is new."""
+        row = await self.failures.get(key)
+        await self.failures.put(key, msgpack.packb(Failure(reason, failure_in(row).since_us if row else now_us)))
+        return row is None
+
+    async def progress(self) -> Progress:
+        """As it was last saved."""
+        row = await self._progress.get(self._id)
+        return Progress() if row is None else Progress(*msgpack.unpackb(row.payload))
+
+    async def save(self, progress: Progress) -> None:
+        """Replace the progress."""
+        await self._progress.put(self._id, msgpack.packb(progress))
+
+    async def clear(self) -> None:
+        """Remove everything."""
+        for table in (self.queue, self.failures, self.copies):
+            await table.drop()
+        await self._progress.discard(self._id)
+
+
+async def replication_status(containers: Containers, links: Sequence[Link], key: bytes, info: ObjectInfo) -> str:
+    """COMPLETED once all targets have the version as it is now; empty if no rule applies. Raises Unavailable."""
+    status = ""
+    for link in links:
+        if link.rule_for(key, info) is None:
+            continue
+        ledger = Ledger(containers, link.id)
+        copy = await ledger.copy_of(key, parse_id(info.version))
+        if copy is not None and (copy.written, copy.updated) == (data_provenance(info).timestamp, info.meta_timestamp):
+            status = status or COMPLETED
+        elif await ledger.failures.get(key) is not None:
+            return FAILED
+        else:
+            status = PENDING
+    return status

@@ -1,0 +1,89 @@
+"""`ringstead bucket compare`: asks a bucket's target whether it has what the rules say."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections import Counter
+from contextlib import aclosing
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from ringstead.commands.cluster.bucket_replicate import chosen_link, find_bucket, printable
+from ringstead.commands.cluster.remotes import with_sites
+from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.errors import UsageError
+
+if TYPE_CHECKING:
+    from proxy.sites.service import Sites
+    from proxy.store.settings import ContainerSettings
+
+SHOWN_MAX: Final = 1000
+"""Of each kind of difference. All are counted."""
+PROGRESS_S: Final = 5.0
+
+
+@click.command()
+@click.argument("name")
+@click.option("--to", "target", metavar="REMOTE/BUCKET", help="The target, if the bucket has several.")
+@click.option("--project", metavar="NAME", help="The bucket's project. Needed for a container that Swift made.")
+@click.option("--deep", is_flag=True, help="Also compare metadata, tags and locks: two requests for each version.")
+@click.option("--repair", is_flag=True, help="Have missing versions, tags and locks sent again now.")
+@data_option
+@config_option
+@json_option
+def compare(
+    name: str, target: str | None, project: str | None, data: Path, config: Path | None, **options: bool
+) -> int:
+    """Compare the bucket NAME with its copy.
+
+    Exits with 1 if a version is missing or differs there. What only the target has is listed, and is not an error.
+    """
+
+    async def run(sites: Sites) -> int:
+        return await compare_link(sites, await find_bucket(sites, name, project), target, **options)
+
+    return with_sites(data, config, run)
+
+
+async def compare_link(
+    sites: Sites, source: ContainerSettings, to: str | None, *, deep: bool, repair: bool, as_json: bool
+) -> int:
+    """Print the differences. Returns the exit code."""
+    from proxy.sites import differences
+    from proxy.sites.differences import Finding
+    from proxy.store.sites.ledger import Ledger
+
+    link = chosen_link(source, to)
+    if not link.enabled:
+        raise UsageError(f"replication to {link.target} is paused; --resume it first")
+    ledger = Ledger(sites.store.containers, link.id)
+    target = await sites.open_target(source, link)
+    counts, shown, told_s = Counter[Finding](), [], time.monotonic()
+    async with aclosing(target.client), aclosing(differences.compare(link, ledger, target, deep=deep)) as versions:
+        async for one in versions:
+            counts[one.finding] += 1
+            if repair:
+                await differences.mark_outdated(ledger, one)
+            if one.finding is not Finding.SAME and counts[one.finding] <= SHOWN_MAX:
+                shown.append({"key": one.key.decode(), "version_id": one.version_id, "finding": one.finding})
+                if not as_json:
+                    click.echo(f"{one.finding:<15} {printable(one.key)}  {printable(one.version_id.encode())}")
+            if time.monotonic() > told_s + PROGRESS_S:
+                told_s = time.monotonic()
+                click.echo(f"{counts.total():,} versions compared", err=True)
+    differs = bool(counts.keys() - {Finding.SAME, Finding.EXTRA})
+    if repair:
+        await sites.compare_again(link.id)
+    if as_json:
+        click.echo(json.dumps({"target": link.target, "counts": counts, "differences": shown}))
+        return int(differs)
+    totals = ", ".join(f"{counts[kind]:,} {kind}" for kind in Finding if counts[kind]) or "no objects"
+    click.echo(f"{link.target}: {totals}")
+    if differs and repair:
+        click.echo("the repair runs in the background; `replicate --wait` follows it")
+    elif differs and await ledger.queue.page(1):
+        click.echo("changes are still on their way; `replicate --wait` waits for them")
+    return int(differs)

@@ -1,0 +1,203 @@
+"""`ringstead remote`: the other S3 servers that buckets can be replicated to."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
+from urllib.parse import urlsplit
+
+import click
+
+from ringstead.commands.cluster.notify import file_text
+from ringstead.commands.cluster.project_check import check_project
+from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.commands.output import print_table
+from ringstead.errors import RingsteadError, UsageError
+
+if TYPE_CHECKING:
+    from proxy.sites.service import Sites
+
+T = TypeVar("T")
+ACCESS_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_ACCESS_KEY"
+SECRET_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_SECRET_KEY"
+_AWS_HOST: Final = re.compile(r"s3[.-](?:dualstack\.)?([a-z]{2}(?:-[a-z]+)+-\d)\.amazonaws\.com(?:\.cn)?")
+_SERVER: Final = re.compile(r"(?:[\w-]{1,63}(?:\.[\w-]{1,63}){0,20}\.?|\[[0-9a-f:.]+\])(?::\d{1,5})?", re.ASCII)
+
+
+@click.group()
+def remote() -> None:
+    """Other S3 servers, to replicate buckets and backups to."""
+
+
+@remote.command()
+@click.argument("name")
+@click.argument("url")
+@click.option(
+    "--project", "projects", multiple=True, metavar="NAME", help="Its members may use the remote; can be repeated."
+)
+@click.option("--region", help="The region that requests are signed for.  [from AWS's host name, or us-east-1]")
+@click.option("--host-style", is_flag=True, help="Put the bucket's name into the host name, not the path.")
+@click.option("--ca-file", type=click.File("rb"), help="Trust these certificates (PEM) instead of the system's.")
+@click.option("--replace", is_flag=True, help="Give a remote a new address or new keys. Its projects and backlog stay.")
+@data_option
+@config_option
+def add(
+    name: str,
+    url: str,
+    projects: tuple[str, ...],
+    region: str | None,
+    host_style: bool,
+    ca_file: BinaryIO | None,
+    replace: bool,
+    data: Path,
+    config: Path | None,
+) -> None:
+    """Add the S3 server at URL as the remote NAME.
+
+    Its keys come from $RINGSTEAD_REMOTE_ACCESS_KEY and $RINGSTEAD_REMOTE_SECRET_KEY, or from a prompt. They are tried, and
+    stored encrypted. Without --project, only administrators can use the remote.
+    """
+    from proxy.migration.sources import SourceBucket
+
+    url, ca = _server_url(url), _certificates(ca_file)
+    aws = _AWS_HOST.fullmatch(urlsplit(url).hostname or "")
+    region = (region or (aws[1] if aws else "us-east-1")).strip()
+    if not re.fullmatch(r"[\w-]{1,64}", region, re.ASCII):
+        raise UsageError(f"{region[:64]!r} is not a region; write it like eu-central-1")
+    access_key, secret_key = _keys()
+    server = SourceBucket(url, "", access_key, secret_key, region=region, host_style=host_style, ca=ca)
+
+    async def run(sites: Sites) -> None:
+        from proxy.sites.errors import RemoteError
+
+        for project in projects:
+            await check_project(sites.store, project)
+        try:
+            await sites.add_remote(name, server, projects, exists_ok=replace)
+        except RemoteError as error:
+            advice = "" if ";" in str(error) else "; check the address" + " and the keys" * bool(error.status)
+            raise RingsteadError(f"{url}: {error}{advice}") from error
+
+    with_sites(data, config, run)
+    click.echo(f"{name} accepts the keys; next: ringstead bucket replicate BUCKET --to {name}/BUCKET")
+
+
+@remote.command(name="list")
+@data_option
+@config_option
+@json_option
+def list_(data: Path, config: Path | None, as_json: bool) -> None:
+    """List the remotes, and who may use them."""
+    remotes = with_sites(data, config, lambda sites: sites.registry.read()).remotes.values()
+    if as_json:
+        click.echo(json.dumps([{"name": one.name, "url": one.url, "projects": one.projects} for one in remotes]))
+    elif not remotes:
+        click.echo("there are no remotes; `ringstead remote add NAME URL` adds one")
+    else:
+        columns = ["NAME", "URL", "OPEN TO"]
+        rows = [[one.name, one.url, ", ".join(("administrators", *one.projects))] for one in remotes]
+        print_table(columns, rows, left=columns)
+
+
+@remote.command()
+@click.argument("name")
+@click.argument("project")
+@data_option
+@config_option
+def allow(name: str, project: str, data: Path, config: Path | None) -> None:
+    """Let PROJECT use the remote NAME.
+
+    Its members can then write to every bucket that the remote's keys reach.
+    """
+
+    async def run(sites: Sites) -> None:
+        await check_project(sites.store, project)
+        await sites.set_access(name, project, allowed=True)
+
+    with_sites(data, config, run)
+    click.echo(f"{project} may replicate to {name}")
+
+
+@remote.command()
+@click.argument("name")
+@click.argument("project")
+@data_option
+@config_option
+def deny(name: str, project: str, data: Path, config: Path | None) -> None:
+    """Close the remote NAME to PROJECT.
+
+    Rules that its members have set stop copying.
+    """
+    with_sites(data, config, lambda sites: sites.set_access(name, project, allowed=False))
+    click.echo(f"{project} may no longer replicate to {name}")
+
+
+@remote.command()
+@click.argument("name")
+@data_option
+@config_option
+def remove(name: str, data: Path, config: Path | None) -> None:
+    """Forget the remote NAME. The copies there stay."""
+    with_sites(data, config, lambda sites: sites.remove_remote(name))
+    click.echo(f"removed {name}")
+
+
+def with_sites(data: Path, config: Path | None, work: Callable[[Sites], Awaitable[T]]) -> T:
+    """Do something with the remotes of a running cluster. Raises RingsteadError."""
+    from proxy.sites.errors import RemoteError, SiteError
+    from proxy.sites.registry import SEALING_PURPOSE
+    from proxy.sites.service import Sites
+    from proxy.store.sealing import Sealer
+    from ringstead.commands import access
+    from ringstead.settings.cluster_key import load_cluster_key
+
+    settings = access.Target(data, config).settings()
+
+    async def run() -> T:
+        async with access.open_store(settings) as store:
+            try:
+                return await work(Sites(store, Sealer(load_cluster_key(settings.cluster_key_file), SEALING_PURPOSE)))
+            except SiteError as error:
+                raise (RingsteadError if isinstance(error, RemoteError) else UsageError)(str(error)) from error
+
+    return access.run_command(run)
+
+
+def _server_url(text: str) -> str:
+    scheme, _, server = text.strip().lower().rstrip("/").partition("://")
+    try:
+        valid = scheme in ("http", "https") and _SERVER.fullmatch(server) and urlsplit(f"//{server}").port != 0
+    except ValueError:
+        valid = False
+    if not valid:  # the text is not repeated: it may hold a key
+        raise UsageError("write the remote's address as https://HOST or https://HOST:PORT, without bucket or keys")
+    return f"{scheme}://{server.removesuffix(':443' if scheme == 'https' else ':80')}"
+
+
+def _certificates(file: BinaryIO | None) -> str:
+    import ssl
+
+    if file is None:
+        return ""
+    text = "\n".join(line.strip() for line in file_text(file).splitlines() if line.strip() and line.isascii())
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
+    except (ssl.SSLError, ValueError):
+        raise UsageError(f"{file.name} has no certificate in PEM format; give the CA's certificate") from None
+    return text
+
+
+def _keys() -> tuple[str, str]:
+    access, secret = (os.environ.get(name, "").strip() for name in (ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE))
+    if not (access and secret) and not sys.stdin.isatty():
+        raise UsageError(f"no keys for the remote: set {ACCESS_KEY_VARIABLE} and {SECRET_KEY_VARIABLE}")
+    access = access or click.prompt("Access key of the remote", err=True).strip()
+    secret = secret or click.prompt("Secret key", hide_input=True, err=True).strip()
+    if not all(key.isprintable() and 0 < len(key) <= 1024 for key in (access, secret)):
+        raise UsageError("a key must be one line of 1,024 printable characters at most; copy it again")
+    return access, secret
