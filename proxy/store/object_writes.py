@@ -525,11 +525,12 @@ class Writes:
         entry = Entry(timestamp, timestamp, False, size_bytes, meta, manifest is not None)
         plain_row_sent = False
         try:
-            if await self._containers.versioning(target):
-                info = object_info(entry, version_id=version_id(target))
+            kept = await self._containers.versioning(target)
+            info = object_info(entry, version_id=version_id(target) if kept else "")
+            queued = self.changes.begin(target, info, Kind.CREATED)
+            if kept:
                 row_degraded = await self._versions.list_written(target, entry)
             else:
-                info = object_info(entry)
                 plain_row_sent = True
                 row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
         except NoSuchContainer:
@@ -549,7 +550,7 @@ class Writes:
             self._late_rows.add(target.key)
             raise
         await self._leftover_segments.after(target.key, noted, result)
-        await self.changes.add(target, info, Kind.CREATED)
+        await self.changes.add(target, info, Kind.CREATED, queued)
         degraded = row_degraded or result.degraded
         if not degraded and manifest is None:
             return info

@@ -13,10 +13,11 @@ Invariant: every acknowledged change is queued for each link that was set `CACHE
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import msgpack
 import trio
@@ -68,6 +69,11 @@ class _Batch:
     stored: bool = False
 
 
+Begun: TypeAlias = Mapping[str, _Batch]
+"""The rows that hold a change, by link."""
+_NONE: Final[Begun] = {}
+
+
 class ChangeLog:
     """Queues the changes of one process."""
 
@@ -76,33 +82,39 @@ class ChangeLog:
         self._waiting: dict[str, list[_Batch]] = {}
         """Has an entry for each link whose rows are being written."""
 
-    async def add(self, stored: ObjectName, info: ObjectInfo, kind: Kind) -> None:
-        """Queue a change that was committed, if its bucket is replicated. Raises Unavailable."""
-        containers = self._containers
-        account, container, key = target = own_name(stored)
-        if internal(container):
-            return
-        settings = containers.cached_settings(account, container)
-        if settings is None:
-            with suppress(StoreError):  # the next comparison finds what a new link has missed
-                await containers.settings(account, container)
-            settings = containers.last_settings(target)
-        for link in settings.links:
-            if link.covers(key):
-                await self._append(link.id, Change(key, parse_id(info.version), data_provenance(info).timestamp, kind))
+    def begin(self, stored: ObjectName, info: ObjectInfo, kind: Kind, begun: Begun = _NONE) -> Begun:
+        """Start queueing a change that was committed, so that its row is written beside the listing's. `add` must follow."""
+        links = self._containers.last_settings(stored).links
+        if not links:
+            return begun
+        change = Change(own_name(stored).name, parse_id(info.version), data_provenance(info).timestamp, kind)
+        return {
+            link.id: begun.get(link.id) or self._append(link.id, change) for link in links if link.covers(change.key)
+        }
 
-    async def _append(self, link_id: str, change: Change) -> None:
+    async def add(self, stored: ObjectName, info: ObjectInfo, kind: Kind, begun: Begun = _NONE) -> None:
+        """Queue a change that was committed and listed, if its bucket is replicated. Raises Unavailable."""
+        account, container, _ = own_name(stored)
+        settings = self._containers.cached_settings(account, container)
+        if settings is not None and not settings.links:
+            return
+        if settings is None and not internal(container):
+            with suppress(StoreError):  # the next comparison finds what a new link has missed
+                await self._containers.settings(account, container)
+        for batch in self.begin(stored, info, kind, begun).values():
+            await batch.ended.wait()
+            if not batch.stored:
+                raise Unavailable("the change could not be queued for replication; retry")
+
+    def _append(self, link_id: str, change: Change) -> _Batch:
         if link_id not in self._waiting:
             self._waiting[link_id] = []
             self._containers.cluster.start_soon(self._write_rows, link_id)
         batches = self._waiting[link_id]
         if not batches or len(batches[-1].changes) == CHANGES_PER_ROW_MAX:
             batches.append(_Batch())
-        batch = batches[-1]
-        batch.changes.append(change)
-        await batch.ended.wait()
-        if not batch.stored:
-            raise Unavailable("the change could not be queued for replication; retry")
+        batches[-1].changes.append(change)
+        return batches[-1]
 
     async def _write_rows(self, link_id: str) -> None:
         """In a task of its own, so that a client that leaves fails no other."""
@@ -110,8 +122,9 @@ class ChangeLog:
         while batches := self._waiting.pop(link_id):
             self._waiting[link_id] = []
             async with trio.open_nursery() as nursery:
-                for batch in batches:
+                for batch in batches[1:]:
                     nursery.start_soon(self._write, queue, batch)
+                await self._write(queue, batches[0])
 
     async def _write(self, queue: RowTable, batch: _Batch) -> None:
         with suppress(StoreError):

@@ -24,7 +24,7 @@ REPLICATION: Final = "sys:replication"
 """The item of a container's metadata. Only in clusters of data format 3."""
 RULES_MAX: Final = 100
 LINKS_PER_BUCKET_MAX: Final = 8
-"""Each write waits for one queue after the other."""
+"""Each write waits for a row in each queue."""
 
 
 @dataclass(frozen=True, slots=True)

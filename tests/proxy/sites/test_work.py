@@ -234,7 +234,7 @@ async def test_the_comparison_finds_what_no_change_names(here, there):
     await linked(here, there, deletions=True)
     versions = {key: await here.put(key, b"1") for key in ("deleted", "lost", "tagged")}
     await here.synced()
-    with patch.object(here.store.changes, "add", AsyncMock()):
+    with patch.object(here.store.changes, "begin", return_value={}):
         await here.put("new", b"1")
         await here.set_tags("tagged", {"a": "b"})
         await here.delete_object(Key="deleted", VersionId=versions["deleted"])
