@@ -105,7 +105,9 @@ class Websites:
     async def _fetch(self, visit: Request, method: str, bucket: bytes, key: str, passed: frozenset[bytes]) -> Response:
         target = f"/{quote(bucket)}/{quote(key)}".encode()
         headers = {name: value for name, value in visit.headers.items() if name in passed}
-        request = Request(method, target, headers, EMPTY_BODY, visit.client, visit.transaction_id, visit.scheme)
+        request = Request(
+            method, target, headers, EMPTY_BODY, visit.client, visit.transaction_id, visit.scheme, visit.tls_version
+        )
         response = await self._s3(request)
         visit.account = visit.account or request.account
         return response

@@ -71,6 +71,8 @@ class ClientSocket:
 
     scheme = "http"
     """How the client came."""
+    tls_version = ""
+    """Such as "1.3", after the handshake."""
 
     def __init__(self, connected: socket.socket, client: str) -> None:
         self._closed = False

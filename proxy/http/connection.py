@@ -132,7 +132,7 @@ class Connection:
         handler = service.handler
         stamps = service.stamps
         has_log = service.access_log is not None
-        scheme = wire.scheme
+        scheme, tls_version = wire.scheme, wire.tls_version
         goes_on = True
         while goes_on:
             if wire.buffer or not wire.requests:
@@ -151,7 +151,7 @@ class Connection:
             wire.budget -= REQUEST_BUDGET_BYTES
             body = self._body(head) if head.content_length or head.chunked else NO_BODY
             request = Request(
-                head.method, head.target, head.headers, body, wire.client, stamps.transaction_id(), scheme
+                head.method, head.target, head.headers, body, wire.client, stamps.transaction_id(), scheme, tls_version
             )
             status = CLIENT_GONE
             try:

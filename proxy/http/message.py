@@ -84,6 +84,7 @@ class Request:
         "query",
         "scheme",
         "target",
+        "tls_version",
         "transaction_id",
     )
 
@@ -96,6 +97,7 @@ class Request:
         client: str,
         transaction_id: str,
         scheme: str = "http",
+        tls_version: str = "",
     ) -> None:
         self.method = method
         self.target = target
@@ -109,6 +111,8 @@ class Request:
         self.transaction_id = transaction_id
         """Goes into the logs and back to the client (X-Trans-Id, x-amz-request-id)."""
         self.scheme = scheme
+        self.tls_version = tls_version
+        """Of the connection to this server, such as "1.3"; empty without TLS."""
         self.caller: Caller | None = None
         """Set by the dialect once it has authenticated the request."""
         self.account = ""

@@ -56,6 +56,10 @@ class TlsStream(Protocol):
     def held_bytes(self) -> int:
         """Encrypted bytes that the socket had no room for. Any call that sends, sends them first."""
 
+    @property
+    def version(self) -> str:
+        """The protocol that the handshake agreed on, such as "TLSv1.3"."""
+
     def try_handshake(self) -> bool:
         """Go on with the handshake: whether it is done. Raises ssl.SSLError where the two can't agree."""
 
@@ -89,7 +93,7 @@ class HandshakeFailed(Exception):
 class TlsClientSocket(ClientSocket):
     """A `ClientSocket` whose bytes are encrypted on the way."""
 
-    __slots__ = ("_owed_bytes", "_rest", "_tls")
+    __slots__ = ("_owed_bytes", "_rest", "_tls", "tls_version")
 
     scheme = "https"
 
@@ -97,6 +101,7 @@ class TlsClientSocket(ClientSocket):
         """Takes the place of `plain`, whose buffered bytes `tls` has."""
         super().__init__(plain.socket, plain.client)
         self._tls = tls
+        self.tls_version = ""
         self._rest = b""
         """Decrypted, and more than was asked for."""
         self._owed_bytes = 0
@@ -121,6 +126,7 @@ class TlsClientSocket(ClientSocket):
             raise HandshakeFailed(_REASONS.get(reason) or reason.replace("_", " ").lower()) from error
         except OSError as error:
             raise HandshakeFailed("the client broke it off; some do when they do not trust the certificate") from error
+        self.tls_version = self._tls.version.removeprefix("TLSv")
         self.buffer = b""
 
     async def wait_request(self) -> None:

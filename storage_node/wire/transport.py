@@ -175,6 +175,11 @@ class TlsTransport:
             else:
                 await self._socket.wait_readable()
 
+    @property
+    def version(self) -> str:
+        """The protocol that the handshake agreed on, such as "TLSv1.3"; empty before that."""
+        return self._tls.version() or ""
+
     def try_handshake(self) -> bool:
         """Take the handshake as far as it goes without waiting: whether it is done.
 

@@ -109,6 +109,7 @@ def _scope(wire: ClientSocket, head: RequestHead, head_bytes: bytes) -> Scope:
         "http_version": "1.1" if head.is_http11 else "1.0",
         "method": head.method,
         "scheme": wire.scheme,
+        "tls_version": wire.tls_version,
         "path": unquote(path.decode("latin-1")),
         "raw_path": path,
         "query_string": query,
