@@ -88,6 +88,13 @@ class Action(Enum):
     PUT_LIFECYCLE_CONFIGURATION = "PutLifecycleConfiguration"
     GET_REPLICATION_CONFIGURATION = "GetReplicationConfiguration"
     PUT_REPLICATION_CONFIGURATION = "PutReplicationConfiguration"
+    GET_ANALYTICS_CONFIGURATION = "GetAnalyticsConfiguration"
+    PUT_ANALYTICS_CONFIGURATION = "PutAnalyticsConfiguration"
+    GET_INTELLIGENT_TIERING_CONFIGURATION = "GetIntelligentTieringConfiguration"
+    PUT_INTELLIGENT_TIERING_CONFIGURATION = "PutIntelligentTieringConfiguration"
+    GET_METRICS_CONFIGURATION = "GetMetricsConfiguration"
+    PUT_METRICS_CONFIGURATION = "PutMetricsConfiguration"
+    TAG_RESOURCE = "TagResource"
 
     MANAGE_BUCKET = "ManageBucket"
     """All else that concerns a bucket, and Swift's changes of a container's metadata. What others than its owner may be let
@@ -168,14 +175,8 @@ OF_ACCOUNTS: Final = frozenset(
 """What no bucket's policy is about."""
 WITHOUT_REQUESTS: Final = frozenset(
     (
-        "GetAnalyticsConfiguration",
-        "GetIntelligentTieringConfiguration",
-        "GetMetricsConfiguration", "GetObjectTorrent",
-        "GetObjectVersionForReplication", "GetObjectVersionTorrent",
-        "ObjectOwnerOverrideToBucketOwner", "PutAnalyticsConfiguration",
-        "PutIntelligentTieringConfiguration",
-        "PutMetricsConfiguration",
-        "RestoreObject",
+        "GetObjectTorrent", "GetObjectVersionForReplication", "GetObjectVersionTorrent",
+        "ObjectOwnerOverrideToBucketOwner", "RestoreObject",
     )
 )  # fmt: skip
 """AWS's names for what no request does here. A policy may name them: allowed or denied, nothing of the kind happens."""

@@ -76,6 +76,7 @@ __all__ = [
     "Who",
     "authorize",
     "may",
+    "may_see",
     "owned",
 ]
 
@@ -153,6 +154,12 @@ class Who(NamedTuple):
     """What a policy's conditions look at."""
     swift: bool = False
     """The request is Swift's, where a container's ACLs open only its current objects."""
+    part_of: Action | None = None
+    """The request's own action, while a side permission is asked for. ACLs and access keys that allow the one allow both."""
+
+    def with_headers(self, headers: Mapping[bytes, bytes]) -> Who:
+        """The same caller, as if the request also had these headers."""
+        return self._replace(facts=self.facts._replace(headers={**self.facts.headers, **headers}))
 
     def __str__(self) -> str:
         if self.signed is not None:
@@ -213,7 +220,7 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
     if user is not None and user.limits is not None:
         if user.reader and action not in _CHANGES_NOTHING:
             return Decision(False, f"{who} may not {action.value} with the role reader")
-        withheld = _withheld(user.limits, action, resource)
+        withheld = _withheld(user.limits, who.part_of or action, resource)
         if withheld:
             return Decision(False, f"{who} may not {action.value} with this access key: {withheld}")
     is_iam = user is not None and user.iam is not None
@@ -250,7 +257,7 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
         return Decision(False, f"{who} is no administrator")
     if signed is not None and _opens(signed, action, resource):
         return _SIGNED_URL
-    if by_policy and _counts(settings, action, user):
+    if by_policy and _counts(settings, who.part_of or action, user):
         return _POLICY
     return _by_acls(who, action, resource)
 
@@ -258,6 +265,8 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
 def _by_acls(who: Who, action: Action, resource: Resource) -> Decision:
     """What S3's and Swift's ACLs say about somebody whom nothing else lets in."""
     user, referrer, settings = who.user, who.referrer, resource.settings
+    if who.part_of is not None and (whole := _by_acls(who._replace(part_of=None), who.part_of, resource)).allowed:
+        return whole
     if _is_granted(resource, action, user):
         return _GRANT
     level = level_of(resource.account_acl, user, settings.account)
@@ -418,6 +427,8 @@ async def authorize(
     Raises Refused; NoSuchContainer, to whom may know; AccountDeleted; Unavailable.
     """
     now_s = store.now_us() / 1_000_000
+    if version is not None:  # a copy's source and an entry of DeleteObjects have it outside of the query
+        who = who._replace(facts=who.facts._replace(parameters={"versionId": version}))
     known = store.live_settings(account, container) if container else None
     is_outsider = who.user is not None and not owns(who.user, account)
     account_acl: str | None = None
@@ -449,10 +460,16 @@ async def authorize(
             account_acl=await store.account_acl(account) if account_acl is None else account_acl
         )
         decision = may(who, action, resource, now_s)
-    if not decision.allowed and missing is None and key and action in _BY_OBJECT_ACL:
+    # The ACL of a new object is not decided by the object that it replaces, nor by the lack of one.
+    by_object = (who.part_of or action) in _BY_OBJECT_ACL or _BY_OBJECT_ACL.get(action) == READ
+    if not decision.allowed and missing is None and key and by_object:
         grants = await _grants_of_object(store, settings, key, version)
         listing = who._replace(facts=who.facts._replace(parameters={"prefix": key.decode("utf-8", "replace")}))
-        if grants is None and may(listing, _LIST_BUCKET, Resource(settings, prefix=key), now_s).allowed:
+        if (
+            grants is None
+            and who.part_of is None
+            and may(listing, _LIST_BUCKET, Resource(settings, prefix=key), now_s).allowed
+        ):
             return settings  # who may list the bucket may know that there is no such object
         decision = may(who, action, resource._replace(grants=grants), now_s) if grants else decision
     if not decision.allowed:
@@ -460,6 +477,25 @@ async def authorize(
     if missing is not None:
         raise missing
     return settings
+
+
+async def may_see(
+    store: ObjectStore, who: Who, action: Action, settings: ContainerSettings, key: bytes, info: ObjectInfo
+) -> bool:
+    """Whether a caller who reads an object may also see its tags or locks. Raises Unavailable.
+
+    Cached settings decide: a no only hides a header, and is the usual answer for a public object.
+    """
+    resource, now_s = Resource(settings, key, tags=_tags_of(info)), store.now_us() / 1_000_000
+    if may(who, action, resource, now_s).allowed:
+        return True
+    if who.user is None or owns(who.user, settings.account) or not store.had_account_acl(settings.account):
+        return False
+    return may(who, action, resource._replace(account_acl=await store.account_acl(settings.account)), now_s).allowed
+
+
+def _tags_of(info: ObjectInfo) -> dict[str, str]:
+    return dict(parse_qsl(info.metadata.get(_TAGGING, ""), keep_blank_values=True))
 
 
 def _reads_on(who: Who, action: Action, account: str) -> bool:
@@ -510,4 +546,4 @@ async def _resource(
         return Resource(settings, key, prefix)
     if not _reads_on(who, action, settings.account):
         _check_certain(info)
-    return Resource(settings, key, prefix, dict(parse_qsl(info.metadata.get(_TAGGING, ""), keep_blank_values=True)))
+    return Resource(settings, key, prefix, _tags_of(info))

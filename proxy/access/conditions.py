@@ -3,8 +3,10 @@
 Problem: a condition that is misread opens a bucket or closes it, and nobody is told. AWS has dozens of operators and
 hundreds of keys, most of them about services that are not here.
 
-Idea: a table of keys, each with its kind of value, the actions that have it, and how it is read from a request; a table of
-operators for each kind. What is in neither is refused when the policy is set. Values are parsed then, too, so that a request
+Idea: a table of keys, each with its kind of value, the actions that have it (from `operations`), and how it is read from a
+request; a table of operators for each kind.
+
+What is in neither is refused when the policy is set. Values are parsed then, too, so that a request
 pays for a comparison.
 
 A key without a value in this request makes an operator false, and a negated one (StringNotEquals, NotIpAddress) true; with
@@ -29,31 +31,31 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
-from proxy.access.actions import LISTS, WRITES, Action
+from proxy.access.actions import Action
+from proxy.access.facts import (
+    NO_FACTS as NO_FACTS,
+)
+from proxy.access.facts import (
+    NO_HEADERS as NO_HEADERS,
+)
+from proxy.access.facts import (
+    NO_PARAMETERS,
+    VERSION_2,
+    plain_grantees,
+)
+from proxy.access.facts import (
+    RequestFacts as RequestFacts,
+)
+from proxy.access.operations import ACTIONS_WITH, HEADER_OF, X_GRANTS, X_TAGGING
 from proxy.access.variables import UNQUOTE, Value, as_wildcards, fill, variables_in
 from proxy.forwarding import host_of
+from proxy.http.conditions import entity_tags
 from proxy.identity.users import User
-
-NO_HEADERS: Final[Mapping[bytes, bytes]] = {}
-NO_PARAMETERS: Final[Mapping[str, str]] = {}
+from proxy.store.object_lock import moment
 
 
 class MalformedPolicy(ValueError):
     """A policy that says what can't be understood or is not implemented. The message is for whoever set it."""
-
-
-class RequestFacts(NamedTuple):
-    """What conditions read of a request."""
-
-    client: str = ""
-    """Its address, as `Request.client` has it."""
-    secure: bool = False
-    headers: Mapping[bytes, bytes] = NO_HEADERS
-    parameters: Mapping[str, str] = NO_PARAMETERS
-    """Of its query, by S3's names."""
-
-
-NO_FACTS: Final = RequestFacts()
 
 
 class Context(NamedTuple):
@@ -291,20 +293,52 @@ def _second(context: Context) -> Value:
     return str(int(context.now_s))
 
 
-def _copy_source(context: Context) -> Value:
+def _copy_source(text: str) -> str:
     """BUCKET/KEY, however the client has written it."""
-    value = context.facts.headers.get(b"x-amz-copy-source")
-    if value is None:
-        return None
-    return unquote(value.partition(b"?versionId=")[0].decode("latin-1"), errors="replace").removeprefix("/")
+    raw = text.partition("?versionId=")[0].encode("latin-1")
+    return unquote(raw, errors="replace").removeprefix("/")
 
 
-def _requested_tag(tag: str) -> Callable[[Context], Value]:
-    """A tag that the request gives a new object."""
+def _requested_tags(context: Context) -> dict[str, str]:
+    return dict(parse_qsl(context.facts.headers.get(X_TAGGING, b"").decode("latin-1"), keep_blank_values=True))
+
+
+def _if_match(text: str) -> str:
+    return ",".join(entity_tags(text.encode("latin-1")))
+
+
+def _if_none_match(text: str) -> str | None:
+    """Only `*` counts, as AWS accepts nothing else. With a made-up ETag a write would overwrite any object."""
+    return "*" if "*" in entity_tags(text.encode("latin-1")) else None
+
+
+def _retained_until(context: Context) -> str | None:
+    """In seconds since 1970, as it will be stored."""
+    until_us = moment(context.facts.headers.get(HEADER_OF["s3:object-lock-retain-until-date"], b"").decode("latin-1"))
+    return None if until_us is None else str(until_us // 1_000_000)
+
+
+def _remaining_days(context: Context) -> Value:
+    """A day that has begun counts as a whole one."""
+    until_s = _retained_until(context)
+    return None if until_s is None else str(math.ceil((int(until_s) - math.ceil(context.now_s)) / 86_400))
+
+
+def _signature_age(context: Context) -> Value:
+    """In milliseconds, rounded up to seconds as `_second` explains. AWS defines it as 0 for version 2."""
+    signature = context.facts.signature
+    if signature.version == VERSION_2:
+        return "0"
+    return None if signature.signed_s is None else str(max(0, math.ceil(context.now_s) - signature.signed_s) * 1000)
+
+
+def _normalized(key: str, normalize: Callable[[str], Value]) -> Callable[[Context], Value]:
+    """Reads a header that has several spellings."""
+    name = HEADER_OF[key]
 
     def read(context: Context) -> Value:
-        header = context.facts.headers.get(b"x-amz-tagging", b"").decode("latin-1")
-        return dict(parse_qsl(header, keep_blank_values=True)).get(tag)
+        value = context.facts.headers.get(name)
+        return None if value is None else normalize(value.decode("latin-1"))
 
     return read
 
@@ -348,28 +382,37 @@ def _claim(name: str) -> Key:
     return Key("text", read, is_variable=True)
 
 
-_TAGGING: Final = frozenset((Action.PUT_OBJECT, Action.PUT_OBJECT_TAGGING))
-_WITH_TAGS: Final = frozenset(
-    (
-        Action.GET_OBJECT,
-        Action.GET_OBJECT_ACL,
-        Action.GET_OBJECT_TAGGING,
-        Action.PUT_OBJECT_ACL,
-        Action.PUT_OBJECT_TAGGING,
-        Action.DELETE_OBJECT_TAGGING,
-        Action.GET_OBJECT_ATTRIBUTES,
-        Action.GET_OBJECT_VERSION,
-        Action.GET_OBJECT_VERSION_ACL,
-        Action.GET_OBJECT_VERSION_ATTRIBUTES,
-        Action.GET_OBJECT_VERSION_TAGGING,
-        Action.PUT_OBJECT_VERSION_ACL,
-        Action.PUT_OBJECT_VERSION_TAGGING,
-        Action.DELETE_OBJECT_VERSION_TAGGING,
-    )
-)
-"""What can depend on an object's tags: not its deletion, nor what replaces it."""
-_WITH_ACL: Final = frozenset((Action.CREATE_BUCKET, Action.PUT_OBJECT, Action.PUT_OBJECT_ACL, Action.PUT_BUCKET_ACL))
-_OF_LISTS: Final = LISTS - {Action.GET_BUCKET_LOCATION}
+_GRANT_KEYS: Final = tuple(key for key, header in HEADER_OF.items() if header in X_GRANTS)
+_READERS: Final[Mapping[str, Callable[[Context], Value]]] = {
+    **{key: _header(header) for key, header in HEADER_OF.items() if not key.endswith("/")},
+    **{key: _normalized(key, plain_grantees) for key in _GRANT_KEYS},
+    "s3:delimiter": _parameter("delimiter"),
+    "s3:if-match": _normalized("s3:if-match", _if_match),
+    "s3:if-none-match": _normalized("s3:if-none-match", _if_none_match),
+    "s3:max-keys": _parameter("max-keys", "max-uploads"),
+    "s3:object-lock-remaining-retention-days": _remaining_days,
+    "s3:object-lock-retain-until-date": _retained_until,
+    "s3:ObjectCreationOperation": lambda context: "true" if context.facts.creates else "false",
+    "s3:prefix": _parameter("prefix"),
+    "s3:RequestObjectTagKeys": lambda context: tuple(_requested_tags(context)) or None,
+    "s3:versionid": _parameter("versionId"),
+    "s3:x-amz-copy-source": _normalized("s3:x-amz-copy-source", _copy_source),
+}
+"""For the keys that only some operations have."""
+_KINDS: Final = {
+    "s3:max-keys": "number",
+    "s3:object-lock-remaining-retention-days": "number",
+    "s3:object-lock-retain-until-date": "date",
+    "s3:ObjectCreationOperation": "truth",
+    "s3:x-amz-server-side-encryption-aws-kms-key-id": "ARN",
+}
+"""Of those that are not text."""
+_SPELLINGS: Final[Mapping[str, Callable[[str], str]]] = {
+    **dict.fromkeys(_GRANT_KEYS, plain_grantees),
+    "s3:if-match": lambda value: value.strip('"'),
+    "s3:x-amz-copy-source": lambda value: value.removeprefix("/"),
+}
+"""Gives a policy's value the spelling that a request's value has."""
 _KEYS: Final[Mapping[str, Key]] = {
     "aws:CurrentTime": Key("date", _second),
     "aws:EpochTime": Key("date", _second),
@@ -388,6 +431,7 @@ _KEYS: Final[Mapping[str, Key]] = {
     # Only AWS's services send these two, so no request has them.
     "aws:SourceAccount": Key("text", lambda _: None),
     "aws:SourceArn": Key("ARN", lambda _: None),
+    **{name: _of_user("truth", lambda _: "false") for name in ("aws:PrincipalIsAWSService", "aws:ViaAWSService")},
     "aws:Referer": Key("text", _header(b"referer")),
     "aws:SecureTransport": Key(
         "truth", lambda context: "true" if context.facts.secure else "false", per_connection=True
@@ -396,24 +440,12 @@ _KEYS: Final[Mapping[str, Key]] = {
     "aws:UserAgent": Key("text", _header(b"user-agent")),
     "aws:userid": _of_user("text", lambda user: user.unique_id),
     "aws:username": _of_user("text", lambda user: None if user.iam and user.iam.is_role else user.name),
-    "s3:delimiter": Key("text", _parameter("delimiter"), _OF_LISTS),
-    "s3:max-keys": Key("number", _parameter("max-keys", "max-uploads"), _OF_LISTS),
-    "s3:prefix": Key("text", _parameter("prefix"), _OF_LISTS),
-    "s3:x-amz-acl": Key("text", _header(b"x-amz-acl"), _WITH_ACL),
-    "s3:x-amz-content-sha256": Key("text", _header(b"x-amz-content-sha256")),
-    "s3:x-amz-copy-source": Key("text", _copy_source, WRITES),
-    **{
-        f"s3:x-amz-grant-{name}": Key("text", _header(b"x-amz-grant-" + name.encode()), _WITH_ACL)
-        for name in ("full-control", "read", "read-acp", "write", "write-acp")
-    },
-    "s3:x-amz-metadata-directive": Key("text", _header(b"x-amz-metadata-directive"), WRITES),
-    **{
-        f"s3:x-amz-server-side-encryption{rest}": Key(
-            kind, _header(b"x-amz-server-side-encryption" + rest.encode()), WRITES
-        )
-        for rest, kind in (("", "text"), ("-aws-kms-key-id", "ARN"), ("-customer-algorithm", "text"))
-    },
-    "s3:x-amz-storage-class": Key("text", _header(b"x-amz-storage-class"), WRITES),
+    "s3:authType": Key("text", lambda context: context.facts.signature.auth_type),
+    "s3:signatureAge": Key("number", _signature_age),
+    "s3:signatureversion": Key("text", lambda context: context.facts.signature.version),
+    "s3:TlsVersion": Key("number", lambda context: context.facts.tls_version or None),
+    "s3:x-amz-content-sha256": Key("text", lambda context: context.facts.signature.payload),
+    **{key: Key(_KINDS.get(key, "text"), read, ACTIONS_WITH[key]) for key, read in _READERS.items()},
 }
 _KEYS_BY_LOWER_CASE: Final = {name.lower(): name for name in _KEYS}
 EXISTING_TAG: Final = "s3:existingobjecttag/"
@@ -432,9 +464,12 @@ def _key(name: str) -> tuple[str, Key]:
         return known, _KEYS[known]
     if name.lower().startswith(EXISTING_TAG) and len(name) > len(EXISTING_TAG):
         tag = name[len(EXISTING_TAG) :]
-        return name, Key("text", lambda context: (context.tags or {}).get(tag), _WITH_TAGS)
+        return name, Key("text", lambda context: (context.tags or {}).get(tag), ACTIONS_WITH["s3:ExistingObjectTag/"])
     if name.lower().startswith(_REQUESTED_TAG) and len(name) > len(_REQUESTED_TAG):
-        return name, Key("text", _requested_tag(name[len(_REQUESTED_TAG) :]), _TAGGING)
+        tag = name[len(_REQUESTED_TAG) :]
+        return name, Key(
+            "text", lambda context: _requested_tags(context).get(tag), ACTIONS_WITH["s3:RequestObjectTag/"]
+        )
     if name.lower().startswith(_PRINCIPAL_TAG):
         tag = name.lower().removeprefix(_PRINCIPAL_TAG)
         return name, _of_user("text", lambda user: user.iam.tags.get(tag) if user.iam else None)
@@ -488,8 +523,8 @@ def parse_condition(written: str, key_name: str, values: Sequence[str], *, varia
     kind, make, negated = _OPERATORS[known]
     if kind != key.kind and (kind, key.kind) != ("text", "ARN"):
         raise MalformedPolicy(f"The condition operator {written[:64]} does not go with {key_name[:64]}, a {key.kind}")
-    if key_name == "s3:x-amz-copy-source":
-        values = [value.removeprefix("/") for value in values]
+    if key_name in _SPELLINGS:
+        values = [_SPELLINGS[key_name](value) for value in values]
     varies = variables and kind in ("text", "ARN") and any("${" in value for value in values)
     try:
         fixed = make([as_wildcards(value) for value in values] if varies else values)

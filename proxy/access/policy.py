@@ -20,9 +20,11 @@ from typing import Final
 
 from proxy.access.actions import Action
 from proxy.access.conditions import EXISTING_TAG, Condition, Context, Key, Patterns
+from proxy.access.operations import NEW_OBJECT
 from proxy.access.variables import Value, fill
 
 BUCKET_ARN: Final = "arn:aws:s3:::"
+_OF_NEW_OBJECTS: Final = tuple(key.lower() for key in NEW_OBJECT)
 _KINDS_MAX: Final = 512
 """Kinds of requests that are remembered for each policy."""
 _KIND_CHARS_MAX: Final = 256
@@ -101,6 +103,8 @@ class Policy:
         """Whether it lets in people whom nobody has listed, as AWS defines it for a bucket's policy."""
         self.is_tagged = any(name.lower().startswith(EXISTING_TAG) for name in self._keys)
         """Whether it depends on the tags of objects."""
+        self.sees_new_objects = any(name.lower().startswith(_OF_NEW_OBJECTS) for name in self._keys)
+        """Whether it depends on the tags, ACL, locks, encryption or class that a new object gets."""
         self.is_conditional = bool(self._keys)
         """Whether `parts` needs `values`."""
         self.principals = frozenset(name for one in statements for name in one.principals or ())

@@ -63,6 +63,22 @@ _KNOWN_ACTIONS: Final = {
         ("sts:assumerole", "sts:assumerolewithwebidentity", "sts:tagsession", "sts:setsourceidentity")
     ),
 }
+_AFTER_0_2: Final = (
+    "aws:PrincipalIsAWSService", "aws:ViaAWSService", "s3:authType", "s3:if-", "s3:locationconstraint", "s3:object-lock-",
+    "s3:ObjectCreationOperation", "s3:RequestObjectTagKeys", "s3:signature", "s3:TlsVersion", "s3:versionid",
+    "s3:x-amz-object-ownership", "s3:x-amz-website-redirect-location",
+)  # fmt: skip
+"""How the condition keys begin that release 0.2 does not know."""
+
+
+def check_readable_by_0_2(policy: Policy) -> None:
+    """Raises MalformedPolicy for a condition key that would make a node of release 0.2 deny every request."""
+    for statement in policy.statements:
+        for name in statement.keys:
+            if name.startswith(_AFTER_0_2):
+                raise MalformedPolicy(
+                    f"The condition key {name} works once all nodes are upgraded (ringstead upgrade finish)"
+                )
 
 
 def parse_policy(text: str, kind: Kind) -> Policy:

@@ -37,6 +37,7 @@ from proxy.identity.users import BadCredentials, ExpiredSession, IdentityError, 
 from proxy.s3.errors import S3Error
 from proxy.s3.signature import sigv4
 from proxy.s3.xml import DocumentTooLong, read_body
+from proxy.store.data_format import has_format_3
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 
@@ -89,7 +90,7 @@ class IamApp:
         service, body = "iam", None
         try:
             body = await _body_of(request)
-            parameters = Parameters(request.query, body)
+            parameters = self._parameters(request.query, body)
             name = parameters.name("Action")
             if name in (*self._sts.signed, _WEB_IDENTITY) or parameters.text("Version", "") == VERSIONS["sts"]:
                 service = "sts"
@@ -109,7 +110,7 @@ class IamApp:
     async def run_for(self, user: User, name: str, values: Mapping[str, str], facts: RequestFacts) -> Result | None:
         """Run an operation of IAM for a user whom the caller has authenticated. Raises IamError."""
         context = Context(f"iam:{name}", user, facts, self._clock())._replace(account=user.account)
-        return await self._run(self.operations[name], user, Parameters(b"", urlencode(values).encode()), context)
+        return await self._run(self.operations[name], user, self._parameters(b"", urlencode(values).encode()), context)
 
     async def _answer(
         self, request: Request, body: bytes, service: str, name: str, parameters: Parameters
@@ -142,6 +143,11 @@ class IamApp:
                 "SignatureDoesNotMatch" if error.status == 403 else "IncompleteSignature", error.message
             ) from None
         return Signer(user, origin_of(user, claim.access_key, secret))
+
+    def _parameters(self, query: bytes, body: bytes) -> Parameters:
+        parameters = Parameters(query, body)
+        parameters.beside_0_2 = not has_format_3(self._store.cluster)
+        return parameters
 
     async def _run(self, operation: Operation, user: User, parameters: Parameters, context: Context) -> Result | None:
         """Run an operation of IAM; again if another process changed the directory first."""

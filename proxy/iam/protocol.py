@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl
 
 from proxy.access.bucket_policy import POLICY_BYTES_MAX
 from proxy.access.conditions import MalformedPolicy
-from proxy.access.policy_language import Kind, parse_policy
+from proxy.access.policy_language import Kind, check_readable_by_0_2, parse_policy
 from proxy.s3.xml import DECLARATION, escape
 
 VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
@@ -88,6 +88,8 @@ class Parameters:
         except ValueError:
             raise invalid(f"Parameters must be UTF-8, and at most {_PARAMETERS_MAX}.") from None
         self._values = dict(pairs)
+        self.beside_0_2 = False
+        """Nodes of release 0.2 may still run, and must be able to read each policy."""
         if len(self._values) < len(set(pairs)):
             raise invalid("A parameter is given twice, with different values.")
 
@@ -161,7 +163,9 @@ class Parameters:
         if len(text.encode()) > POLICY_BYTES_MAX:
             raise invalid(f"{name} must not be longer than {POLICY_BYTES_MAX} bytes.")
         try:
-            parse_policy(text, kind)
+            policy = parse_policy(text, kind)
+            if self.beside_0_2:
+                check_readable_by_0_2(policy)
         except MalformedPolicy as error:
             raise IamError("MalformedPolicyDocument", f"{error}.") from None
         return text

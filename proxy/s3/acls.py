@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 from xml.etree.ElementTree import Element
 
+from proxy.access.operations import X_ACL
 from proxy.identity.user_store import UserStore
 from proxy.identity.users import User
 from proxy.s3.errors import S3Error, invalid_argument
@@ -39,7 +40,6 @@ from proxy.store.grants import (
 from proxy.store.settings import OWNER_ENFORCED, OWNER_PREFERRED, ContainerSettings
 from proxy.store.store import ObjectStore
 
-X_ACL: Final = b"x-amz-acl"
 GRANT_HEADERS: Final = {
     b"x-amz-grant-read": READ,
     b"x-amz-grant-write": WRITE,
@@ -126,7 +126,7 @@ class Acls:
                 [grant for permission, value in given for grant in _listed(permission, value)]
             )
         elif document is not None:
-            found = await self._looked_up(_read(document))
+            found = await self._looked_up(written_grants(document))
         else:
             raise S3Error("MissingSecurityHeader", "Your request was missing a required header")
         full = Grant(owner or owner_of(user, settings.account, settings.creator)[0], FULL_CONTROL)
@@ -188,7 +188,8 @@ def _listed(permission: str, value: bytes) -> list[_WrittenGrant]:
     return found
 
 
-def _read(document: Element) -> list[_WrittenGrant]:
+def written_grants(document: Element) -> list[_WrittenGrant]:
+    """The grants of an AccessControlPolicy. Raises MalformedACLError."""
     lists = list(children(document, "AccessControlList"))
     if len(lists) != 1 or local_name(document) != "AccessControlPolicy":
         raise S3Error("MalformedACLError")

@@ -18,14 +18,15 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 
-from proxy.access.actions import LOCKS
 from proxy.access.authorization import Action, Refused, authorize, owned
+from proxy.access.operations import NEEDS
 from proxy.http.message import BodyTimeout, BodyTooLarge, HeaderList, MalformedBody, Request, Response, parse_query
 from proxy.identity.identity import Identity
 from proxy.networks import parse_networks
-from proxy.s3.access import BucketAccess, action_of, also_does, check_initial_settings, prefix_of
+from proxy.s3.access import BucketAccess, access_denied, action_of, check_initial_settings, prefix_of
 from proxy.s3.authentication import Authenticator
 from proxy.s3.body.checksums import HashPool
+from proxy.s3.body_facts import read_ahead
 from proxy.s3.buckets.access_logging import AccessLogging
 from proxy.s3.buckets.acls import AclOperations
 from proxy.s3.buckets.buckets import Buckets
@@ -46,6 +47,7 @@ from proxy.s3.objects.attributes import Attributes
 from proxy.s3.objects.completion import Completion
 from proxy.s3.objects.copying import Copying
 from proxy.s3.objects.deletes import Deletes
+from proxy.s3.objects.guarded_headers import without_guarded
 from proxy.s3.objects.importing import admit_import
 from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
@@ -111,7 +113,7 @@ class S3App:
         self._cors = BucketCors(store, registry, identity)
         objects = Objects(store, int(settings.lifecycle_day_s * 1_000_000))
         slow = SlowAnswers(store, settings)
-        copying = Copying(store, registry, slow)
+        copying = self._copying = Copying(store, registry, slow)
         multipart = Multipart(store, uploads, copying, slow, settings)
         self._operations: dict[str, Operation] = {
             **Subresources(store, settings.settle_s).operations(),
@@ -160,7 +162,7 @@ class S3App:
         except S3Error as error:
             response = self._error(request, error)
         except NotModified as unmodified:
-            response = Response(304, object_headers(unmodified.info, False))
+            response = Response(304, without_guarded(object_headers(unmodified.info, False)))
         except StoreError as error:
             response = self._error(request, from_store_error(error, bucket.decode(), key.decode()))
         except MalformedBody as error:
@@ -202,7 +204,8 @@ class S3App:
         call = await self._authenticator.authenticate(request, operation, bucket, key, parameters, headers)
         if "versionId" in parameters:
             check_version(call)
-        action = action_of(operation, parameters)
+        needs = NEEDS[operation]
+        action = needs.action_for(call.version) if parameters else needs.action
         settings = None
         if call.user is not ANONYMOUS:
             request.caller = call.user
@@ -211,9 +214,9 @@ class S3App:
             settings is None
             or operation in _ABOUT_NAMES
             or _EXPECTED_OWNER in headers
-            or ((settings.policy or call.user.iam) and also_does(call))
+            or ((settings.policy or call.user.iam) and not needs.is_plain(headers))
         ):
-            await self._upload_admission.admit(call, self._admit)
+            await self._admit_with_all_keys(call)
         else:
             call.settings = settings
         if IMPORT in headers:
@@ -222,6 +225,18 @@ class S3App:
         if REPLICA_HEADER in headers:
             return await self._replicas.receive(call, run)
         return await run(call)
+
+    async def _admit_with_all_keys(self, call: Call) -> None:
+        """`_admit`, with the condition keys whose values are not in the request's head."""
+        needs = NEEDS[call.operation]
+        if needs.from_body:
+            await read_ahead(call)
+        if needs.from_upload:
+            await self._upload_admission.admit(call, self._admit)
+        elif needs.from_source:
+            await self._copying.admit(call, self._admit)
+        else:
+            await self._admit(call)
 
     async def _admit(self, call: Call) -> None:
         """Find the bucket, and whether the caller may do this there. Raises S3Error, AccountDeleted, Unavailable."""
@@ -235,18 +250,15 @@ class S3App:
                 if call.user.iam is not None and call.bucket:
                     await check_initial_settings(self._store, call)
             except Refused as refused:
-                raise S3Error("AccessDenied") from refused
+                raise access_denied(refused) from refused
         else:
             try:
-                call.settings = await self._access.admit(
-                    call.who, action, call.bucket, call.key, prefix_of(call), call.version
+                call.settings = await self._access.admit_operation(
+                    call.who, call.operation, call.bucket, call.key, prefix_of(call), call.version
                 )
             except S3Error as error:
                 if error.code == "NoSuchBucket":
                     await self._unknown_hosts.check(call)
                 raise
             call.account = call.settings.account
-            for another in also_does(call):
-                if call.settings.policy or call.user.iam or another in LOCKS:
-                    await self._access.admit(call.who, another, call.bucket, call.key)
         await self._access.check_owner(call.headers.get(_EXPECTED_OWNER), call.user, call.account)

@@ -20,6 +20,7 @@ from proxy.s3.body.checksums import HashPool
 from proxy.s3.body.payload import Payload, open_payload
 from proxy.s3.call import ANONYMOUS, Call
 from proxy.s3.errors import S3Error
+from proxy.s3.facts import Claim
 from proxy.s3.request.names import host_bucket
 from proxy.s3.settings import S3Settings
 from proxy.s3.signature import sigv2, sigv4
@@ -80,8 +81,9 @@ class Authenticator:
     ) -> Call:
         """The request as a `Call`. `headers`: its own and those in its query. Raises S3Error for a bad signature."""
         query = request.query
+        verified: Claim = None
         if sigv4.has_claim(query, headers):
-            claim = sigv4.parse_claim(query, headers)
+            verified = claim = sigv4.parse_claim(query, headers)
             user, secret = await signer_of(self._identity, claim.access_key, headers.get(TOKEN))
             sent = request.headers
             if headers is not sent:  # the query is signed as a whole, and some SDKs sign its headers as headers too
@@ -90,10 +92,10 @@ class Authenticator:
                 claim, secret, request.method, request.path, query, sent, self._now_us() / 1_000_000
             )
             if request.method in _BODILESS:
-                return Call(request, user, operation, bucket, key, parameters, EMPTY_BODY, headers)
+                return Call(request, user, operation, bucket, key, parameters, EMPTY_BODY, headers, claim)
             payload = self._payload(request, headers, operation, claim.payload, signing, claim.access_key)
         elif sigv2.has_claim(query, headers):
-            old_claim = sigv2.parse_claim(query, headers)
+            verified = old_claim = sigv2.parse_claim(query, headers)
             user, secret = await signer_of(self._identity, old_claim.access_key, headers.get(TOKEN))
             sigv2.verify(
                 old_claim,
@@ -115,7 +117,7 @@ class Authenticator:
             payload = self._payload(request, headers, operation, sigv4.UNSIGNED, None, "")
         else:
             raise S3Error("AccessDenied")
-        return Call(request, user, operation, bucket, key, parameters, payload, headers)
+        return Call(request, user, operation, bucket, key, parameters, payload, headers, verified)
 
     def _payload(
         self,

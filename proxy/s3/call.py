@@ -6,14 +6,16 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from proxy.access.authorization import RequestFacts, Who
+from proxy.access.facts import NO_HEADERS
 from proxy.http.message import Request, Response
 from proxy.identity.users import User
 from proxy.s3.body.payload import Payload
 from proxy.s3.errors import S3Error
+from proxy.s3.facts import Claim, facts_of, signature_of
 from proxy.s3.xml import DocumentTooLong, MalformedDocument, parse_async, read_body
 from proxy.store.model import Metadata
 from proxy.store.settings import ContainerSettings
-from proxy.store.streams import EmptyBody
+from proxy.store.streams import BytesBody, EmptyBody
 
 if TYPE_CHECKING:
     from xml.etree.ElementTree import Element
@@ -32,7 +34,9 @@ class Call:
         "account",
         "body",
         "bucket",
+        "claim",
         "headers",
+        "implied",
         "key",
         "operation",
         "parameters",
@@ -49,12 +53,17 @@ class Call:
         bucket: bytes,
         key: bytes,
         parameters: Mapping[str, str],
-        body: Payload | EmptyBody,
+        body: Payload | EmptyBody | BytesBody,
         headers: Mapping[bytes, bytes] | None = None,
+        claim: Claim = None,
     ) -> None:
         self.request = request
         self.headers: Mapping[bytes, bytes] = request.headers if headers is None else headers
         """Those of the request, and those that its URL carries in the query (see `query_headers`)."""
+        self.implied = NO_HEADERS
+        """For policies: the headers that stand for what its body, its upload or its source brings."""
+        self.claim = claim
+        """Its verified signature."""
         self.user = user
         self.account = user.account
         self.settings: ContainerSettings
@@ -74,7 +83,8 @@ class Call:
     @property
     def facts(self) -> RequestFacts:
         """What a policy's conditions look at."""
-        return RequestFacts(self.request.client, self.request.scheme == "https", self.headers, self.parameters)
+        signature = signature_of(self.request, self.claim)
+        return facts_of(self.request, self.operation, self.headers, self.parameters, signature, self.implied)
 
     @property
     def content_md5(self) -> bytes | None:
@@ -103,17 +113,22 @@ class Call:
 
     async def document(self, root: str, bytes_max: int) -> Element:
         """The request's body as an XML document. Raises MalformedXML and its like."""
+        text = await self.whole_body(bytes_max)
+        if not text:
+            raise S3Error("MissingRequestBodyError")
         try:
-            text = await read_body(self.body, bytes_max)
-            if not text:
-                raise S3Error("MissingRequestBodyError")
             return await parse_async(text, root)
+        except MalformedDocument as error:
+            raise S3Error("MalformedXML") from error
+
+    async def whole_body(self, bytes_max: int) -> bytes:
+        """A short body. Raises MaxMessageLengthExceeded."""
+        try:
+            return await read_body(self.body, bytes_max)
         except DocumentTooLong:
             raise S3Error(
                 "MaxMessageLengthExceeded", fields=(("MaxMessageLengthBytes", str(bytes_max)),), close=True
             ) from None
-        except MalformedDocument as error:
-            raise S3Error("MalformedXML") from error
 
 
 Operation: TypeAlias = Callable[[Call], Awaitable[Response]]

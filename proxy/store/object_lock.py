@@ -22,7 +22,9 @@ Invariant: pure.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from proxy.store.model import Metadata, ObjectLocked
@@ -89,6 +91,18 @@ def unpack_bucket_lock(text: str) -> BucketLock | None:
         return None
     _, *default = text.split()
     return BucketLock(default[0], int(default[1]), int(default[2])) if default else BucketLock()
+
+
+def moment(text: str) -> int | None:
+    """Microseconds since 1970 of an ISO 8601 date; without a time zone it is UTC. None for what is none.
+
+    In whole seconds, as it is shown, and never earlier than it says.
+    """
+    try:
+        found = datetime.fromisoformat(text.strip())
+        return math.ceil((found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()) * 1_000_000
+    except (ValueError, OverflowError):
+        return None
 
 
 def pack_retention(retention: Retention) -> str:

@@ -22,9 +22,12 @@ from importlib.metadata import PackageNotFoundError, version
 
 from proxy.access.authorization import Action, Refused, SignedUrl, owned
 from proxy.access.container_acl import owns
+from proxy.access.operations import NEEDS
+from proxy.access.side_permissions import authorize_side, authorize_sides, has_policies
 from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
 from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED, exempt
+from proxy.store.names import ObjectName
 from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift import auth, callers, cors
@@ -109,6 +112,15 @@ _ACTIONS: dict[Operation, Action] = {
     delete_manifest: Action.DELETE_OBJECT,
 }
 """What an operation does with the thing that its path names."""
+_AS_IN_S3: dict[Operation, str] = {
+    put_container: "CreateBucket",
+    put_object: "PutObject",
+    put_manifest: "PutObject",
+    post_object: "PutObject",
+    delete_object: "DeleteObject",
+    delete_manifest: "DeleteObject",
+}
+"""The rows of `NEEDS` for operations that can need side permissions."""
 _OF_SUBREQUESTS: frozenset[Operation] = frozenset((bulk_delete, copy_object, put_copy, delete_manifest))
 """Operations whose every step is authorized by itself. A user who is refused the path can still try them."""
 
@@ -225,6 +237,8 @@ async def perform(service: Service, call: Call) -> Response:
         return await operation(service, call)
     if not (name or call.owner) and user is not None:
         await callers.settle_privileges(service, call)
+    if operation in _AS_IN_S3 and has_policies(user, call.settings):
+        await _check_sides(service, call, _AS_IN_S3[operation])
     call.request.account = account
     if names_version or (name and (call.settings.versioning or call.settings.archive is not None)):
         operation = partial(with_versions, operation)
@@ -233,6 +247,15 @@ async def perform(service: Service, call: Call) -> Response:
     if IMPORT in call.headers:
         return await as_import(operation, service, call)
     return await operation(service, call)
+
+
+async def _check_sides(service: Service, call: Call, operation: str) -> None:
+    """Check a write's side permissions. Setting an expiry deletes the object, only later. Raises Refused."""
+    who = call.who
+    await authorize_sides(service.store, who, NEEDS[operation], call.settings, call.name, call.version)
+    if operation == "PutObject" and (call.headers.get(b"x-delete-at") or call.headers.get(b"x-delete-after")):
+        name = ObjectName(call.account, call.container, call.name)
+        await authorize_side(service.store, who._replace(part_of=Action.PUT_OBJECT), Action.DELETE_OBJECT, name)
 
 
 def operation_of(call: Call) -> Operation:

@@ -13,12 +13,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from types import MappingProxyType
 
 from proxy.access.authorization import Action, Refused, RequestFacts, SignedUrl, Who, authorize
+from proxy.access.facts import IN_FORM, IN_HEADER, IN_QUERY, NO_HEADERS, Signature, unsigned_payload
 from proxy.http.message import BodyReader, Request, Response, parse_query
 from proxy.identity.identity import Identity, User
 from proxy.store.model import Conditions, Metadata, NoSuchContainer, ObjectInfo
+from proxy.store.names import ObjectName
 from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift.errors import SwiftError
+from proxy.swift.facts import acls_as_headers, conditions_as_headers
 from proxy.swift.paths import Target
 from proxy.swift.settings import SwiftSettings
 from ring.text import plain_utf8
@@ -48,11 +51,14 @@ class Call:
 
     __slots__ = (
         "account",
+        "by_form",
         "container",
         "found",
         "headers",
+        "implied",
         "imported",
         "inherited",
+        "linked",
         "location",
         "name",
         "owner",
@@ -73,6 +79,10 @@ class Call:
         self.user = user
         """None: nobody in particular."""
         self.signed = signed
+        self.by_form = False
+        """`signed` comes from a form, not from a temporary URL."""
+        self.implied = NO_HEADERS
+        """For policies: what the PUT of a copy takes from its source, as S3's headers."""
         self.owner = owner
         """Whether the account is the caller's own."""
         self.settings: ContainerSettings
@@ -80,6 +90,8 @@ class Call:
         self.parameters: Mapping[str, str] = parse_query(request.query) if request.query else NO_PARAMETERS
         self.location = b""
         """The path that a symbolic link has led this request to."""
+        self.linked: ObjectName | None = None
+        """The object that it has reached there."""
         self.found: ObjectInfo | None = None
         """The object that a GET or HEAD has answered with, for whoever made the subrequest."""
         self.imported: Conditions | None = None
@@ -107,9 +119,16 @@ class Call:
     def facts(self) -> RequestFacts:
         """What a policy's conditions look at."""
         headers, request = self.headers, self.request
-        # Swift gives S3's own headers no meaning, so none of them may satisfy a policy here.
         kept: dict[bytes, bytes] = {name: headers[name] for name in (b"referer", b"user-agent") if name in headers}
-        return RequestFacts(request.client, request.scheme == "https", kept, _as_in_s3(self.parameters))
+        kept.update(conditions_as_headers(request.method, headers) if self.name else acls_as_headers(headers))
+        kept.update(self.implied)
+        parameters = _as_in_s3(self.parameters) if self.version is None else {"versionId": self.version}
+        payload = unsigned_payload(request.method)
+        if self.signed is None:
+            signature = Signature(None if self.user is None else IN_HEADER, payload=payload)
+        else:  # it does not say when it was signed, so it is older than any limit
+            signature = Signature(IN_FORM if self.by_form else IN_QUERY, signed_s=0, payload=payload)
+        return RequestFacts(request.client, request.scheme == "https", kept, parameters, request.tls_version, signature)
 
     def parameter(self, name: str) -> bytes:
         """A parameter as a name's bytes; b"" if it is not given. Raises SwiftError 400 for what is no UTF-8."""

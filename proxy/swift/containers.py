@@ -15,6 +15,8 @@ from typing import TypeVar
 
 from proxy.access.authorization import Action
 from proxy.access.container_acl import is_own
+from proxy.access.operations import NEEDS
+from proxy.access.side_permissions import authorize_sides
 from proxy.http.dates import SECOND_US, http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.cors import swift_changes, swift_metadata
@@ -264,7 +266,9 @@ async def _check_rights(service: Service, call: Call, changes: Metadata) -> None
     if any(name.startswith(WEB_PREFIX) for name in changes):
         actions.append(Action.PUT_BUCKET_WEBSITE)
     for action in actions:
-        await authorized(service, call, action, call.account, call.container)
+        settings = await authorized(service, call, action, call.account, call.container)
+        if action is Action.PUT_BUCKET_ACL:
+            await authorize_sides(service.store, call.who, NEEDS["PutBucketAcl"], settings)
 
 
 async def delete_container(service: Service, call: Call) -> Response:

@@ -34,12 +34,12 @@ from proxy.store.names import ObjectName
 from proxy.store.version_names import NULL, id_of, parse_id, version_name
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, page
+from proxy.swift.facts import IMPORT as IMPORT
 from proxy.swift.metadata import kept_metadata
 from proxy.swift.objects.preconditions import write_conditions
 from proxy.swift.objects.writing import given_content_type, storable_metadata
 from storage_node.timestamp import microseconds
 
-IMPORT: Final = b"x-ringstead-import"
 STATE: Final = b"x-ringstead-import-state"
 _PARAMETERS: Final = frozenset(("multipart-manifest", "version-id"))
 

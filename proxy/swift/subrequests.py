@@ -41,10 +41,14 @@ def derived_call(
     if parameters:
         path += "?" + urlencode(parameters, errors="surrogateescape")
     sent = {header: call.headers[header] for header in _OF_THE_CALLER if header in call.headers} | dict(headers or {})
-    request = Request(method, path.encode(), sent, body, outer.client, outer.transaction_id, outer.scheme)
+    request = Request(
+        method, path.encode(), sent, body, outer.client, outer.transaction_id, outer.scheme, outer.tls_version
+    )
     request.caller = outer.caller
     owner = owns(call.user, account) or (call.signed is not None and call.signed.account == account)
-    return Call(request, Target(*target), call.user, owner, signed=call.signed)
+    derived = Call(request, Target(*target), call.user, owner, signed=call.signed)
+    derived.by_form = call.by_form
+    return derived
 
 
 async def subrequest(

@@ -120,9 +120,7 @@ class ObjectLocks:
     async def put_legal_hold(self, call: Call) -> Response:
         """PutObjectLegalHold."""
         check_lockable(call.settings)
-        status = (child_text(await call.document("LegalHold", XML_BODY_BYTES_MAX), "Status") or "").strip()
-        if status not in ("ON", "OFF"):
-            raise _malformed("The Status of a legal hold is ON or OFF.")
+        status = read_legal_hold(await call.document("LegalHold", XML_BODY_BYTES_MAX))
 
         def change(info: ObjectInfo, _: int) -> Metadata:
             return {**info.metadata, LEGAL_HOLD: status}
@@ -156,6 +154,14 @@ def read_bucket_lock(root: Element) -> BucketLock:
     if len(text) > 9 or not 1 <= int(text) <= most:
         raise S3Error("InvalidRetentionPeriod", f"Default retention period must be from 1 to {most}")
     return BucketLock(mode, int(text), 0) if days is not None else BucketLock(mode, 0, int(text))
+
+
+def read_legal_hold(root: Element) -> str:
+    """The status in a LegalHold. Raises MalformedXML."""
+    status = (child_text(root, "Status") or "").strip()
+    if status not in ("ON", "OFF"):
+        raise _malformed("The Status of a legal hold is ON or OFF.")
+    return status
 
 
 def read_retention(root: Element, now_us: int) -> Retention | None:

@@ -17,12 +17,14 @@ from proxy.access.authorization import Action, Resource, may
 from proxy.access.bucket_policy import POLICY_BYTES_MAX, compiled, parse
 from proxy.access.conditions import MalformedPolicy
 from proxy.access.policy import Policy
+from proxy.access.policy_language import check_readable_by_0_2
 from proxy.http.message import Response
 from proxy.identity.user_store import UserStore
 from proxy.s3.buckets.changes import change_settings
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import CONTENT_TYPE, DocumentTooLong, document, element, read_body
+from proxy.store.data_format import has_format_3
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.settings import POLICY, PUBLIC_ACCESS_BLOCK, ContainerSettings
 from proxy.store.store import ObjectStore
@@ -96,7 +98,9 @@ class Policies:
     async def _policy_of(self, call: Call) -> tuple[str, Policy]:
         try:
             text = plain_utf8(await read_body(call.body, POLICY_BYTES_MAX)).decode()
-            return text, parse(text, call.bucket_text)
+            policy = parse(text, call.bucket_text)
+            if not has_format_3(self._store.cluster):
+                check_readable_by_0_2(policy)
         except DocumentTooLong:
             message = f"Policies must not be longer than {POLICY_BYTES_MAX} bytes"
             raise S3Error("MalformedPolicy", message, close=True) from None
@@ -104,6 +108,7 @@ class Policies:
             raise S3Error("MalformedPolicy", "Policies must be valid UTF-8") from None
         except MalformedPolicy as error:
             raise S3Error("MalformedPolicy", f"{error}.") from None
+        return text, policy
 
     async def _check_principals(self, policy: Policy) -> None:
         """Whether there is everybody whom a policy names. Raises MalformedPolicy."""

@@ -21,24 +21,29 @@ Invariant: source and copy have the same bytes of one version, or the copy fails
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import unquote_to_bytes
 
-from proxy.access.authorization import Action
+from proxy.access.authorization import Refused
+from proxy.access.facts import tags_as_headers
 from proxy.access.manifests import segment_links
+from proxy.access.operations import NEEDS
+from proxy.access.side_permissions import authorize_source_tags, has_policies
 from proxy.http.message import Response
-from proxy.s3.access import BucketAccess, check_segments
+from proxy.s3.access import BucketAccess, access_denied, check_segments
 from proxy.s3.acls import Acls
 from proxy.s3.body.checksums import S3_ALGORITHMS
 from proxy.s3.body.digests import DigestingBody
 from proxy.s3.call import Call
 from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
+from proxy.s3.facts import copies_tags
 from proxy.s3.objects.objects import DEGRADED
 from proxy.s3.objects.symlinks import open_target
+from proxy.s3.objects.upload_admission import UPLOAD_HEADERS
 from proxy.s3.objects.upload_store import UPLOAD_ID
 from proxy.s3.request.conditions import copy_source_conditions, write_conditions
 from proxy.s3.request.encryption import (
@@ -70,14 +75,16 @@ from proxy.store.model import (
     ObjectInfo,
     PutObjectRequest,
     StoreError,
+    Unavailable,
 )
+from proxy.store.names import ObjectName
 from proxy.store.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.object_reads import OpenObject
 from proxy.store.policies.policy import Storage
 from proxy.store.store import ObjectStore
 from proxy.store.streams import StreamBody, looked_up_again
 
-_OF_THE_BYTES = frozenset((UPLOAD_ID, DLO, DLO_INCLUSIVE, MANIFEST_ETAG))
+_OF_THE_BYTES = frozenset((UPLOAD_ID, UPLOAD_HEADERS, DLO, DLO_INCLUSIVE, MANIFEST_ETAG))
 """Metadata that says how the object is made: an object that keeps its bytes keeps it, a copy is made anew."""
 _NOT_TAKEN_OVER = _OF_THE_BYTES | {REDIRECT, "delete-at", RETENTION, LEGAL_HOLD, ACL, OBJECT_OWNER}
 
@@ -99,6 +106,36 @@ class Copying:
         self._access = BucketAccess(store, registry)
         self._slow = slow
         self._acls = Acls(store)
+
+    async def admit(self, call: Call, decide: Callable[[Call], Awaitable[None]]) -> None:
+        """Raises as `decide`, unless the tags that the copy takes over satisfy it."""
+        try:
+            await decide(call)
+        except S3Error as denied:
+            if denied.code != "AccessDenied" or not copies_tags(call.headers):
+                raise
+            try:
+                _, opened, _ = await self._open_source(call, parse_copy_source(call.headers[b"x-amz-copy-source"]))
+            except Unavailable:
+                raise
+            except (S3Error, StoreError):
+                raise denied from denied.__cause__
+            await opened.aclose()
+            call.implied = tags_as_headers(opened.info.metadata)
+            if not call.implied:
+                raise
+            await decide(call)
+
+    async def _check_copied_tags(self, call: Call, source: OpenObject) -> None:
+        """Decide again if the opened source has other tags than the admission saw. Closes the source if that fails."""
+        tags = tags_as_headers(source.info.metadata)
+        if tags != call.implied and has_policies(call.user, call.settings):
+            call.implied = tags
+            try:
+                await self._access.admit_operation(call.who, call.operation, call.bucket, call.key)
+            except (StoreError, S3Error):
+                await source.aclose()
+                raise
 
     async def copy_object(self, call: Call) -> Response:
         """CopyObject."""
@@ -123,6 +160,8 @@ class Copying:
         encryption = wanted_encryption(headers)
         storage = await requested_storage(self._store.policies, headers)
         account, opened, is_link = await self._open_source(call, source)
+        if not replace_tags:
+            await self._check_copied_tags(call, opened)
         info = opened.info
         itself = (account, source.bucket, source.key) == (call.account, call.bucket, call.key)
         itself = itself and source.version_id is None and not is_link
@@ -197,7 +236,7 @@ class Copying:
 
     async def _open_source(self, call: Call, source: CopySource) -> tuple[str, OpenObject, bool]:
         """The same, and whether the source is a symbolic link. What is opened is then its target."""
-        action = Action.GET_OBJECT if source.version_id is None else Action.GET_OBJECT_VERSION
+        action = NEEDS["GetObject"].action_for(source.version_id)
         settings = await self._access.admit(call.who, action, source.bucket, source.key, version=source.version_id)
         account = settings.account
         key = customer_key(call.headers, COPY_SOURCE)
@@ -205,9 +244,9 @@ class Copying:
             opened = await self._store.open_object(
                 account, source.bucket, source.key, version=source.version_id, customer_key=key
             )
-            home, is_link = account, SYMLINK in opened.info.metadata
+            name, is_link = ObjectName(account, source.bucket, source.key), SYMLINK in opened.info.metadata
             if is_link:
-                home, opened = await open_target(self._store, call, opened.info, key)
+                name, opened = await open_target(self._store, call, opened.info, key)
         except NoSuchVersion:
             raise no_such_version(source.key.decode(), source.version_id or "") from None
         except DeleteMarker as marker:
@@ -221,9 +260,14 @@ class Copying:
         try:
             expected = call.headers.get(b"x-amz-source-expected-bucket-owner")
             await self._access.check_owner(expected, call.user, account)
-            await check_segments(self._store, call, home, opened.info)
+            await check_segments(self._store, call, name.account, opened.info)
+            if TAGGING in opened.info.metadata and NEEDS[call.operation].from_source and copies_tags(call.headers):
+                await authorize_source_tags(self._store, call.who, name, None if is_link else source.version_id)
             opened.links = segment_links(self._store, call.who)
             check_copy_source(copy_source_conditions(call.headers), opened.info)
+        except Refused as refused:
+            await opened.aclose()
+            raise access_denied(refused) from refused
         except (StoreError, S3Error):
             await opened.aclose()
             raise

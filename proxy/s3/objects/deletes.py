@@ -15,10 +15,12 @@ from xml.etree.ElementTree import Element
 
 import trio
 
-from proxy.access.authorization import Action, Refused, authorize
+from proxy.access.authorization import Refused, authorize
+from proxy.access.operations import NEEDS
+from proxy.access.side_permissions import authorize_sides
 from proxy.concurrency import for_each
 from proxy.http.message import Response
-from proxy.s3.access import may_bypass
+from proxy.s3.access import access_denied, may_bypass
 from proxy.s3.body.payload import Payload
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, from_store_error, no_such_version
@@ -85,6 +87,19 @@ class Deletes:
         rows = "".join(_row(deletion, outcome, quiet) for deletion, outcome in zip(deletions, outcomes, strict=True))
         return Response(200, [CONTENT_TYPE], document("DeleteResult", rows))
 
+    async def _authorize(self, call: Call, key: bytes, deletion: Deletion) -> None:
+        """Decide an entry as the DeleteObject that it stands for. Raises Refused."""
+        needs, version = NEEDS["DeleteObject"], deletion.version_id
+        who = (
+            call.who
+            if deletion.etag is None
+            else call.who.with_headers({b"if-match": deletion.etag.strip().strip('"').encode()})
+        )
+        settings = await authorize(
+            self._store, who, needs.action_for(version), call.account, call.bucket, key, version=version
+        )
+        await authorize_sides(self._store, who, needs, settings, key, version)
+
     async def _delete(self, call: Call, deletion: Deletion) -> S3Error | ObjectInfo | None:
         """Delete one key; what it was, None if nothing, or the error that it met."""
         try:
@@ -92,8 +107,7 @@ class Deletes:
                 return S3Error("NotImplemented", f"{deletion.unsupported} is not implemented.")
             key = check_key(deletion.key.encode())
             if call.user.is_restricted or call.settings.policy:
-                action = Action.DELETE_OBJECT if deletion.version_id is None else Action.DELETE_OBJECT_VERSION
-                await authorize(self._store, call.who, action, call.account, call.bucket, key)
+                await self._authorize(call, key, deletion)
             if deletion.version_id not in (None, NULL) and not parse_id(deletion.version_id or ""):
                 return no_such_version(deletion.key, deletion.version_id or "")
             conditions = NO_CONDITIONS
@@ -108,8 +122,8 @@ class Deletes:
             return await self._store.delete_object(call.account, call.bucket, key, conditions, version, bypass=bypass)
         except NoSuchObject:
             return None
-        except Refused:
-            return S3Error("AccessDenied")
+        except Refused as refused:
+            return access_denied(refused)
         except StoreError as error:
             return from_store_error(error, call.bucket_text, deletion.key)
         except S3Error as error:

@@ -31,6 +31,7 @@ from proxy.s3.grants import owner_of
 from proxy.s3.listing import count_parameter, owner_element, text_parameter, url_encoding
 from proxy.s3.objects.copying import Copying, checksum_elements, copy_answer, opened_copy, parse_copy_source
 from proxy.s3.objects.objects import DEGRADED, check_length, checksum_headers, part_number_parameter
+from proxy.s3.objects.upload_admission import recorded_headers
 from proxy.s3.objects.upload_store import (
     ALGORITHM,
     CHECKSUM_TYPE,
@@ -87,6 +88,7 @@ class Multipart:
         algorithm, checksum_type = chosen_checksum(call.headers)
         if algorithm:
             metadata |= {ALGORITHM: algorithm, CHECKSUM_TYPE: checksum_type}
+        metadata |= recorded_headers(call.headers)
         metadata[INITIATOR] = f"{call.user.id} {call.user.display_name}"
         key = await self._store.keys.for_write(call.account, wanted_encryption(call.headers), call.settings.encryption)
         envelope = None if key is None else key.envelope

@@ -28,6 +28,7 @@ from proxy.s3.access import check_segments, may_bypass
 from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
+from proxy.s3.objects.guarded_headers import GUARDED_ITEMS, permitted, without_guarded
 from proxy.s3.objects.replicas import status_header
 from proxy.s3.objects.symlinks import describe_target, link_headers, open_target
 from proxy.s3.request.conditions import read_conditions, write_conditions
@@ -149,7 +150,7 @@ class Objects:
         own = info = opened.info
         account = call.account
         if SYMLINK in info.metadata:
-            account, opened = await open_target(self._store, call, own, key, read_conditions(headers))
+            (account, _, _), opened = await open_target(self._store, call, own, key, read_conditions(headers))
             info = opened.info
         small = opened.small
         range_value = headers.get(b"range")
@@ -159,6 +160,8 @@ class Objects:
                 plain += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
             if call.settings.links:
                 plain += await status_header(self._store, call, info)
+            if not GUARDED_ITEMS.isdisjoint(info.metadata):
+                plain = await permitted(self._store, call, info, plain)
             return Response(200, plain, small)
         try:
             if info.manifest is not None:
@@ -196,6 +199,10 @@ class Objects:
         wants_checksum = call.headers.get(b"x-amz-checksum-mode") is not None
         whole = selection.stop - selection.start == info.size_bytes and selection.part_index is None
         answer = _describe(info, wants_checksum and whole)
+        if SYMLINK in own.metadata:  # tags and locks are not read through links
+            answer = without_guarded(answer)
+        elif not GUARDED_ITEMS.isdisjoint(info.metadata):
+            answer = await permitted(self._store, call, info, answer)
         answer += encryption_headers(info.envelope, call.headers)
         answer += link_headers(own)
         if call.settings.lifecycle:

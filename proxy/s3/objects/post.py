@@ -16,15 +16,18 @@ from __future__ import annotations
 import base64
 import hmac
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from urllib.parse import urlencode, urlsplit, urlunsplit
 
-from proxy.access.authorization import Action, RequestFacts, Who
+from proxy.access.authorization import Who
+from proxy.access.facts import IN_FORM, UNSIGNED_PAYLOAD, VERSION_2, VERSION_4, Signature, tags_as_headers
+from proxy.access.operations import X_TAGGING
 from proxy.http.message import HeaderList, Request, Response
 from proxy.identity.identity import Identity
 from proxy.identity.users import User
 from proxy.networks import Network
-from proxy.s3.access import BucketAccess, shares_by_acl
+from proxy.s3.access import BucketAccess
 from proxy.s3.acls import Acls
 from proxy.s3.authentication import signer_of
 from proxy.s3.body.checksums import S3_ALGORITHMS
@@ -32,6 +35,7 @@ from proxy.s3.body.digests import DigestingBody
 from proxy.s3.body.form import FormReader, boundary_of
 from proxy.s3.call import ANONYMOUS
 from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3.facts import facts_of
 from proxy.s3.objects.objects import DEGRADED, checksum_headers
 from proxy.s3.objects.post_policy import ANY_FORM, PostPolicy, check_policy, parse_policy
 from proxy.s3.request.encryption import (
@@ -46,10 +50,10 @@ from proxy.s3.request.names import check_key
 from proxy.s3.request.storage_class import requested_storage
 from proxy.s3.request.tags import pack_tags, parse_tag_document
 from proxy.s3.signature.sigv4 import signing_key
+from proxy.s3.signature.sigv4_claim import parse_amz_date
 from proxy.s3.xml import CONTENT_TYPE, DECLARATION, MalformedDocument, element
 from proxy.store.bucket_names import BucketNames
 from proxy.store.model import ObjectInfo, PutObjectRequest
-from proxy.store.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.store import ObjectStore
 
 _STATUSES = {"200": 200, "201": 201}
@@ -106,20 +110,12 @@ class Posting:
         )
         # Only fields have an effect on the object, so only they may meet a condition on its class or its ACL.
         others = {name: value for name, value in request.headers.items() if not name.startswith(b"x-amz-")}
-        who = Who(
-            None if user is ANONYMOUS else user,
-            facts=RequestFacts(request.client, request.scheme == "https", others | headers),
-        )
-        settings = await self._access.admit(who, Action.PUT_OBJECT, bucket, key)
+        tags = {X_TAGGING: b""} | tags_as_headers(metadata)  # the field `tagging` wins, even if it has no tags
+        facts = facts_of(request, "PostObject", others | headers, {}, _signature(user, fields), tags)
+        who = Who(None if user is ANONYMOUS else user, facts=facts)
+        settings = await self._access.admit_operation(who, "PostObject", bucket, key)
         request.account = settings.account
-        if user.iam and shares_by_acl(headers):
-            await self._access.admit(who, Action.PUT_OBJECT_ACL, bucket, key)
-        if (settings.policy or user.iam) and TAGGING in metadata:
-            await self._access.admit(who, Action.PUT_OBJECT_TAGGING, bucket, key)
-        if locks := lock_metadata(settings, headers, self._store.now_us):
-            for action, name in ((Action.PUT_OBJECT_RETENTION, RETENTION), (Action.PUT_OBJECT_LEGAL_HOLD, LEGAL_HOLD)):
-                if name in locks:
-                    await self._access.admit(who, action, bucket, key)
+        locks = lock_metadata(settings, headers, self._store.now_us)
         acl = await self._acls.of_object(user, settings, headers)
         storage = await requested_storage(self._store.policies, headers)
         put = replace(
@@ -130,7 +126,7 @@ class Posting:
 
     async def _signer(self, fields: Mapping[str, str]) -> User:
         """Who signed the policy. Raises AccessDenied, InvalidAccessKeyId, SignatureDoesNotMatch, InvalidArgument."""
-        version_4 = "x-amz-algorithm" in fields or "x-amz-signature" in fields
+        version_4 = _is_version_4(fields)
         encoded = _required(fields, "policy")
         access_key = (
             _required(fields, "x-amz-credential").split("/")[0] if version_4 else _required(fields, "awsaccesskeyid")
@@ -174,6 +170,22 @@ class FileBody:
                 raise S3Error("EntityTooSmall", fields=(proposed, ("MinSizeAllowed", str(self._policy.length_min))))
             self.at_end()
         return piece
+
+
+def _is_version_4(fields: Mapping[str, str]) -> bool:
+    return "x-amz-algorithm" in fields or "x-amz-signature" in fields
+
+
+def _signature(user: User, fields: Mapping[str, str]) -> Signature:
+    """What policies see of a verified form. One without a valid date is older than any limit."""
+    if user is ANONYMOUS:
+        return Signature(payload=UNSIGNED_PAYLOAD)
+    signed_s = 0
+    with suppress(ValueError):
+        date = fields.get("x-amz-date", "")
+        if f"/{date[:8]}/" in fields.get("x-amz-credential", ""):
+            signed_s = parse_amz_date(date.encode())
+    return Signature(IN_FORM, VERSION_4 if _is_version_4(fields) else VERSION_2, signed_s, UNSIGNED_PAYLOAD)
 
 
 def _nothing() -> None:

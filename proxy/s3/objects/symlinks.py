@@ -36,8 +36,8 @@ def link_headers(info: ObjectInfo) -> HeaderList:
 
 async def open_target(
     store: ObjectStore, call: Call, link: ObjectInfo, customer_key: bytes | None, conditions: Conditions = NO_CONDITIONS
-) -> tuple[str, OpenObject]:
-    """The account of a link's target, and the target to be read. Raises S3Error, and as `open_object`."""
+) -> tuple[ObjectName, OpenObject]:
+    """The name of a link's target, and the target to be read. Raises S3Error, and as `open_object`."""
 
     async def look_up(name: ObjectName) -> OpenObject:
         return await store.open_object(*name, customer_key=customer_key)
@@ -45,7 +45,7 @@ async def open_target(
     name, opened = await _follow(store, call, link, look_up)
     opened.info = replace(opened.info, version=link.version)
     check_read(conditions, opened.info)
-    return name.account, opened
+    return name, opened
 
 
 async def describe_target(

@@ -5,9 +5,7 @@ Source: API_PutObject and API_HeadObject of the Amazon S3 API Reference.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from typing import Final
 
 from proxy.http.message import HeaderList
@@ -15,6 +13,7 @@ from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.store.model import Metadata
 from proxy.store.object_lock import LEGAL_HOLD, MODES, RETENTION, Retention, pack_retention, retention_of
+from proxy.store.object_lock import moment as moment
 from proxy.store.settings import ContainerSettings
 from storage_node.timestamp import wall_clock_us
 
@@ -67,15 +66,3 @@ def lock_headers(metadata: Metadata) -> HeaderList:
     if LEGAL_HOLD in metadata:
         headers.append((HOLD, metadata[LEGAL_HOLD].encode()))
     return headers
-
-
-def moment(text: str) -> int | None:
-    """Microseconds since 1970 of an ISO 8601 date; without a time zone it is UTC. None for what is none.
-
-    In whole seconds, as it is shown, and never earlier than it says.
-    """
-    try:
-        found = datetime.fromisoformat(text.strip())
-        return math.ceil((found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()) * 1_000_000
-    except (ValueError, OverflowError):
-        return None

@@ -20,6 +20,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple
 
+from proxy.access.facts import copy_as_headers
+from proxy.access.side_permissions import authorize_source_tags
 from proxy.http.message import HeaderList, Response, ResponseStream
 from proxy.store.model import ObjectInfo
 from proxy.store.names import ObjectName
@@ -54,6 +56,7 @@ class _Source(NamedTuple):
     """By their names in lower case."""
     info: ObjectInfo | None
     as_manifest: bool
+    get: Call
 
 
 async def copy_object(service: Service, call: Call) -> Response:
@@ -107,6 +110,9 @@ async def _copy(service: Service, call: Call, name: ObjectName, target: ObjectNa
     stream: ResponseStream = BytesStream(body) if isinstance(body, (bytes, memoryview)) else body
     try:
         put = _put_call(service, call, source, target, stream)
+        if _TAGS in (put.inherited or ()):
+            read = source.get.linked or name
+            await authorize_source_tags(service.store, source.get.who, read, source.get.version_of(read))
     except BaseException:
         await stream.aclose()
         raise
@@ -138,7 +144,9 @@ async def _get(service: Service, call: Call, name: ObjectName, *, as_manifest: b
     info = get.found
     if as_manifest and info is not None and info.manifest is not None and info.manifest.owned:
         return await _get(service, call, name, as_manifest=False)  # the parts of an S3 upload can't be shared
-    return _Source(name, response, {header.lower(): value for header, value in response.headers}, info, as_manifest)
+    return _Source(
+        name, response, {header.lower(): value for header, value in response.headers}, info, as_manifest, get
+    )
 
 
 def _put_call(service: Service, call: Call, source: _Source, target: ObjectName, stream: ResponseStream) -> Call:
@@ -162,6 +170,7 @@ def _put_call(service: Service, call: Call, source: _Source, target: ObjectName,
     put = derived_call(call, "PUT", target, headers, parameters, StreamBody(stream, length))
     if source.info is not None and not fresh:
         put.inherited = _inherited(service, call, source.info, same_bytes=same_bytes and not is_manifest)
+    put.implied = copy_as_headers(source.name, put.inherited or {}, replaces=fresh)
     return put
 
 

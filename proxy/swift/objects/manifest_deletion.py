@@ -221,7 +221,7 @@ async def _delete_without_summary(service: Service, call: Call) -> Response:
     action = Action.DELETE_OBJECT_VERSION if own.parameters else Action.DELETE_OBJECT
     await authorized(service, call, action, *own.target)
     for name in names:
-        await authorized(service, call, Action.DELETE_OBJECT, *name)
+        await authorized(service, derived_call(call, "DELETE", name), Action.DELETE_OBJECT, *name)
     _check_deletable(service, call, info)
     own = await _with_conditions(service, call, own)
     await _delete_unchanged(service, names, max(asked, info.timestamp))  # this clock may be behind the upload's

@@ -83,6 +83,7 @@ async def _follow(
 ) -> tuple[ObjectName, Found]:
     """`follow_link` to a target that has not expired."""
     name, found = await follow_link(service.store, call.who, link, look_up, chain)
+    call.linked = name
     info = found if isinstance(found, ObjectInfo) else found.info
     if expired(info.metadata, service.clock()):
         raise ended(info)

@@ -16,6 +16,9 @@ from functools import partial
 from typing import Final
 
 from proxy.access.authorization import Action, authorize
+from proxy.access.facts import copy_as_headers
+from proxy.access.operations import NEEDS, X_TAGGING
+from proxy.access.side_permissions import authorize_sides, authorize_source_tags
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.archives import SWIFT_MARKER_TYPE
@@ -205,6 +208,7 @@ async def _restore(service: Service, call: Call, version: str) -> Response:
     if call.settings.policy or (call.user is not None and call.user.is_restricted):
         # A write ACL is enough, as in Swift. But a policy may keep old versions from a writer.
         await _authorize_as_s3(service, call, Action.GET_OBJECT_VERSION, version)
+        await _authorize_as_copy(service, call, version)
     conditions = await conditions_of(service, call)
     try:
         info = await repeated(partial(restore, service.store, _target(call), _named(call), conditions))
@@ -265,6 +269,18 @@ async def _remove_current(service: Service, call: Call, conditions: Conditions, 
 async def _authorize_as_s3(service: Service, call: Call, action: Action, version: str) -> None:
     """For what Swift allows by a container's ACL, and a policy can deny. Raises Refused."""
     await authorize(service.store, call.who._replace(swift=False), action, *_target(call), version=version)
+
+
+async def _authorize_as_copy(service: Service, call: Call, version: str) -> None:
+    """Restoring a version brings back its tags and its ACL. Raises Refused."""
+    store, target = service.store, _target(call)
+    if (info := await stored_version(store, target, version)) is None:
+        return
+    who = call.who._replace(swift=False).with_headers(copy_as_headers(target, info.metadata))
+    await authorize(store, who, Action.PUT_OBJECT, *target)
+    await authorize_sides(store, who, NEEDS["CopyObject"], call.settings, call.name)
+    if X_TAGGING in who.facts.headers:
+        await authorize_source_tags(store, who, target, version)
 
 
 async def _current(service: Service, target: ObjectName) -> ObjectInfo | None:

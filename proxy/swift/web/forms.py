@@ -142,7 +142,7 @@ class _Form:
         headers = _file_headers(self._fields, part_headers)
         container_only = await self._check_signature()
         target = Target(call.account, call.container, call.name + file_name)
-        call.signed = SignedUrl(*target, container_only)
+        call.signed, call.by_form = SignedUrl(*target, container_only), True
         call.request.account = call.account
         try:
             check_utf8(target.name)

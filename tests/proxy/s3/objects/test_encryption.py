@@ -186,7 +186,7 @@ async def test_a_policy_that_requires_encryption(world: S3World) -> None:
     await ask(world, "PUT ?policy", {}, json.dumps({"Version": "2012-10-17", "Statement": statements}).encode())
     for line in ("PUT /o", "POST /o?uploads", f"PUT /o?uploadId={plain}&partNumber=1", "DELETE ?encryption"):
         assert (await ask(world, line)).code == "AccessDenied"
-    assert (await ask(world, f"PUT /o?uploadId={plain}&partNumber=1", S3)).code == "InvalidRequest"
+    assert (await ask(world, f"PUT /o?uploadId={plain}&partNumber=1", S3)).code == "AccessDenied"
     assert (await ask(world, f"PUT /o?uploadId={'a' * 5000}&partNumber=1")).code == "AccessDenied"
     for client in (world.main, world.other):
         upload = f"uploadId={(await client('POST', '/bucket/o', b'', S3, 'uploads')).text('UploadId')}"
