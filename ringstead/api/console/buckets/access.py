@@ -149,6 +149,8 @@ def grant_statements(bucket: str, project: str, level: str, prefix: str) -> list
     pattern = re.sub(r"[*?$]", r"${\g<0>}", prefix) + "*"
     common = {"Effect": "Allow", "Principal": {"AWS": f"arn:aws:iam::{project}:root"} if project else "*"}
     actions = ["s3:GetObject", *(_WRITES if level == "write" else [])]
+    if project:  # copies take over tags
+        actions += ["s3:GetObjectTagging", *(["s3:PutObjectTagging"] if level == "write" else [])]
     objects = {**common, "Action": actions, "Resource": f"{BUCKET_ARN}{bucket}/{pattern}"}
     condition = {"Condition": {"StringLike": {"s3:prefix": pattern}}} if prefix else {}
     listing = {**common, "Action": "s3:ListBucket", "Resource": BUCKET_ARN + bucket, **condition}

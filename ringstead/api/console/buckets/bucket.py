@@ -19,6 +19,7 @@ from proxy.identity.sessions import Origin, Session, TemporaryCredentials
 from proxy.reports.activity import Activity
 from proxy.s3.app import S3App
 from proxy.s3.errors import S3Error
+from proxy.s3.facts import RELAYED
 from proxy.s3.request.names import check_bucket
 from proxy.s3.settings import S3Settings
 from proxy.store.bucket_names import BucketNames
@@ -73,6 +74,7 @@ def client_of(visit: Visit, name: str = "") -> BucketClient:
         scheme=visit.request.url.scheme,
         request_id=f"console{secrets.token_hex(8)}",
         now_s=backend.clock,
+        tls_version=visit.tls_version,
     )
 
 
@@ -95,7 +97,9 @@ class Bucket:
 
     def may(self, action: Action, key: str = "") -> bool:
         """Whether the visitor may do this here."""
-        facts = RequestFacts(self.visit.client, self.visit.request.url.is_secure, {}, {})
+        facts = RequestFacts(
+            self.visit.client, self.visit.request.url.is_secure, {}, {}, self.visit.tls_version, RELAYED
+        )
         who = Who(self.visit.user, facts=facts)
         return may(who, action, Resource(self.settings, key.encode()), self.visit.backend.clock()).allowed
 
@@ -137,7 +141,7 @@ class Bucket:
         token = visit.backend.identity.issue_token(visit.user, life_s=300)[0]
         sent = {name.encode(): value.encode() for name, value in {**headers, "x-auth-token": token}.items()}
         target = f"/v1/{quote(self.settings.account)}/{quote(self.name)}".encode()
-        request = Request("POST", target, sent, EMPTY_BODY, s3.address, s3.request_id, s3.scheme)
+        request = Request("POST", target, sent, EMPTY_BODY, s3.address, s3.request_id, s3.scheme, s3.tls_version)
         response = await visit.shared(_Dialects).swift(request)
         if response.status >= 300:
             assert isinstance(response.body, bytes)

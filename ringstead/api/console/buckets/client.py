@@ -25,9 +25,10 @@ from xml.etree.ElementTree import Element
 
 from defusedxml.ElementTree import fromstring
 
-from proxy.http.message import Handler, Refusal, Request, Response
+from proxy.http.message import Handler, Refusal, Response
 from proxy.identity.sessions import TemporaryCredentials
 from proxy.s3.errors import S3Error
+from proxy.s3.facts import RelayedRequest
 from proxy.s3.xml import NAMESPACE
 from proxy.store.streams import BytesBody
 from ringstead.api.console.buckets.signing import host_of, path_of, presign
@@ -68,6 +69,7 @@ class BucketClient:
     scheme: str
     request_id: str
     now_s: Callable[[], float]
+    tls_version: str = ""
 
     def url(
         self, method: str, key: str, parameters: Mapping[str, str], *, life_s: int = URL_S, origin: str = ""
@@ -119,7 +121,16 @@ class BucketClient:
         target = presign(self._own_credentials, method, _HOST, path, parameters, now_s=int(self.now_s()), life_s=URL_S)
         headers |= {b"host": _HOST.encode(), b"user-agent": b"ringstead-console", b"content-length": b"%d" % len(body)}
         response = await self.handle(
-            Request(method, target.encode(), headers, BytesBody(body), self.address, self.request_id, self.scheme)
+            RelayedRequest(
+                method,
+                target.encode(),
+                headers,
+                BytesBody(body),
+                self.address,
+                self.request_id,
+                self.scheme,
+                self.tls_version,
+            )
         )
         if isinstance(response, Refusal):
             _raise_error(b"".join([piece async for piece in _pieces(response)]))

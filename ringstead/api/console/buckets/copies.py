@@ -72,8 +72,8 @@ async def copy_object(
     copy = partial(_copy_whole, bucket, to, source=source, replace=to == key)
     if size_bytes > whole_bytes_max:
         copy = partial(_copy_parts, bucket, to, source=source, size_bytes=size_bytes, replace=to == key)
-        if "x-amz-tagging-count" in head:
-            tags = tags_in(await bucket.ask("GET", key, {"tagging": "", **of_version(version)}))
+        # HEAD hides the tags from a user who may not read them, and the copy must not lose them.
+        if tags := tags_in(await bucket.ask("GET", key, {"tagging": "", **of_version(version)})):
             headers["x-amz-tagging"] = urlencode(tags, quote_via=quote)
     try:
         await copy(headers)

@@ -174,8 +174,9 @@ async def _cards(bucket: Bucket, entry: Entry, head: Mapping[str, str]) -> list[
         lock: dict[str, Cell] = {
             "Retention": head.get(f"{_LOCK}mode", "none").lower(),
             "Until": until and Time(datetime.fromisoformat(until).timestamp()),
-            "Legal hold": head.get(f"{_LOCK}legal-hold", "off").lower(),
         }
+        if bucket.may(Action.GET_OBJECT_LEGAL_HOLD, entry.key):
+            lock["Legal hold"] = head.get(f"{_LOCK}legal-hold", "off").lower()
         buttons = edit(Action.PUT_OBJECT_RETENTION, "retention") + edit(Action.PUT_OBJECT_LEGAL_HOLD, "hold")
         cards.append(Facts("Lock", lock, buttons))
     return cards
@@ -352,6 +353,8 @@ async def set_retention(visit: Visit) -> Done:
 
 
 async def _hold_form(visit: Visit) -> Form:
+    if not (await bucket_of(visit)).may(Action.GET_OBJECT_LEGAL_HOLD, visit.exact("key")):  # HEAD would hide a hold
+        raise Refused("You lack the permission s3:GetObjectLegalHold for this object.", 403)
     held = (await _head(visit)).get(f"{_LOCK}legal-hold") == "ON"
     return Form([Field("hold", "Nobody can delete this version", "checkbox", value=held)], submit="Save")
 

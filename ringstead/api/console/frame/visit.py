@@ -72,6 +72,11 @@ class Visit(Inputs):
         return self.request.client.host if self.request.client else ""
 
     @property
+    def tls_version(self) -> str:
+        """Of their connection, such as "1.3"; empty if it is not known."""
+        return str(self.request.scope.get("tls_version", ""))
+
+    @property
     def csrf_token(self) -> str:
         """Before signing in it is no secret, but only our own pages can send the header."""
         return "none" if self.session is None else self.sessions.csrf_token(self.session, self.project)

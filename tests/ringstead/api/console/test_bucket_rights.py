@@ -13,7 +13,7 @@ from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import BadCredentials
 from proxy.store.grants import EVERYBODY, READ, Grant
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.settings import ContainerSettings
+from proxy.store.settings import POLICY, ContainerSettings
 from ring.layouts import Layout
 from ringstead.api.console.buckets import pages
 from ringstead.api.console.buckets.access import grant_statements
@@ -62,6 +62,25 @@ async def test_strangers_and_readers_get_what_s3_gives_them(tmp_path):
         await stranger.do("/buckets/open", place="s3://photos/")
         page = (await stranger.get("/buckets/browse", bucket="photos")).text
         assert [word for word in ("Download", "Delete", "Upload files", "can read") if word in page] == ["Download"]
+
+
+async def test_conditions_hold_in_the_console(tmp_path):
+    """A denied tag cannot be set there. A Deny for presigned URLs does not lock the console out."""
+    conditions = {
+        "s3:RequestObjectTag/public": "yes",
+        "s3:authType": "REST-QUERY-STRING",
+        "s3:x-amz-content-sha256": "UNSIGNED-PAYLOAD",
+    }
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": "*"}
+    text = json.dumps(
+        {"Statement": [denial | {"Condition": {"StringEquals": {key: conditions[key]}}} for key in conditions]}
+    )
+    async with served_api(tmp_path, with_cloud=False) as api:
+        alice = await new_visitor(api)
+        await (await alices_client(api)).ask("PUT", "a")
+        await api.backend.store.update_container("AUTH_demo", b"photos", {POLICY: text})
+        await alice.do("/buckets/object/tags", **ABOUT, tags="public=no")
+        assert (await alice.post("/buckets/object/tags", **ABOUT, tags="public=yes")).status_code == 403
 
 
 async def test_a_share_link_needs_no_key_and_ends_with_the_password(tmp_path):
