@@ -181,7 +181,7 @@ ceph:
 long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
 		build/kubernetes-clients/providers build/packer/installed
-	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
+	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible RINGSTEAD_ACCESS_TESTS=all \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \
 		RINGSTEAD_LIBVIRT_TESTS=all RINGSTEAD_ALERTS=1 RINGSTEAD_CONSOLE_ACTIONS=1 RINGSTEAD_BENCH_RUN=1 RINGSTEAD_NEW_EXAMPLES=1 \

@@ -9,6 +9,7 @@ import signal
 import ssl
 import urllib.request
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from time import monotonic
 from typing import Any, NamedTuple
@@ -76,6 +77,29 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secure]:
         yield found
     finally:
         assert cluster.stop() == 0
+
+
+def test_a_policy_sees_the_tls_version(secure: Secure, bucket_name: str) -> None:
+    """s3:TlsVersion is what the handshake agreed on."""
+    values = secure.cluster.credentials
+    keys = {name.lower(): values[name] for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
+    s3: Any = boto3.client("s3", "us-east-1", endpoint_url=secure.url, verify=secure.ca_file, **keys)
+    s3.create_bucket(Bucket=bucket_name)
+    condition = {"NumericGreaterThan": {"s3:TlsVersion": 1.2}}
+    statement = {
+        "Effect": "Allow",
+        "Principal": "*",
+        "Action": "s3:ListBucket",
+        "Resource": "*",
+        "Condition": condition,
+    }
+    s3.put_bucket_policy(Bucket=bucket_name, Policy=json.dumps({"Statement": statement}))
+    for version, status in ((ssl.TLSVersion.TLSv1_2, 403), (ssl.TLSVersion.TLSv1_3, 200)):
+        context = ssl.create_default_context(cafile=secure.ca_file)
+        context.maximum_version = version
+        with closing(http.client.HTTPSConnection("127.0.0.1", secure.port, context=context)) as connection:
+            connection.request("GET", f"/{bucket_name}")
+            assert connection.getresponse().status == status
 
 
 def test_s3_over_https(secure: Secure, bucket_name: str, tmp_path: Path) -> None:
