@@ -37,7 +37,7 @@ from urllib.parse import parse_qsl
 from proxy.access.account_acl import ACTIONS_OF, level_of
 from proxy.access.actions import LISTS, LOCKS, OF_ACCOUNTS, ON_OBJECTS, POLICY_UPKEEP, READS, REPLICATES, WRITES, Action
 from proxy.access.bucket_policy import compiled
-from proxy.access.conditions import NO_FACTS, Context, RequestFacts
+from proxy.access.conditions import NO_FACTS, Context, RequestFacts, with_bucket_tags
 from proxy.access.container_acl import may_read, may_write, owns, without_project
 from proxy.access.identity_policy import direct_names, needs_tags, verdict_of
 from proxy.access.policy import BUCKET_ARN
@@ -86,6 +86,7 @@ _ADMINISTER_ACCOUNT: Final = Action.ADMINISTER_ACCOUNT
 _CREATE_BUCKET: Final = Action.CREATE_BUCKET
 _DELETE_OBJECTS: Final = Action.DELETE_OBJECTS
 _LIST_BUCKET: Final = Action.LIST_BUCKET
+_TAGS_BUCKET: Final = frozenset((Action.CREATE_BUCKET, Action.TAG_RESOURCE))
 _ONLY_FOR_OWNERS: Final = POLICY_UPKEEP | {Action.MANAGE_BUCKET}
 """What would give the giver's own rights away: a policy can deny it, and allow it to nobody."""
 _NOT_BY_IAM: Final = frozenset((Action.MANAGE_ACCOUNT, Action.ADMINISTER_ACCOUNT))
@@ -230,6 +231,8 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
         if action is _DELETE_OBJECTS:
             return _EACH_KEY
         context = Context(action, user, who.facts, now_s, resource.tags, settings.account)
+        if action in _TAGS_BUCKET:
+            context = with_bucket_tags(context)
         arn = _arn_of(settings, action, resource.key)
         if policy is not None:
             denial, by_policy = policy.decide(context, arn, user.names if user else ())

@@ -303,6 +303,16 @@ def _requested_tags(context: Context) -> dict[str, str]:
     return dict(parse_qsl(context.facts.headers.get(X_TAGGING, b"").decode("latin-1"), keep_blank_values=True))
 
 
+def with_bucket_tags(context: Context) -> Context:
+    """The context of a CreateBucket, with aws:RequestTag and aws:TagKeys. Names that differ in case are one key."""
+    tags = _requested_tags(context)
+    given: dict[str, tuple[str, ...]] = {"aws:tagkeys": tuple(tags)} if tags else {}
+    for name, value in tags.items():
+        key = f"aws:requesttag/{name.lower()}"
+        given[key] = (*given.get(key, ()), value)
+    return context._replace(given=given)
+
+
 def _if_match(text: str) -> str:
     return ",".join(entity_tags(text.encode("latin-1")))
 

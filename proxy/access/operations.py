@@ -113,8 +113,8 @@ class Needs:
     """What a copy does to its source. It reads the tags only if it takes some over."""
     shows: tuple[str, ...] = ()
     """Operations whose results are among the answer's headers, for callers who may run them."""
-    bypass: bool = False
-    """It can use s3:BypassGovernanceRetention."""
+    may_need: tuple[Action, ...] = ()
+    """What the operation asks for by itself, with the same keys: to bypass a retention, or to write a replica."""
     creates: bool = True
     """s3:ObjectCreationOperation, if the action is PutObject."""
 
@@ -172,6 +172,8 @@ _CONFIGURES: Final = (
         for action in (Action.PUT_BUCKET_OBJECT_LOCK_CONFIGURATION, Action.PUT_BUCKET_VERSIONING)
     ),
 )
+_BYPASS: Final = (Action.BYPASS_GOVERNANCE_RETENTION,)
+_REPLICA: Final = (Action.REPLICATE_OBJECT,)
 _SHOWN: Final = ("GetObjectTagging", "GetObjectRetention", "GetObjectLegalHold")
 OWNERS_ONLY: Final = Needs(Action.MANAGE_BUCKET)
 """For operations that only answer NotImplemented."""
@@ -188,7 +190,9 @@ _NOT_IMPLEMENTED: Final = (
 NEEDS: Final[Mapping[str, Needs]] = {
     # Objects
     "AbortMultipartUpload": Needs(Action.ABORT_MULTIPART_UPLOAD),
-    "CompleteMultipartUpload": Needs(Action.PUT_OBJECT, keys=_CONDITIONS, from_upload=NEW_OBJECT, also=(_COMPARES,)),
+    "CompleteMultipartUpload": Needs(
+        Action.PUT_OBJECT, keys=_CONDITIONS, from_upload=NEW_OBJECT, also=(_COMPARES,), may_need=_REPLICA
+    ),
     "CopyObject": Needs(
         Action.PUT_OBJECT,
         keys=(*NEW_OBJECT, *_CONDITIONS, _SOURCE, _DIRECTIVE),
@@ -196,11 +200,15 @@ NEEDS: Final[Mapping[str, Needs]] = {
         also=(*_SETS, _COMPARES),
         source=("GetObject", "GetObjectTagging"),
     ),
-    "CreateMultipartUpload": Needs(Action.PUT_OBJECT, keys=NEW_OBJECT, also=_SETS, creates=False),
+    "CreateMultipartUpload": Needs(Action.PUT_OBJECT, keys=NEW_OBJECT, also=_SETS, may_need=_REPLICA, creates=False),
     "DeleteObject": Needs(
-        Action.DELETE_OBJECT, Action.DELETE_OBJECT_VERSION, keys=(_IF_MATCH,), also=(_COMPARES,), bypass=True
+        Action.DELETE_OBJECT,
+        Action.DELETE_OBJECT_VERSION,
+        keys=(_IF_MATCH,),
+        also=(_COMPARES,),
+        may_need=(*_BYPASS, Action.REPLICATE_DELETE),
     ),
-    "DeleteObjects": Needs(Action.DELETE_OBJECTS, bypass=True),  # each entry is a DeleteObject
+    "DeleteObjects": Needs(Action.DELETE_OBJECTS, may_need=_BYPASS),  # each entry is a DeleteObject
     "DeleteObjectTagging": Needs(Action.DELETE_OBJECT_TAGGING, Action.DELETE_OBJECT_VERSION_TAGGING, keys=_TAGGED),
     "GetObject": Needs(Action.GET_OBJECT, Action.GET_OBJECT_VERSION, keys=_TAGGED, shows=_SHOWN),
     "GetObjectAcl": Needs(Action.GET_OBJECT_ACL, Action.GET_OBJECT_VERSION_ACL, keys=_TAGGED),
@@ -214,12 +222,17 @@ NEEDS: Final[Mapping[str, Needs]] = {
     "HeadObject": Needs(Action.GET_OBJECT, Action.GET_OBJECT_VERSION, keys=_TAGGED, shows=_SHOWN),
     "ListParts": Needs(Action.LIST_MULTIPART_UPLOAD_PARTS),
     "PostObject": Needs(Action.PUT_OBJECT, keys=NEW_OBJECT, also=_SETS),
-    "PutObject": Needs(Action.PUT_OBJECT, keys=(*NEW_OBJECT, *_CONDITIONS), also=(*_SETS, _COMPARES)),
+    "PutObject": Needs(
+        Action.PUT_OBJECT,
+        keys=(*NEW_OBJECT, *_CONDITIONS),
+        also=(*_SETS, _COMPARES),
+        may_need=(*_REPLICA, Action.REPLICATE_TAGS),
+    ),
     "PutObjectAcl": Needs(
         Action.PUT_OBJECT_ACL, Action.PUT_OBJECT_VERSION_ACL, keys=(*_ACL, *_TAGGED), from_body=_GRANTS
     ),
     "PutObjectLegalHold": Needs(Action.PUT_OBJECT_LEGAL_HOLD, from_body=(_HOLD,)),
-    "PutObjectRetention": Needs(Action.PUT_OBJECT_RETENTION, from_body=_RETENTION, bypass=True),
+    "PutObjectRetention": Needs(Action.PUT_OBJECT_RETENTION, from_body=_RETENTION, may_need=_BYPASS),
     "PutObjectTagging": Needs(
         Action.PUT_OBJECT_TAGGING, Action.PUT_OBJECT_VERSION_TAGGING, keys=_TAGGED, from_body=_TAGS
     ),
@@ -300,9 +313,8 @@ def _actions_by_key() -> dict[str, frozenset[Action]]:
     found: dict[str, set[Action | None]] = {"s3:versionid": {needs.of_version for needs in NEEDS.values()}}
     for needs in NEEDS.values():
         sides = {side.action for side in needs.also} - READS
-        bypass = Action.BYPASS_GOVERNANCE_RETENTION if needs.bypass else None
         for key in needs.all_keys:
-            found.setdefault(key, set()).update(sides, (needs.action, needs.of_version, bypass))
+            found.setdefault(key, set()).update(sides, needs.may_need, (needs.action, needs.of_version))
     return {key: frozenset(filter(None, actions)) for key, actions in found.items()}
 
 
