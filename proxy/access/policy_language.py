@@ -66,16 +66,18 @@ _KNOWN_ACTIONS: Final = {
 _AFTER_0_2: Final = (
     "aws:PrincipalIsAWSService", "aws:ViaAWSService", "s3:authType", "s3:if-", "s3:locationconstraint", "s3:object-lock-",
     "s3:ObjectCreationOperation", "s3:RequestObjectTagKeys", "s3:signature", "s3:TlsVersion", "s3:versionid",
-    "s3:x-amz-object-ownership", "s3:x-amz-website-redirect-location",
+    "s3:x-amz-object-ownership", "s3:x-amz-website-redirect-location", "aws:RequestTag/", "aws:ResourceTag/",
+    "aws:TagKeys", "iam:ResourceTag/", "sts:TransitiveTagKeys",
 )  # fmt: skip
 """How the condition keys begin that release 0.2 does not know."""
 
 
 def check_readable_by_0_2(policy: Policy) -> None:
     """Raises MalformedPolicy for a condition key that would make a node of release 0.2 deny every request."""
+    unknown = tuple(map(str.lower, _AFTER_0_2))
     for statement in policy.statements:
         for name in statement.keys:
-            if name.startswith(_AFTER_0_2):
+            if name.lower().startswith(unknown):
                 raise MalformedPolicy(
                     f"The condition key {name} works once all nodes are upgraded (ringstead upgrade finish)"
                 )

@@ -9,6 +9,7 @@ from botocore.auth import HmacV1QueryAuth
 from botocore.awsrequest import AWSRequest
 
 from proxy.access.authorization import Action, Resource, Who, may
+from proxy.access.conditions import Context, with_bucket_tags
 from proxy.access.facts import IN_QUERY, VERSION_4, RequestFacts, Signature
 from proxy.identity.users import User
 from proxy.store.settings import ContainerSettings
@@ -195,6 +196,12 @@ async def test_swift_cannot_expire_or_restore_what_is_denied(site: Site) -> None
         )
         for method in ("POST", "PUT"):
             assert await works(site, swift(site.ann, method, "/unlocked/key", {"x-delete-after": "600"})) is expected
+
+
+def test_the_tags_of_a_new_bucket() -> None:
+    """Of two names that differ in case, neither hides the other's value."""
+    context = Context(Action.CREATE_BUCKET, None, RequestFacts(headers={b"x-amz-tagging": b"Team=a&team=b"}), 0.0)
+    assert with_bucket_tags(context).given == {"aws:tagkeys": ("Team", "team"), "aws:requesttag/team": ("a", "b")}
 
 
 def test_a_presigned_url_ages() -> None:

@@ -176,6 +176,7 @@ def test_the_table_has_the_pairs_of_the_service_authorization_reference() -> Non
     needed = {
         one.action_for(version) for name in ROWS for one in (NEEDS[name], *NEEDS[name].also) for version in (None, "id")
     }
+    needed.add(Action.REPLICATE_OBJECT)
     missing = {
         (action.value, key)
         for action in needed
