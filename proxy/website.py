@@ -26,7 +26,9 @@ from proxy.s3.buckets.shapes import Document
 from proxy.s3.errors import S3Error, from_store_error
 from proxy.s3.request.names import check_bucket, decode_key
 from proxy.store.bucket_names import BucketNames
+from proxy.store.cors import VARY, Rules, add_headers
 from proxy.store.model import StoreError
+from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.store.streams import EMPTY_BODY
 
@@ -59,24 +61,30 @@ class Websites:
         """Answer a visitor. A `Handler`."""
         if request.method not in ("GET", "HEAD", "OPTIONS"):
             return _error_page(405, "A website can only be read.", [(b"allow", b"GET, HEAD")])
+        rules: Rules = ()
         try:
             bucket = check_bucket(self.bucket_of(request))
-            return await self._page(request, bucket, decode_key(request.path[1:]).decode(), await self._site(bucket))
+            settings = await self._settings(bucket)
+            rules = self._store.default_cors.rules_for(settings)
+            if not settings.website:
+                raise S3Error("NoSuchWebsiteConfiguration")
+            key = decode_key(request.path[1:]).decode()
+            response = await self._page(request, bucket, key, orjson.loads(settings.website))
         except (S3Error, StoreError) as raised:
             error = raised if isinstance(raised, S3Error) else from_store_error(raised, "", "")
-            return _error_page(error.status, str(error))
+            response = _error_page(error.status, str(error))
+        if rules and request.method != "OPTIONS" and VARY not in response.headers:  # not an answer of the S3 dialect
+            add_headers(response.headers, rules, request.headers.get(b"origin"), request.method)
+        return response
 
-    async def _site(self, bucket: bytes) -> Document:
+    async def _settings(self, bucket: bytes) -> ContainerSettings:
         account = await self._names.owner(bucket)
         if account is None:
             raise S3Error("NoSuchBucket")
         settings = self._store.cached_settings(account, bucket)
         if settings is None or not settings.website:
             settings = await self._store.settings(account, bucket)
-        if not settings.website:
-            raise S3Error("NoSuchWebsiteConfiguration")
-        site: Document = orjson.loads(settings.website)
-        return site
+        return settings
 
     async def _page(self, request: Request, bucket: bytes, key: str, site: Document) -> Response:
         if (redirect := redirect_of(site, request, key, None)) is not None:

@@ -67,6 +67,7 @@ from proxy.s3.slow import SlowAnswers
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.store.bucket_names import BucketNames
+from proxy.store.cors import CACHEABLE, vary_by_origin
 from proxy.store.model import NotModified, StoreError
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import wall_clock_us
@@ -75,6 +76,8 @@ _NO_PARAMETERS: Mapping[str, str] = {}
 _ABOUT_NAMES = ("CreateBucket", "DeleteBucket")
 """Their bucket may be an object, where the host name holds the bucket (see `unknown_hosts`)."""
 _EXPECTED_OWNER = b"x-amz-expected-bucket-owner"
+_CACHED_REFUSALS = (405, 501)
+"""Caches may keep these (RFC 9110, section 15.1), and they are given before the bucket's CORS rules are known."""
 SERVER = (b"server", b"Ringstead")
 
 
@@ -109,6 +112,7 @@ class S3App:
         self._upload_admission = UploadAdmission(store, registry, uploads)
         buckets = Buckets(store, registry, uploads, settings)
         self._cors = BucketCors(store, registry, identity)
+        self._with_cors, self._default_cors = store.containers.with_cors, store.default_cors
         objects = Objects(store, int(settings.lifecycle_day_s * 1_000_000))
         slow = SlowAnswers(store, settings)
         copying = Copying(store, registry, slow)
@@ -172,6 +176,8 @@ class S3App:
         headers: HeaderList = response.headers
         if b"origin" in request.headers and request.method != "OPTIONS":
             await self._cors.expose(request, bucket, headers)
+        elif (bucket in self._with_cors or self._default_cors.rules) and request.method in CACHEABLE:
+            self._cors.vary(request, bucket, headers)
         headers.append((b"x-amz-request-id", request.transaction_id.encode()))
         headers.append(self._id_2)
         headers.append(SERVER)
@@ -179,7 +185,10 @@ class S3App:
 
     def _error(self, request: Request, error: S3Error) -> Response:
         resource = request.path.decode("latin-1")
-        return error_response(error, request.method, resource, request.transaction_id, self._settings.host_id)
+        response = error_response(error, request.method, resource, request.transaction_id, self._settings.host_id)
+        if error.status in _CACHED_REFUSALS and request.method in CACHEABLE:
+            vary_by_origin(response.headers)
+        return response
 
     async def _respond(self, request: Request, bucket: bytes, key: bytes) -> Response:
         headers: Mapping[bytes, bytes] = request.headers

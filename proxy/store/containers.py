@@ -92,6 +92,8 @@ class Containers:
         """When the read began that confirmed each (minus infinity: none did), and its settings. The oldest come first."""
         self.watched: set[bytes] = set()
         """The names of those that were seen with access logs or notifications, in any account."""
+        self.with_cors: set[bytes] = set()
+        """The names of those that were seen with CORS rules, in any account."""
         self._home_cache: dict[tuple[str, bytes], tuple[float, int, bool]] = {}
         """For reads: until when that counts; its creation, 0 where that could not be found out; whether it has versions."""
         self.initial_metadata: Callable[[Metadata], Awaitable[Metadata]] | None = None
@@ -491,6 +493,8 @@ class Containers:
         """Cache settings. A full cache drops its oldest entry only: writes that are under way need theirs."""
         if settings.logging or settings.notifications:
             self.watched.add(settings.container)
+        if settings.cors:
+            self.with_cors.add(settings.container)
         self._cache[place] = (confirmed_s, settings)
         self._cache.move_to_end(place)
         if len(self._cache) > ENTRIES_MAX:

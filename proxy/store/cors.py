@@ -41,6 +41,8 @@ _EXPOSED: Final = "meta:access-control-expose-headers"
 SWIFT_ITEMS: Final = (_ORIGINS, _MAX_AGE, _EXPOSED)
 
 S3_METHODS: Final = ("GET", "PUT", "POST", "DELETE", "HEAD")
+CACHEABLE: Final = frozenset(("GET", "HEAD"))
+VARY: Final = (b"Vary", b"Origin")
 _SWIFT_METHODS: Final = (*S3_METHODS, "COPY")
 _SWIFT_EXPOSED: Final = (
     *("ETag", "Last-Modified", "Content-Type", "X-Timestamp"),
@@ -151,6 +153,28 @@ def answer_headers(rules: Rules, origin: bytes, method: str, sent: Iterable[tupl
     granted = _granted(rule, origin, sorted({name.lower() for name in names}))
     headers = [header for header in granted if header[0] not in _OF_PREFLIGHTS]
     return headers if rule.origins == ("*",) else [*headers, (b"Vary", b"Origin")]
+
+
+def add_headers(headers: Headers, rules: Rules, origin: bytes | None, method: str) -> None:
+    """Add to an answer what the rules say, whether or not the request has an origin.
+
+    A read varies by origin under any rules, `*` too. Otherwise a cache would give the answer to an `<img>`, which has no
+    CORS headers, to a later `fetch()`. See "CORS protocol and HTTP caches" in the Fetch standard.
+    """
+    added = answer_headers(rules, origin, method, headers) if origin else []
+    headers.extend(header for header in added if header != VARY)
+    if VARY in added or (rules and method in CACHEABLE):
+        vary_by_origin(headers)
+
+
+def vary_by_origin(headers: Headers) -> None:
+    """Name Origin in the answer's one Vary header: some caches read only one."""
+    for at, (name, value) in enumerate(headers):
+        if name == b"Vary":
+            if b"Origin" not in value:
+                headers[at] = (name, value + b", Origin")
+            return
+    headers.append(VARY)
 
 
 def _granted(rule: Rule, origin: bytes, exposed: Sequence[str]) -> Headers:

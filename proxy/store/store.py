@@ -11,6 +11,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     records             the store's own small records, which never go back
     policies            the storage policies, and the default that new containers get
     policy_totals       what an account holds under each policy
+    default_cors        the CORS rule of containers that have none
     keys                the keys of encrypted objects
     reads               objects: HEAD, GET
     commits             one version of an object, written under its condition and listed
@@ -44,6 +45,7 @@ from proxy.store.accounts import Accounts
 from proxy.store.admission import Admission
 from proxy.store.catalogs import Catalogs
 from proxy.store.containers import Containers
+from proxy.store.default_cors import DefaultCors
 from proxy.store.encryption.key_service import KeyService, MasterKeys, no_master_keys
 from proxy.store.events.publisher import Publisher
 from proxy.store.expiry_queue import ExpiryQueue
@@ -82,6 +84,7 @@ class ObjectStore:
         self.policies = PolicyRegistry(self.cluster, self.records)
         containers.initial_metadata = self.policies.initial_metadata
         self.policy_totals = PolicyTotals(accounts, containers, self.policies)
+        self.default_cors = DefaultCors(self.records)
         self.expiry_queue = ExpiryQueue(containers)
         # The keyring is an object itself, which is read and written without a key.
         self.keys: KeyService = KeyService(

@@ -24,6 +24,7 @@ from proxy.access.authorization import Action, Refused, SignedUrl, owned
 from proxy.access.container_acl import owns
 from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
+from proxy.store.cors import CACHEABLE
 from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED, exempt
 from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
@@ -127,6 +128,7 @@ class SwiftApp:
         self._service = Service(store, identity, settings, clock)
         self._service.perform = perform
         self._quoting_accounts = store.accounts.quoted_etags
+        self._with_cors, self._default_cors = store.containers.with_cors, store.default_cors
         self._version = _version()
 
     async def handle(self, request: Request) -> Response:
@@ -139,6 +141,8 @@ class SwiftApp:
             response = response_to(error, request.path)
         if b"origin" in request.headers and request.method != "OPTIONS":
             await cors.answer_page(self._service, request, response.headers)
+        if (self._with_cors or self._default_cors.rules) and request.method in CACHEABLE:
+            cors.vary(self._service, request, response.headers)
         response.headers.append((b"X-Openstack-Request-Id", request.transaction_id.encode("ascii")))
         return response
 

@@ -8,10 +8,12 @@ headers added to its answer, also to an error.
 from __future__ import annotations
 
 from contextlib import suppress
+from urllib.parse import unquote_to_bytes
 
 from proxy.http.message import HeaderList, Refusal, Request, Response
-from proxy.store.cors import Rules, answer_headers, first_rule, preflight_headers
+from proxy.store.cors import Rules, add_headers, first_rule, preflight_headers, vary_by_origin
 from proxy.store.model import NoSuchAccount, NoSuchContainer, StoreError
+from proxy.store.names import ObjectName
 from proxy.swift.call import Service
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.paths import Target, parse_path
@@ -50,18 +52,35 @@ async def answer_page(service: Service, request: Request, headers: HeaderList) -
 async def expose(service: Service, target: Target, origin: bytes, headers: HeaderList, method: str = "GET") -> None:
     """Add what lets the page at `origin` read this answer, if a rule does."""
     known = service.store.cached_settings(target.account, target.container)
-    rules = known.cors if known is not None else ()
+    rules = service.store.default_cors.rules_for(known) if known is not None else ()
     if first_rule(rules, origin, method) is None:  # read again: new rules count at once
-        try:
+        with suppress(StoreError):  # the answer itself stands
             rules = await _rules(service, target)
-        except StoreError:
-            return  # the answer itself stands
-    for name, value in answer_headers(rules, origin, method, headers):
-        at = next((at for at, header in enumerate(headers) if header[0] == name == b"Vary"), None)
-        if at is None:
-            headers.append((name, value))
-        else:
-            headers[at] = (name, headers[at][1] + b", " + value)
+    add_headers(headers, rules, origin, method)
+
+
+def vary(service: Service, request: Request, headers: HeaderList) -> None:
+    """Tell caches that a read's answer depends on the origin, if its container or a link's target has rules."""
+    if not request.path.startswith(b"/v1/"):
+        return
+    target = dict(headers).get(b"Content-Location")
+    if (
+        service.store.default_cors.rules
+        or _has_rules(service, request.path)
+        or (target and _has_rules(service, target))
+    ):
+        vary_by_origin(headers)
+
+
+def _has_rules(service: Service, path: bytes) -> bool:
+    containers = service.store.containers
+    parts = (unquote_to_bytes(path) if b"%" in path else path).split(b"/", 4)
+    if len(parts) < 4 or parts[3] not in containers.with_cors:
+        return False
+    try:
+        return bool(containers.last_settings(ObjectName(*parse_path(path, service.settings))).cors)
+    except SwiftError:
+        return False
 
 
 async def _rules(service: Service, target: Target) -> Rules:
@@ -69,6 +88,7 @@ async def _rules(service: Service, target: Target) -> Rules:
     if not target.container:
         return ()
     try:
-        return (await service.store.settings(target.account, target.container, stale=True)).cors
+        settings = await service.store.settings(target.account, target.container, stale=True)
     except (NoSuchContainer, NoSuchAccount):
-        return ()
+        return service.store.default_cors.rules
+    return service.store.default_cors.rules_for(settings)

@@ -1,5 +1,5 @@
-"""The store's records that a backup holds: users, projects and their quotas, keys, nodes, storage policies, event targets
-and buckets.
+"""The store's records that a backup holds: users, projects and their quotas, keys, nodes, storage policies, event targets,
+the default for CORS, and buckets.
 
 They are copied as they are stored, with their secrets still encrypted. Queues, logs and images are left out:
 they belong to the objects.
@@ -37,7 +37,17 @@ from ringstead.control_data.bucket_records import BUCKET_KINDS, read_buckets, wr
 KEYRING: Final = "keys"
 NODES: Final = "nodes"
 POLICIES: Final = "storage-policies"
-OBJECTS: Final = ("users", "iam", "access-keys", "registry", "console-profiles", KEYRING, NODES, POLICIES)
+OBJECTS: Final = (
+    "users",
+    "iam",
+    "access-keys",
+    "registry",
+    "console-profiles",
+    "default-cors",
+    KEYRING,
+    NODES,
+    POLICIES,
+)
 """Users come before their access keys, so that a user who is added meanwhile is saved whole or not at all."""
 EVENT_TARGETS: Final = "event-targets"
 TABLES: Final = (EVENT_TARGETS,)

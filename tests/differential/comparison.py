@@ -61,6 +61,9 @@ class Comparison:
             skipped |= {"accept-ranges", "content-encoding"}  # "Error pages" in the manual
         if theirs.status == 405:  # "Allow" in the manual
             ours = ours._replace(headers=ours.headers | {"allow": ours.headers["allow"].replace("COPY, ", "")})
+        if method in ("GET", "HEAD") and "origin" in _items(ours.headers.get("vary", "")):  # "CORS answers"
+            vary = ", ".join(filter(None, (theirs.headers.get("vary"), "Origin")))
+            theirs = theirs._replace(headers=theirs.headers | {"vary": vary})
         if theirs.status == 422:  # Swift gives the time of the object that it has not stored
             skipped |= {"last-modified"}
         if method == "POST":

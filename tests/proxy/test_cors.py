@@ -189,7 +189,7 @@ async def test_a_request_without_an_origin_gets_no_cors_headers(front: Front) ->
     assert not {*CORS_HEADERS, "vary"} & set(headers)
     await front.set_rules(RULE)
     _, headers, _ = await front.http.request("GET", "/bucket/key")
-    assert not {*CORS_HEADERS, "vary"} & set(headers)
+    assert not set(CORS_HEADERS) & set(headers)
     assert (await front.http.request("OPTIONS", "/bucket/key"))[0] == 400
     assert (await front.http.request("OPTIONS", "/bucket/key", headers={"Origin": PAGE}))[0] == 400
 

@@ -8,7 +8,7 @@ bucket is found that a request is about, signed or not: first in the account of 
 presigned URL names it in the preflight, too), then by the registry of names.
 
 Nothing is believed that would refuse a page but what has just been read, so new rules count at once. That costs requests
-with an Origin that no rule lets in a read; requests without Origin never come here.
+with an Origin that no rule lets in a read; requests without Origin only get `Vary`, by the settings that admitted them.
 
 Sources: PutBucketCors, GetBucketCors, DeleteBucketCors and "OPTIONS object" in the Amazon S3 API Reference; "Elements of a
 CORS configuration" and "Testing CORS" in the User Guide.
@@ -21,6 +21,7 @@ Invariants:
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Final
 from xml.etree.ElementTree import Element
 
@@ -39,18 +40,21 @@ from proxy.s3.xml import CONTENT_TYPE, document, element, local_name
 from proxy.store.bucket_names import BucketNames
 from proxy.store.cache import remember
 from proxy.store.cors import (
+    CACHEABLE,
     S3_METHODS,
     Rule,
     Rules,
-    answer_headers,
+    add_headers,
     first_rule,
     pack_rules,
     parse_seconds,
     preflight_headers,
     rules_changes,
     rules_of,
+    vary_by_origin,
 )
 from proxy.store.model import NoSuchAccount, NoSuchContainer, StoreError
+from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "CORSConfiguration"
@@ -119,27 +123,38 @@ class BucketCors:
         origin = request.headers[b"origin"]
         # No browser sends this header with an actual request; who does, to test rules, means it as in a preflight.
         method = request.headers.get(b"access-control-request-method", request.method.encode()).decode("latin-1")
-        try:
+        rules: Rules = ()
+        with suppress(StoreError, IdentityError):  # the answer itself stands
             rules = await self._rules(request, bucket, fresh=False)
             if first_rule(rules, origin, method) is None:
                 rules = await self._rules(request, bucket, fresh=True)
-        except (StoreError, IdentityError):
-            return  # the answer itself stands
-        headers.extend(answer_headers(rules, origin, method, headers))
+        add_headers(headers, rules, origin, method)
+        if rules and request.method in CACHEABLE:
+            vary_by_origin(headers)
+
+    def vary(self, request: Request, bucket: bytes, headers: HeaderList) -> None:
+        """Tell caches that a page would get another answer. For reads without Origin, where a bucket may have rules.
+
+        A refused request has no account, so the bucket's name decides alone: a Vary too many does no harm.
+        """
+        store, place = self._store, ObjectName(request.account, bucket, b"")
+        if store.default_cors.rules or not request.account or store.containers.last_settings(place).cors:
+            vary_by_origin(headers)
 
     async def _rules(self, request: Request, bucket: bytes, *, fresh: bool) -> Rules:
         """The rules of the bucket that a request means, which `access` finds in the same order. Raises Unavailable."""
         if not bucket:
-            return ()
+            return self._store.default_cors.rules
         if of_console := console_rules(self._identity.session_tokens, request):
             return of_console
-        account = await self._account_of_key(request)
+        account = request.account or await self._account_of_key(request)
         if account is not None:
             rules = await self._rules_in(account, bucket, fresh=fresh)
             if rules is not None:
                 return rules
         owner = await self._owner(bucket, fresh=fresh)
-        return (owner is not None and await self._rules_in(owner, bucket, fresh=fresh)) or ()
+        rules = None if owner is None else await self._rules_in(owner, bucket, fresh=fresh)
+        return self._store.default_cors.rules if rules is None else rules
 
     async def _rules_in(self, account: str, bucket: bytes, *, fresh: bool) -> Rules | None:
         """None: the account has no such container. While its devices are away, the rules as they were last seen."""
@@ -149,7 +164,7 @@ class BucketCors:
                 settings = await self._store.settings(account, bucket, stale=True)
             except (NoSuchContainer, NoSuchAccount):
                 return None
-        return settings.cors
+        return self._store.default_cors.rules_for(settings)
 
     async def _account_of_key(self, request: Request) -> str | None:
         """Where the user who is said to have signed has his buckets. It only says which bucket is meant."""

@@ -12,6 +12,7 @@ from ringstead.commands.cluster import bucket_policies
 from ringstead.commands.cluster.bucket_compare import compare
 from ringstead.commands.cluster.bucket_convert import convert
 from ringstead.commands.cluster.bucket_replicate import replicate
+from ringstead.commands.cluster.default_cors import default_cors
 from ringstead.commands.cluster.project_check import check_project as check_project
 from ringstead.commands.figures import size_text
 from ringstead.commands.options import config_option, data_option, json_option
@@ -25,9 +26,9 @@ if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
 
 
-@click.group(commands=[*bucket_policies.COMMANDS, convert, replicate, compare])
+@click.group(commands=[*bucket_policies.COMMANDS, convert, replicate, compare, default_cors])
 def bucket() -> None:
-    """Usage, quotas, storage policies and replication of buckets."""
+    """Usage, quotas, storage policies, replication and default CORS of buckets."""
 
 
 @bucket.command()
