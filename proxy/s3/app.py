@@ -58,6 +58,7 @@ from proxy.s3.request.headers import object_headers
 from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.known_headers import check_known
 from proxy.s3.request.names import split_target
+from proxy.s3.request.other_apis import OTHER_APIS, refuse_other_api
 from proxy.s3.request.query_headers import split_query
 from proxy.s3.request.replicas import REPLICA_HEADER
 from proxy.s3.request.routing import choose_operation
@@ -195,12 +196,14 @@ class S3App:
         method = request.method
         if method == "OPTIONS":
             return await self._cors.preflight(request, bucket)
+        if request.path.startswith(OTHER_APIS) and (refusal := refuse_other_api(request)) is not None:
+            return refusal
         parameters, signed = _NO_PARAMETERS, True
         if request.query:
             parameters, headers = split_query(parse_query(request.query), headers)
             signed = b"authorization" in headers or b"Signature=" in request.query
         operation = choose_operation(method, bucket, key, parameters, b"x-amz-copy-source" in headers, signed)
-        check_known(headers)
+        check_known(headers, operation)
         if not ENCRYPTION_HEADERS.isdisjoint(headers):
             check_encryption(request, operation, headers, self._customer_key_networks)
         if operation == "PostObject":

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import quote_from_bytes
 
@@ -175,8 +175,18 @@ def document_head(bucket: bytes, request: ListRequest, prefix: str) -> list[str]
     return parts
 
 
-def _objects(listing: ObjectListing, request: ListRequest, form: str, owner: str) -> list[bytes]:
-    return elements(listing.items, form, owner, request.name, url=request.url)
+def _objects(
+    listing: ObjectListing, request: ListRequest, form: str, owner: str, details: Sequence[str] = ()
+) -> list[bytes]:
+    return with_details(elements(listing.items, form, owner, request.name, url=request.url), details)
+
+
+def with_details(rows: list[bytes], details: Sequence[str]) -> list[bytes]:
+    """Each row with its further elements before the closing tag, if there are any (see `listed_metadata`)."""
+    if not details:
+        return rows
+    ends = (row.rindex(b"</") for row in rows)
+    return [row[:end] + more.encode() + row[end:] for row, end, more in zip(rows, ends, details, strict=True)]
 
 
 def _prefixes(listing: ObjectListing, request: ListRequest) -> str:
@@ -213,7 +223,9 @@ def render_list_v1(bucket: bytes, request: ListRequest, listing: ObjectListing, 
     return long_document("ListBucketResult", "".join(parts), objects, _prefixes(listing, request))
 
 
-def render_list_v2(bucket: bytes, request: ListRequest, listing: ObjectListing, owner: str) -> bytes:
+def render_list_v2(
+    bucket: bytes, request: ListRequest, listing: ObjectListing, owner: str, details: Sequence[str] = ()
+) -> bytes:
     """The answer of ListObjectsV2."""
     parts = document_head(bucket, request, request.name(request.query.prefix))
     parts.append(f"<KeyCount>{len(listing.items)}</KeyCount>")
@@ -224,7 +236,7 @@ def render_list_v2(bucket: bytes, request: ListRequest, listing: ObjectListing, 
         parts.append(element("NextContinuationToken", encode_token(listing.next_marker)))
     if request.start_after_given:
         parts.append(f"<StartAfter>{request.name(request.marker)}</StartAfter>")
-    objects = _objects(listing, request, CONTENTS, owner if request.fetch_owner else "")
+    objects = _objects(listing, request, CONTENTS, owner if request.fetch_owner else "", details)
     return long_document("ListBucketResult", "".join(parts), objects, _prefixes(listing, request))
 
 
@@ -235,7 +247,9 @@ def listing_headers(container: ContainerInfo) -> HeaderList:
     )
 
 
-def render_list_versions(bucket: bytes, request: ListRequest, listing: ObjectListing, owner: str) -> bytes:
+def render_list_versions(
+    bucket: bytes, request: ListRequest, listing: ObjectListing, owner: str, details: Sequence[str] = ()
+) -> bytes:
     """The answer of ListObjectVersions for a bucket that never kept versions: each object is one, called null."""
     parts = document_head(bucket, request, request.name(request.query.prefix))
     parts.append(f"<KeyMarker>{request.name(request.marker)}</KeyMarker>")
@@ -245,5 +259,5 @@ def render_list_versions(bucket: bytes, request: ListRequest, listing: ObjectLis
         parts.append(f"<NextKeyMarker>{request.name(listing.next_marker)}</NextKeyMarker>")
         if isinstance(listing.items[-1], ListedObject):
             parts.append("<NextVersionIdMarker>null</NextVersionIdMarker>")
-    objects = _objects(listing, request, VERSION, owner)
+    objects = _objects(listing, request, VERSION, owner, details)
     return long_document("ListVersionsResult", "".join(parts), objects, _prefixes(listing, request))

@@ -18,6 +18,7 @@ import trio
 
 from proxy.http.message import HeaderList, Response
 from proxy.s3.acls import ACL_HEADERS, Acls
+from proxy.s3.buckets.listed_metadata import listed_metadata
 from proxy.s3.buckets.versioning import check_devices
 from proxy.s3.call import Call
 from proxy.s3.dates import iso_date
@@ -221,8 +222,11 @@ class Buckets:
         """ListObjectsV2."""
         request = parse_list_v2(call.parameters)
         listing = await self._page(call, request.query)
+        details = await listed_metadata(self._store, call, listing.items)
         return Response(
-            200, listing_headers(listing.container), render_list_v2(call.bucket, request, listing, _owner(call))
+            200,
+            listing_headers(listing.container),
+            render_list_v2(call.bucket, request, listing, _owner(call), details),
         )
 
     async def _page(self, call: Call, query: ListQuery) -> ObjectListing:

@@ -8,11 +8,15 @@ Source: API_PutBucketVersioning and API_ListObjectVersions of the Amazon S3 API 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
+from xml.etree.ElementTree import Element
 
 from proxy.http.message import Response
 from proxy.s3.buckets.changes import change_settings
+from proxy.s3.buckets.listed_metadata import listed_metadata
+from proxy.s3.buckets.shapes import Shape, read
 from proxy.s3.call import Call, Operation
 from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error
@@ -24,10 +28,12 @@ from proxy.s3.listing import (
     owner_element,
     parse_list_versions,
     render_list_versions,
+    with_details,
 )
 from proxy.s3.request.imports import IMPORT
+from proxy.s3.request.minio_extensions import refusal
 from proxy.s3.settings import XML_BODY_BYTES_MAX
-from proxy.s3.xml import CONTENT_TYPE, child_text, document, element
+from proxy.s3.xml import CONTENT_TYPE, document, element, long_document
 from proxy.store.model import ListedPrefix
 from proxy.store.object_lock import OBJECT_LOCK
 from proxy.store.policies.policy import STANDARD
@@ -39,6 +45,15 @@ from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest
 
 _ROOT: Final = "VersioningConfiguration"
+_MFA_DELETE: Final = "sys:mfa-delete"
+"""`Disabled` if the last configuration said so. It is only shown again."""
+_SHAPE: Final[Shape] = {
+    "Status?": str,
+    "MfaDelete?": str,
+    "MFADelete?": str,  # as MinIO's library for Python spells it
+    "ExcludedPrefixes*": {"Prefix*": str},
+    "ExcludeFolders?": str,
+}
 
 
 class Versioning:
@@ -60,16 +75,14 @@ class Versioning:
         """GetBucketVersioning: an empty document where versioning was never set."""
         info = await self._store.head_container(call.account, call.bucket)
         status = versioning_of(info.metadata)
-        return Response(200, [CONTENT_TYPE], document(_ROOT, element("Status", status) if status else ""))
+        shown = {"Status": status, "MfaDelete": info.metadata.get(_MFA_DELETE)}
+        content = "".join(element(name, text) for name, text in shown.items() if text)
+        return Response(200, [CONTENT_TYPE], document(_ROOT, content))
 
     async def put(self, call: Call) -> Response:
         """PutBucketVersioning."""
-        root = await call.document(_ROOT, XML_BODY_BYTES_MAX)
-        status = (child_text(root, "Status") or "").strip()
-        if status not in (ENABLED, SUSPENDED):
-            raise S3Error("IllegalVersioningConfigurationException")
-        if (child_text(root, "MfaDelete") or "Disabled").strip() != "Disabled":
-            raise S3Error("NotImplemented", "Deleting with multi-factor authentication is not implemented.")
+        changes = read_versioning(await call.document(_ROOT, XML_BODY_BYTES_MAX))
+        status = changes[VERSIONING]
         metadata = (await self._store.containers.confirmed_container(call.account, call.bucket)).metadata
         if ARCHIVE in metadata and not versioning_of(metadata):
             message = "The bucket has Swift's X-Versions-Location or X-History-Location. Remove that first."
@@ -84,7 +97,7 @@ class Versioning:
             raise S3Error("InvalidBucketState", message)
         if status != metadata.get(VERSIONING) and SOURCE in metadata:
             raise S3Error("InvalidBucketState", "Versioning can be changed when the bucket's migration is finished.")
-        await change_settings(self._store, call, {VERSIONING: status}, self._settle_s)
+        await change_settings(self._store, call, changes, self._settle_s)
         return Response(200)
 
     async def list_versions(self, call: Call) -> Response:
@@ -93,13 +106,33 @@ class Versioning:
         owner = owner_element(*owner_of(call.user, call.account, call.settings.creator))
         if not call.settings.versioning:
             plain = await self._store.list_objects(call.account, call.bucket, request.query)
+            details = await listed_metadata(self._store, call, plain.items)
             return Response(
-                200, listing_headers(plain.container), render_list_versions(call.bucket, request, plain, owner)
+                200, listing_headers(plain.container), render_list_versions(call.bucket, request, plain, owner, details)
             )
         source = self._store.reads.source if call.settings.source and IMPORT not in call.headers else None
         page = partial(list_versions, self._store.containers) if source is None else source.list_versions
         listing = await page(call.account, call.bucket, request.query, request.version_id_marker)
-        return Response(200, listing_headers(listing.container), render_versions(call.bucket, request, listing, owner))
+        details = await listed_metadata(self._store, call, listing.items)
+        return Response(
+            200, listing_headers(listing.container), render_versions(call.bucket, request, listing, owner, details)
+        )
+
+
+def read_versioning(root: Element) -> dict[str, str]:
+    """What a VersioningConfiguration changes in a bucket's metadata. Raises S3Error."""
+    given = read(root, _SHAPE)
+    status, mfa = given.get("Status", "").strip(), (given.get("MfaDelete") or given.get("MFADelete", "")).strip()
+    if status not in (ENABLED, SUSPENDED):
+        raise S3Error("IllegalVersioningConfigurationException")
+    if mfa not in ("", "Disabled"):
+        raise S3Error("NotImplemented", "Deleting with multi-factor authentication is not implemented.")
+    advice = "Versioning covers the whole bucket; a lifecycle rule can expire the old versions under a prefix."
+    if any(given.get("ExcludedPrefixes", ())):
+        raise refusal("ExcludedPrefixes", advice)
+    if given.get("ExcludeFolders", "").strip().lower() not in ("", "false"):
+        raise refusal("ExcludeFolders", advice)
+    return {VERSIONING: status, _MFA_DELETE: mfa}
 
 
 def check_devices(store: ObjectStore, feature: str = "Versions can be kept") -> None:
@@ -112,7 +145,9 @@ def check_devices(store: ObjectStore, feature: str = "Versions can be kept") -> 
             )
 
 
-def render_versions(bucket: bytes, request: ListRequest, listing: VersionListing, owner: str) -> bytes:
+def render_versions(
+    bucket: bytes, request: ListRequest, listing: VersionListing, owner: str, details: Sequence[str] = ()
+) -> bytes:
     """The answer of ListObjectVersions."""
     parts = document_head(bucket, request, request.name(request.query.prefix))
     parts.append(f"<KeyMarker>{request.name(request.marker)}</KeyMarker>")
@@ -123,13 +158,13 @@ def render_versions(bucket: bytes, request: ListRequest, listing: VersionListing
         parts.append(f"<NextKeyMarker>{request.name(name)}</NextKeyMarker>")
         if version:
             parts.append(element("NextVersionIdMarker", version))
-    parts += [_version(item, request, owner) for item in listing.items if isinstance(item, ListedVersion)]
-    parts += [
+    rows = [_version(item, request, owner).encode() for item in listing.items if isinstance(item, ListedVersion)]
+    prefixes = [
         f"<CommonPrefixes><Prefix>{request.name(item.prefix)}</Prefix></CommonPrefixes>"
         for item in listing.items
         if isinstance(item, ListedPrefix)
     ]
-    return document("ListVersionsResult", "".join(parts))
+    return long_document("ListVersionsResult", "".join(parts), with_details(rows, details), "".join(prefixes))
 
 
 def _version(item: ListedVersion, request: ListRequest, owner: str) -> str:

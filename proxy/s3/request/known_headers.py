@@ -5,7 +5,7 @@ it does not know, the answer is 200 and the client believes that it was done. AW
 
 Idea: a list of those that are honoured somewhere in this package, or that change nothing here; every other is refused by
 name, before the operation begins. The operation does not matter: a header that S3 gives no meaning for an operation is
-ignored there, as at AWS.
+ignored there, as at AWS. MinIO's headers are judged by `minio_extensions`.
 
 Source: the headers in the service model of botocore 1.45.2 (data/s3/2006-03-01), and what SDKs add to every request.
 
@@ -18,6 +18,7 @@ from collections.abc import Mapping
 
 from proxy.s3.errors import not_implemented
 from proxy.s3.request.encryption import ENCRYPTION_HEADERS
+from proxy.s3.request.minio_extensions import MINIO_HEADERS, check_header
 
 _HONOURED = (
     "acl", "bucket-object-lock-enabled", "bypass-governance-retention", "content-sha256", "copy-source",
@@ -59,11 +60,13 @@ _USUAL = _KNOWN | frozenset(
 )  # fmt: skip
 
 
-def check_known(headers: Mapping[bytes, bytes]) -> None:
+def check_known(headers: Mapping[bytes, bytes], operation: str = "") -> None:
     """Raises NotImplemented for a header that asks for what this store does not do."""
     if _USUAL.issuperset(headers):
         return
     for name, value in headers.items():
+        if name.startswith(MINIO_HEADERS):
+            check_header(name, headers, operation)
         if name[:6] != b"x-amz-" or name in _KNOWN or name.startswith(_PREFIXES) or value in _NEUTRAL.get(name, ()):
             continue
         raise not_implemented(name.decode("latin-1"))

@@ -26,6 +26,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3.request.minio_extensions import check_parameter
 
 _BUCKET: dict[str, dict[str, str]] = {
     "GET": {
@@ -289,7 +290,10 @@ def _check_parameters(method: str, operation: str, parameters: Mapping[str, str]
         if _NOT_BUCKETS in parameters:
             raise unknown_parameter(_NOT_BUCKETS)
         for name, value in parameters.items():
-            if not value and signed and name[:1].isalpha() and name not in _KNOWN_TO_READS:
+            if name in _KNOWN_TO_READS:
+                continue
+            check_parameter(name, operation)
+            if not value and signed and name[:1].isalpha():
                 raise unknown_parameter(name)
     else:
         own = _QUALIFIERS.get("UploadPart" if operation == "UploadPartCopy" else operation, _NONE)
