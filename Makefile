@@ -142,6 +142,15 @@ build/packer/installed:
 packer: $(DEV_STAMP) libvirt build/demo.qcow2 build/packer/installed
 	RINGSTEAD_LIBVIRT_TESTS=all .ci/offline $(BIN)/python -m pytest -n 0 tests/guests/test_packer.py $(ARGS)
 
+build/terraform/installed:
+	rm -rf $(@D)
+	micromamba create -qy -p $(CURDIR)/$(@D) -c conda-forge opentofu=1.11.5 terraform-provider-aws=6.46.0
+	@touch $@
+
+.PHONY: terraform
+terraform: $(DEV_STAMP) build/terraform/installed
+	RINGSTEAD_TERRAFORM=$(CURDIR)/build/terraform .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_terraform.py $(ARGS)
+
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
@@ -180,8 +189,8 @@ ceph:
 # more than two hours on two cores.
 long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
-		build/kubernetes-clients/providers build/packer/installed
-	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
+		build/kubernetes-clients/providers build/packer/installed build/terraform/installed
+	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible RINGSTEAD_TERRAFORM=$(CURDIR)/build/terraform \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \
 		RINGSTEAD_LIBVIRT_TESTS=all RINGSTEAD_ALERTS=1 RINGSTEAD_CONSOLE_ACTIONS=1 RINGSTEAD_BENCH_RUN=1 RINGSTEAD_NEW_EXAMPLES=1 \

@@ -129,6 +129,8 @@ def origin_of(request: Request, region: str) -> Origin:
         updated = f"ObjectTagging:{request.method.title()}"
     elif "acl" in parameters:
         updated = "ObjectAcl:Put"
+    elif "retention" in parameters:
+        updated = "ObjectRetention:Put"
     return Origin(
         principal=request.caller.full_name if request.caller else "Anonymous",
         address=host_of(request.client),

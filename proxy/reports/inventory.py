@@ -11,6 +11,7 @@ Invariants: memory does not grow with the bucket; no cell is a formula to a spre
 from __future__ import annotations
 
 import zlib
+from base64 import b64encode
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import replace
@@ -20,11 +21,14 @@ from urllib.parse import quote_plus
 
 import orjson
 
-from proxy.s3.buckets.inventory import BUCKET_ARN, FIELDS, INVENTORY, SCHEDULE, SETTLE_US, folder_of
+from proxy.s3.buckets.inventory import BUCKET_ARN, FIELDS, INVENTORY, SCHEDULE, SETTLE_US, encryption_of, folder_of
 from proxy.s3.buckets.shapes import Document
 from proxy.s3.dates import iso_date
+from proxy.s3.grants import GROUPS, LOG_DELIVERY
+from proxy.s3.request.headers import tags_of
 from proxy.store.envelope import Mode
-from proxy.store.lifecycle import DAY_US
+from proxy.store.grants import ACL, EVERYBODY, FULL_CONTROL, OBJECT_OWNER, USERS, WITHOUT_OWNER, Grant, unpack_grants
+from proxy.store.lifecycle import DAY_US, Candidate, ending
 from proxy.store.model import (
     AccountDeleted,
     ListedObject,
@@ -40,6 +44,7 @@ from proxy.store.object_commits import md5_of
 from proxy.store.object_lock import LEGAL_HOLD, retention_of
 from proxy.store.policies.policy import STANDARD
 from proxy.store.row_table import RowTable
+from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.store.version_listing import ListedVersion, list_versions
@@ -49,9 +54,14 @@ from storage_node.timestamp import microseconds
 PAGE: Final = 1000
 FILE_ROWS_MAX: Final = 100_000
 _OF_VERSIONS: Final = ("VersionId", "IsLatest", "IsDeleteMarker")
-_OF_METADATA: Final = frozenset(field for field in FIELDS if field.startswith(("Encryption", "ObjectLock")))
+_OF_METADATA: Final = frozenset(
+    field for field in FIELDS if field.startswith(("Encryption", "Object", "BucketKey", "Lifecycle"))
+)
 """Columns that cost a read of each object."""
 _ENCRYPTED: Final = {Mode.S3: "SSE-S3", Mode.KMS: "SSE-KMS", Mode.CUSTOMER: "SSE-C"}
+_GROUPS: Final = {EVERYBODY: f"{GROUPS}AllUsers", USERS: f"{GROUPS}AuthenticatedUsers", LOG_DELIVERY: LOG_DELIVERY}
+_YEAR_10000_US: Final = 253_402_300_800_000_000
+"""Rules may name more days than a date can show."""
 _GZIP: Final = 31
 
 Take: TypeAlias = Callable[[float], Awaitable[None]]
@@ -82,7 +92,7 @@ class Inventories:
                 return ""
             configuration = await self._configuration(account, bucket, id_.decode())
             if configuration.get("IsEnabled") == "true":
-                await _Report(self._store, account, bucket, configuration).write(int(row.payload), take)
+                await _Report(self._store, account, bucket, configuration, self._day_us).write(int(row.payload), take)
                 days = 7 if configuration["Schedule"]["Frequency"] == "Weekly" else 1
                 await self._schedule.update(row, b"%d" % ((now_us // self._day_us + days) * self._day_us))
             elif now_us > microseconds(row.timestamp) + SETTLE_US:
@@ -108,8 +118,11 @@ class Inventories:
 class _Report:
     """One report of one bucket."""
 
-    def __init__(self, store: ObjectStore, account: str, bucket: bytes, configuration: Document) -> None:
+    def __init__(self, store: ObjectStore, account: str, bucket: bytes, configuration: Document, day_us: int) -> None:
         self._store = store
+        self._day_us = day_us
+        self._encryption = encryption_of(configuration)
+        self._settings = ContainerSettings(account, bucket)
         self._source = account, bucket
         destination = configuration["Destination"]["S3BucketDestination"]
         self._destination: str = destination["Bucket"].removeprefix(BUCKET_ARN)
@@ -123,6 +136,7 @@ class _Report:
     async def write(self, due_us: int, take: Take) -> None:
         """Write the files, then their manifest. Raises StoreError."""
         await self._store.head_container(self._source[0], self._destination.encode())
+        self._settings = await self._store.settings(*self._source)
         begun_us = self._store.now_us()
         files: list[Document] = []
         async with aclosing(self._files(take)) as contents:
@@ -148,7 +162,9 @@ class _Report:
     async def _put(self, name: str, content: bytes, content_type: str) -> str:
         key = self._folder + name
         place = self._source[0], self._destination.encode(), key.encode()
-        await self._store.put_object(*place, BytesBody(content), PutObjectRequest(content_type))
+        await self._store.put_object(
+            *place, BytesBody(content), PutObjectRequest(content_type, encryption=self._encryption)
+        )
         return key
 
     async def _files(self, take: Take) -> AsyncGenerator[bytes]:
@@ -183,6 +199,12 @@ class _Report:
             except NoSuchObject:
                 return ""
         cells = cells_of(self._source[1], item, info)
+        if info is not None:
+            cells |= _access_cells(self._settings, info)
+            candidate = Candidate(item.name, info.size_bytes, info.modified_us, tags_of(info.metadata))
+            end = ending(self._settings.lifecycle, candidate, self._day_us) if item.latest else None
+            if end is not None and end.at_us < _YEAR_10000_US:
+                cells["LifecycleExpirationDate"] = iso_date(end.at_us)
         return ",".join(f'"{cells.get(column, "")}"' for column in self._columns) + "\n"
 
 
@@ -208,9 +230,27 @@ def cells_of(bucket: bytes, item: ListedVersion, info: ObjectInfo | None) -> dic
         "StorageClass": row.storage_class or STANDARD,
         "IsMultipartUploaded": str("-" in row.etag).lower(),
         "EncryptionStatus": _ENCRYPTED[envelope.encryption.mode] if envelope else "NOT-SSE",
+        "BucketKeyStatus": "ENABLED" if envelope and envelope.encryption.bucket_key else "DISABLED",
         "ObjectLockLegalHoldStatus": metadata.get(LEGAL_HOLD, ""),
         "ChecksumAlgorithm": row.checksum_algorithm,
     }
+
+
+def _access_cells(settings: ContainerSettings, info: ObjectInfo) -> dict[str, str]:
+    """The owner, and the object's own ACL as "Working with the Object ACL field" in the User Guide describes it."""
+    named = info.metadata.get(OBJECT_OWNER) or settings.creator
+    owner = named.partition(" ")[0] or settings.account.removeprefix("AUTH_")
+    stored = unpack_grants(info.metadata.get(ACL, ""))
+    grants = stored if WITHOUT_OWNER in stored else (*stored, Grant(owner, FULL_CONTROL))
+    shown = [_grant(grant) for grant in grants if grant != WITHOUT_OWNER]
+    acl = orjson.dumps({"version": "2022-11-10", "status": "AVAILABLE", "grants": shown})
+    return {"ObjectOwner": _encoded(owner.encode()), "ObjectAccessControlList": b64encode(acl).decode()}
+
+
+def _grant(grant: Grant) -> dict[str, str]:
+    if grant.grantee in _GROUPS:
+        return {"uri": _GROUPS[grant.grantee], "permission": grant.permission, "type": "Group"}
+    return {"canonicalId": grant.grantee, "permission": grant.permission, "type": "CanonicalUser"}
 
 
 def _encoded(name: bytes) -> str:

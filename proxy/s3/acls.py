@@ -17,7 +17,7 @@ from xml.etree.ElementTree import Element
 from proxy.identity.user_store import UserStore
 from proxy.identity.users import User
 from proxy.s3.errors import S3Error, invalid_argument
-from proxy.s3.grants import GROUPS, ShownGrant, owner_of
+from proxy.s3.grants import GROUPS, LOG_DELIVERY, ShownGrant, owner_of
 from proxy.s3.xml import child_text, children, local_name
 from proxy.store.grants import (
     ACL,
@@ -55,13 +55,14 @@ _CANNED: Final[Mapping[str, Grants]] = {
     "public-read-write": (Grant(EVERYBODY, READ), Grant(EVERYBODY, WRITE)),
     "authenticated-read": (Grant(USERS, READ),),
     "aws-exec-read": (),
+    "log-delivery-write": (Grant(LOG_DELIVERY, WRITE), Grant(LOG_DELIVERY, READ_ACP)),
     "bucket-owner-read": (),
     _TO_OWNER: (),
 }
 """The bucket's project may do everything with its objects anyway."""
 _FOR_BUCKET_OWNER: Final = {b"bucket-owner-read": READ, _TO_OWNER.encode(): FULL_CONTROL}
 """What these show in the list of an object that is somebody else's."""
-_GROUP_NAMES: Final = {f"{GROUPS}AllUsers": EVERYBODY, f"{GROUPS}AuthenticatedUsers": USERS}
+_GROUP_NAMES: Final = {f"{GROUPS}AllUsers": EVERYBODY, f"{GROUPS}AuthenticatedUsers": USERS, LOG_DELIVERY: LOG_DELIVERY}
 _XSI_TYPE: Final = "{http://www.w3.org/2001/XMLSchema-instance}type"
 
 

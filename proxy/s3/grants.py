@@ -18,6 +18,8 @@ from proxy.store.model import Metadata
 from proxy.store.settings import READ_ACL, WRITE_ACL, acl_of
 
 GROUPS: Final = "http://acs.amazonaws.com/groups/global/"
+LOG_DELIVERY: Final = "http://acs.amazonaws.com/groups/s3/LogDelivery"
+"""A group without members: access logs are written without a grant. It is stored under this name."""
 _INSTANCE: Final = 'xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"'
 
 
@@ -33,7 +35,7 @@ class ShownGrant:
 
     def render(self) -> str:
         """The Grant element."""
-        if self.grantee.startswith(GROUPS):
+        if self.grantee.startswith((GROUPS, LOG_DELIVERY)):
             grantee = f'<Grantee {_INSTANCE} xsi:type="Group">{element("URI", self.grantee)}</Grantee>'
         else:
             who = element("ID", self.grantee) + element("DisplayName", self.name)

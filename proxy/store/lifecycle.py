@@ -82,8 +82,12 @@ class Rule:
     transitions: tuple[Transition, ...] = ()
     noncurrent_transitions: tuple[Transition, ...] = ()
     archives_small_objects: bool = False
-    """S3's `varies_by_storage_class`. Only rules with transitions have it: earlier releases ignore all rules of a bucket
-    if one has a field that they do not know, and transitions are accepted only once none of them is left."""
+    """S3's `varies_by_storage_class`. This field and the next two are stored only in data format 3, as transitions are:
+    earlier releases ignore all rules of a bucket if one has a field that they do not know."""
+    shows_empty_prefix: bool = False
+    """The request had an empty Prefix inside And. It has no effect, and GET shows it again."""
+    shows_kept_markers: bool = False
+    """The request had ExpiredObjectDeleteMarker as false. It has no effect, and GET shows it again."""
 
     @property
     def moves_objects(self) -> bool:

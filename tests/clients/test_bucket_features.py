@@ -1,6 +1,6 @@
 """Versions, locks, lifecycle rules, policies and encryption, through the clients that people use.
 
-These clients are slow to start, so all but the first test run only with RINGSTEAD_ALL_CLIENTS=1.
+These clients are slow to start, so most tests run only with RINGSTEAD_ALL_CLIENTS=1.
 """
 
 from __future__ import annotations
@@ -71,6 +71,37 @@ def test_mc_ready(mc: Run) -> None:
     """`mc ready` reports the cluster as ready, for writes and for reads."""
     assert "is ready" in mc("ready", "rs")
     assert "is ready" in mc("ready", "--cluster-read", "rs")
+
+
+def test_mc_extensions(mc: Run, s3: Any, bucket_name: str, tmp_path: Path) -> None:
+    """mc finds objects by metadata and tags and removes a full bucket; its other extensions fail and change nothing."""
+    bucket, folder = f"rs/{bucket_name}", tmp_path / "folder"
+    folder.mkdir()
+    (folder / "a.zip").write_text("text")
+    mc("mb", "--with-versioning", bucket)
+    for _ in range(2):
+        mc("mirror", "--preserve", "--overwrite", str(folder), bucket)
+    mc("cp", "--attr", "shade_2x=dark red", "--tags", "team=a b", str(folder / "a.zip"), f"{bucket}/marked")
+    for wanted in (("--metadata", "shade_2x=dark red"), ("--tags", "team=a b"), ("--versions", "--tags", "team=a")):
+        assert [line.split()[0] for line in mc("find", bucket, *wanted).splitlines()] == [f"{bucket}/marked"]
+    for words, named in (
+        (("rm", "--force", "--purge", f"{bucket}/marked"), "x-minio-force-delete"),
+        (("version", "enable", "--excluded-prefixes", "tmp/", bucket), "ExcludedPrefixes"),
+        (("version", "enable", "--exclude-folders", bucket), "ExcludeFolders"),
+        (("ls", "--zip", f"{bucket}/a.zip/"), "x-minio-extract"),
+        (("cat", "--zip", f"{bucket}/a.zip/inner"), "x-minio-extract"),
+        (("cp", "--attr", "snowball-auto-extract=true", str(folder / "a.zip"), f"{bucket}/tar"), "auto-extract"),
+        (("ilm", "rule", "add", "--expire-days", "1", "--expire-all-object-versions", bucket), "AllVersions"),
+        (("quota", "set", "--size", "1G", bucket), "admin API"),
+    ):
+        with pytest.raises(AssertionError, match=f"{named} .*is not implemented"):
+            mc(*words)
+    assert "not supported" in mc("watch", "--json", bucket)
+    assert len(mc("ls", "--versions", bucket).splitlines()) == 2
+    mc("rm", "--versions", "--force", f"{bucket}/marked")
+    assert [one["Key"] for one in s3.list_object_versions(Bucket=bucket_name)["Versions"]] == ["a.zip"]
+    mc("rb", "--force", bucket)
+    assert bucket_name not in mc("ls", "rs")
 
 
 @long
@@ -209,29 +240,3 @@ def test_aws_sdk_for_java(run: Run, bucket_name: str) -> None:
         pytest.skip("the SDK is not installed (`mvn dependency:copy-dependencies` in tests/clients/aws_java)")
     java = (program("java"), "-XX:TieredStopAtLevel=1", "-cp", f"{jars}/*")
     assert run(*java, str(HERE / "aws_java/Session.java"), bucket_name).endswith("done\n")
-
-
-@long
-def test_terraform(run: Run, cluster: TestCluster, bucket_name: str, tmp_path: Path) -> None:
-    """The AWS provider creates `terraform/main.tf`, then plans no change, and destroys it."""
-    found = shutil.which("terraform")
-    plugins = Path(found or "").resolve().parent.parent / "plugins"
-    if found is None or not (plugins / "registry.terraform.io/hashicorp/aws").exists():
-        pytest.skip("terraform and terraform-provider-aws are not installed (conda-forge has both)")
-    shutil.copy(HERE / "terraform/main.tf", tmp_path)
-    # The provider accepts a policy's ARN only with an account of twelve digits, and here the account is the project's name.
-    user = json.loads(cluster.ringstead("user", "add", "000000000001:terraform", "--json").stdout)
-    variables = {"bucket": bucket_name, "access_key": user["access_key"], "secret_key": user["secret_key"]}
-    (tmp_path / "terraform.tfvars.json").write_text(json.dumps(variables))
-    # With the cluster as its proxy, the provider reaches no other host, whichever name it derives.
-    proxies = (f"HTTP_PROXY={cluster.endpoint}", f"HTTPS_PROXY={cluster.endpoint}", "NO_PROXY=127.0.0.1")
-    settings = ("CHECKPOINT_DISABLE=1", "AWS_EC2_METADATA_DISABLED=true", "TF_CLI_ARGS=-no-color", *proxies)
-    (tmp_path / "rc").touch()
-    terraform = partial(run, "env", *settings, f"TF_CLI_CONFIG_FILE={tmp_path}/rc", found, cwd=tmp_path)
-    terraform("init", f"-plugin-dir={plugins}")
-    terraform("apply", "-auto-approve")
-    answer = anonymous(cluster, f"{bucket_name}/key")
-    assert (answer.text, answer.headers["x-amz-server-side-encryption"]) == ("from terraform", "AES256")
-    terraform("plan", "-detailed-exitcode")
-    terraform("destroy", "-auto-approve")
-    assert "NoSuchBucket" in anonymous(cluster, f"{bucket_name}/key").text

@@ -36,8 +36,8 @@ class HttpClient:
         if self._stream is None:
             self._stream = await trio.open_tcp_stream("127.0.0.1", self._port)
             self._buffer = b""
-        extra = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        head = f"{method} {path} HTTP/1.1\r\nHost: test\r\n{self._headers}{extra}Content-Length: {len(body)}\r\n\r\n"
+        extra = "".join(f"{name}: {value}\r\n" for name, value in ({"Host": "test"} | headers).items())
+        head = f"{method} {path} HTTP/1.1\r\n{self._headers}{extra}Content-Length: {len(body)}\r\n\r\n"
         await self._stream.send_all(head.encode() + body)
         while b"\r\n\r\n" not in self._buffer:
             await self._more()

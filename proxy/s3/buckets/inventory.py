@@ -16,10 +16,12 @@ import orjson
 
 from proxy.http.message import Response
 from proxy.s3.buckets.shapes import Document, Shape, read
-from proxy.s3.buckets.stored_documents import check_destination, load, save, shown
+from proxy.s3.buckets.stored_documents import check_destination, check_upgraded, load, save, shown
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3.request.encryption import parse_key_id
 from proxy.s3.settings import XML_BODY_BYTES_MAX
+from proxy.store.envelope import Encryption, Mode
 from proxy.store.names import ObjectName
 from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
@@ -32,10 +34,14 @@ SETTLE_US: Final = 600_000_000
 """A row without its configuration stays so long: the proxy may be about to store that, by a clock that is behind."""
 BUCKET_ARN: Final = "arn:aws:s3:::"
 CONFIGURATIONS_MAX: Final = 100
+_FIELDS_OF_FORMAT_3: Final = (
+    "BucketKeyStatus", "ObjectAccessControlList", "ObjectOwner", "LifecycleExpirationDate",
+    "ObjectLockEventHoldStatus", "ObjectLockEventHoldDuration", "IntelligentTieringReferenceDate",
+)  # fmt: skip
 FIELDS: Final = (
     "Size", "LastModifiedDate", "ETag", "StorageClass", "IsMultipartUploaded", "ReplicationStatus", "EncryptionStatus",
     "ObjectLockRetainUntilDate", "ObjectLockMode", "ObjectLockLegalHoldStatus", "IntelligentTieringAccessTier",
-    "ChecksumAlgorithm",
+    "ChecksumAlgorithm", *_FIELDS_OF_FORMAT_3,
 )  # fmt: skip
 """The optional columns, in the order of a report."""
 _ROOT: Final = "InventoryConfiguration"
@@ -43,7 +49,13 @@ _SHAPE: Final[Shape] = {
     "Id": str,
     "IsEnabled": ("true", "false"),
     "Destination": {
-        "S3BucketDestination": {"AccountId?": str, "Bucket": str, "Format": ("CSV", "ORC", "Parquet"), "Prefix?": str}
+        "S3BucketDestination": {
+            "AccountId?": str,
+            "Bucket": str,
+            "Format": ("CSV", "ORC", "Parquet"),
+            "Prefix?": str,
+            "Encryption?": {"SSE-S3?": {}, "SSE-KMS?": {"KeyId": str}},
+        }
     },
     "Filter?": {"Prefix": str},
     "IncludedObjectVersions": ("All", "Current"),
@@ -87,6 +99,12 @@ class InventorySettings:
             raise S3Error("NotImplemented", f"The format {destination['Format']} is not implemented; use CSV.")
         bucket = destination["Bucket"].removeprefix(BUCKET_ARN)
         await check_destination(store, call, bucket, folder_of(call.bucket, configuration), "InvalidArgument")
+        for field in configuration.get("OptionalFields", {}).get("Field", ()):
+            if field in _FIELDS_OF_FORMAT_3:
+                check_upgraded(store, f"The field {field}")
+        if (encryption := encryption_of(configuration)) is not None:
+            check_upgraded(store, "An inventory's Encryption")
+            await store.keys.for_write(call.account, encryption)
         if len((await self._all(call)).keys() | {INVENTORY + name}) > CONFIGURATIONS_MAX:
             raise S3Error("InvalidRequest", f"A bucket may have {CONFIGURATIONS_MAX} inventory configurations at most.")
         schedule, row = RowTable(store.containers, SCHEDULE), ObjectName(call.account, call.bucket, name.encode()).key
@@ -110,6 +128,16 @@ def folder_of(bucket: bytes, configuration: Document) -> str:
     """How the keys of a configuration's reports begin."""
     prefix = configuration["Destination"]["S3BucketDestination"].get("Prefix", "").rstrip("/")
     return "".join(f"{name}/" for name in (prefix, bucket.decode(), configuration["Id"]) if name)
+
+
+def encryption_of(configuration: Document) -> Encryption | None:
+    """How its reports are encrypted; None: by their bucket's default. Raises MalformedXML, InvalidArgument."""
+    chosen = configuration["Destination"]["S3BucketDestination"].get("Encryption", {})
+    if len(chosen) > 1:
+        raise S3Error("MalformedXML", "Choose either SSE-S3 or SSE-KMS.")
+    if "SSE-KMS" in chosen:
+        return Encryption(Mode.KMS, parse_key_id(chosen["SSE-KMS"]["KeyId"]))
+    return Encryption(Mode.S3) if chosen else None
 
 
 def _id_of(call: Call) -> str:

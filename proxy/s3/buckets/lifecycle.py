@@ -13,7 +13,9 @@ Deleting is the work of `proxy.s3.buckets.expiration`, converting that of `proxy
 Source: PutBucketLifecycleConfiguration in the Amazon S3 API Reference; "Lifecycle configuration elements" of the S3 User
 Guide.
 
-Invariant: a configuration is stored whole or not at all.
+Invariants:
+- A configuration is stored whole or not at all.
+- It reads back as it was written, also what has no effect: Terraform waits until it sees that again.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Any, Final
 from xml.etree.ElementTree import Element
 
@@ -34,7 +36,8 @@ from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error
 from proxy.s3.request.tags import tags_in
 from proxy.s3.settings import LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, TAG_COUNT_MAX, XML_BODY_BYTES_MAX
-from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, child_text, document, element, local_name
+from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, child_text, children, document, element, local_name
+from proxy.store.data_format import has_format_3
 from proxy.store.lifecycle import LIFECYCLE, Rule, Rules, Transition, pack, unpack
 from proxy.store.lifecycle_transitions import TARGETS, coldness
 from proxy.store.model import NoSuchPolicy
@@ -51,8 +54,6 @@ _MINIMUM_SIZE: Final = b"x-amz-transition-default-minimum-object-size"
 """Terraform waits until the answer has it."""
 _ALL_CLASSES: Final = b"all_storage_classes_128K"
 _VARIES: Final = b"varies_by_storage_class"
-_INFREQUENT: Final = ("STANDARD_IA", "ONEZONE_IA")
-_INFREQUENT_DAYS_MIN: Final = 30
 _TRANSITIONS: Final = ("Transition", "NoncurrentVersionTransition")
 _CONDITIONS: Final = ("Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
 _ACTIONS: Final = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload", *_TRANSITIONS)
@@ -85,8 +86,10 @@ class Lifecycle:
         await self._store.head_container(call.account, call.bucket)
         rules = read_rules(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         await self._check_classes(rules)
-        if call.request.headers.get(_MINIMUM_SIZE) == _VARIES:
-            rules = tuple(replace(rule, archives_small_objects=bool(_transitions_of(rule))) for rule in rules)
+        if call.headers.get(_MINIMUM_SIZE) == _VARIES:
+            rules = tuple(replace(rule, archives_small_objects=True) for rule in rules)
+        if not has_format_3(self._store.cluster):
+            rules = tuple(map(_for_earlier_releases, rules))
         packed = pack(rules)
         if len(packed) > LIFECYCLE_BYTES_MAX:
             raise S3Error("InvalidRequest", "The rules are too long to be kept: shorten or join some.")
@@ -111,6 +114,12 @@ def _transitions_of(rule: Rule) -> tuple[Transition, ...]:
     return rule.transitions + rule.noncurrent_transitions
 
 
+def _for_earlier_releases(rule: Rule) -> Rule:
+    """A rule with the same effect, without the fields that only say how it was written."""
+    archives = rule.archives_small_objects and bool(_transitions_of(rule))
+    return replace(rule, archives_small_objects=archives, shows_empty_prefix=False, shows_kept_markers=False)
+
+
 def _minimum_size(rules: Rules) -> tuple[bytes, bytes]:
     return _MINIMUM_SIZE, _VARIES if any(rule.archives_small_objects for rule in rules) else _ALL_CLASSES
 
@@ -123,7 +132,7 @@ def read_rules(root: Element) -> Rules:
     if not 1 <= len(root) <= LIFECYCLE_RULES_MAX:
         raise _malformed(f"A lifecycle configuration has 1 to {LIFECYCLE_RULES_MAX:,} rules.")
     _check_names(root, ("Rule",))
-    ids = [(child_text(node, "ID") or "").strip() for node in root]
+    ids = [child_text(node, "ID") or "" for node in root]
     given = [id_ for id_ in ids if id_]
     if len(set(given)) != len(given):
         raise S3Error("InvalidArgument", "Rule ID must be unique. Found same ID for more than one rule")
@@ -196,15 +205,17 @@ def _read_conditions(node: Element) -> dict[str, Any]:
     if not len(node):
         raise _malformed("An And has conditions.")
     conditions: dict[str, Any] = {"prefix": child_text(node, "Prefix") or ""}
+    conditions["shows_empty_prefix"] = local_name(node) == "And" and child_text(node, "Prefix") == ""
+    keys = [child_text(tag, "Key") for tag in islice(children(node, "Tag"), TAG_COUNT_MAX)]
     try:
-        conditions["tags"] = tags_in(node, TAG_COUNT_MAX)
+        conditions["tags"] = tuple(sorted(tags_in(node, TAG_COUNT_MAX), key=lambda tag: keys.index(tag[0])))
     except MalformedDocument as error:
         raise _malformed(f"{error}.") from error
     if (above := _optional(node, "ObjectSizeGreaterThan", 0, _BYTES_MAX)) is not None:
         conditions["above_bytes"] = above
     if (below := _optional(node, "ObjectSizeLessThan", 1, _BYTES_MAX)) is not None:
         conditions["below_bytes"] = below
-    if above is not None and below is not None and below <= above + 1:
+    if above is not None and below is not None and below <= above:
         raise S3Error("InvalidRequest", "No size is between ObjectSizeGreaterThan and ObjectSizeLessThan.")
     return conditions
 
@@ -215,11 +226,15 @@ def _read_expiration(node: Element) -> dict[str, Any]:
     if marker not in ("true", "false"):
         raise _malformed("ExpiredObjectDeleteMarker is true or false.")
     days, date = (child_text(node, name) for name in ("Days", "Date"))
-    if (days is not None) + (date is not None) + (marker == "true") != 1:
+    if (days is not None) + (date is not None) + (marker == "true") > 1 or not len(node):
         raise _malformed("An Expiration has one of Days, Date and ExpiredObjectDeleteMarker.")
     if marker == "true":
         return {"expired_delete_marker": True}
-    return {"date_s": _read_date(date)} if date is not None else {"days": _number(node, "Days", 1, _DAYS_MAX)}
+    return {
+        "date_s": None if date is None else _read_date(date),
+        "days": _optional(node, "Days", 1, _DAYS_MAX) or 0,
+        "shows_kept_markers": child_text(node, "ExpiredObjectDeleteMarker") is not None,
+    }
 
 
 def _read_noncurrent(node: Element) -> dict[str, Any]:
@@ -244,10 +259,6 @@ def _read_transition(node: Element) -> Transition:
     if date_s is not None:
         return Transition(storage_class, date_s=date_s)
     age = _number(node, days, 0, _DAYS_MAX)
-    if storage_class in _INFREQUENT and age < _INFREQUENT_DAYS_MIN:
-        raise S3Error(
-            "InvalidArgument", f"'{days}' in a {action} to {storage_class} must be at least {_INFREQUENT_DAYS_MIN}"
-        )
     kept = _optional(node, "NewerNoncurrentVersions", 1, _NONCURRENT_VERSIONS_MAX)
     return Transition(storage_class, age, newer_versions=kept or 0)
 
@@ -335,7 +346,7 @@ def _render_scope(rule: Rule) -> str:
     prefix = element("Prefix", rule.prefix)
     if rule.scope == "Prefix":
         return prefix
-    conditions = [prefix] if rule.prefix or rule.scope == "Filter/Prefix" else []
+    conditions = [prefix] if rule.prefix or rule.shows_empty_prefix or rule.scope == "Filter/Prefix" else []
     conditions += [f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in rule.tags]
     if rule.above_bytes is not None:
         conditions.append(element("ObjectSizeGreaterThan", str(rule.above_bytes)))
@@ -363,5 +374,8 @@ def _render_expiration(rule: Rule) -> str:
     elif rule.expired_delete_marker:
         content = element("ExpiredObjectDeleteMarker", "true")
     else:
-        return ""
-    return f"<Expiration>{content}</Expiration>"
+        content = ""
+    does_nothing = not (content or rule.noncurrent_days or rule.abort_days or _transitions_of(rule))
+    if rule.shows_kept_markers or does_nothing:  # a rule without any action could not be sent back
+        content += element("ExpiredObjectDeleteMarker", "false")
+    return content and f"<Expiration>{content}</Expiration>"

@@ -12,7 +12,7 @@ import trio
 
 from proxy.http.message import Response
 from proxy.s3.buckets.shapes import Document, Shape, read
-from proxy.s3.buckets.stored_documents import load, save, shown
+from proxy.s3.buckets.stored_documents import check_upgraded, load, save, shown
 from proxy.s3.buckets.versioning import check_devices
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, invalid_argument
@@ -24,6 +24,12 @@ from proxy.store.store import ObjectStore
 RULES_MAX: Final = 100
 ID_CHARS_MAX: Final = 255
 _ROOT: Final = "NotificationConfiguration"
+_NEVER_HAPPEN: Final = (
+    "s3:IntelligentTiering", "s3:ReducedRedundancyLostObject",
+    "s3:ObjectAnnotation:*", "s3:ObjectAnnotation:Delete", "s3:ObjectAnnotation:Put",
+    "s3:ObjectRestore:*", "s3:ObjectRestore:Completed", "s3:ObjectRestore:Delete", "s3:ObjectRestore:Post",
+)  # fmt: skip
+"""AWS's events of features that this store lacks. A rule may name them, because it misses nothing."""
 _FILTER: Final[Shape] = {"S3Key?": {"FilterRule*": {"Name": ("prefix", "suffix", "Prefix", "Suffix"), "Value": str}}}
 _SHAPE: Final[Shape] = {
     f"{kind}Configuration*": {"Id?": str, kind: str, "Event*": str, "Filter?": _FILTER} for kind in KINDS
@@ -52,6 +58,8 @@ class Notifications:
         for arn, rule in rules:
             rule["Id"] = rule.get("Id") or f"{self._store.cluster.clock.stamp():x}"
             _check(rule)
+            if any(event.startswith("s3:ObjectRetention:") for event in rule["Event"]):
+                check_upgraded(self._store, "The event s3:ObjectRetention:Put")
             if not await self._store.events.may_use(call.account, target_of(arn)):
                 message = (
                     f"{arn[:128]} is no target of this project. The operator adds one with `ringstead notify add`."
@@ -80,7 +88,7 @@ def _check(rule: Document) -> None:
     if "Event" not in rule:
         raise S3Error("MalformedXML", "A notification rule needs an Event.")
     for event in rule["Event"]:
-        if not events_of(event):
+        if not events_of(event) and event not in _NEVER_HAPPEN:
             raise invalid_argument("Event", event[:64], f"The event {event[:64]} is not supported.")
     names = [one["Name"].lower() for one in rule.get("Filter", {}).get("S3Key", {}).get("FilterRule", ())]
     if len(set(names)) < len(names):

@@ -16,6 +16,7 @@ from xml.etree.ElementTree import Element
 from proxy.http.message import Response
 from proxy.s3.access import may_bypass
 from proxy.s3.buckets.changes import change_settings
+from proxy.s3.buckets.shapes import Shape, read
 from proxy.s3.call import Call, Operation
 from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error, invalid_argument
@@ -41,6 +42,11 @@ from proxy.store.settings import ENABLED, VERSIONING, versioning_of
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "ObjectLockConfiguration"
+_SHAPE: Final[Shape] = {
+    "ObjectLockEnabled?": str,
+    "Rule?": {"DefaultRetention?": {"Mode?": str, "Days?": str, "Years?": str}},
+}
+"""Any other element, such as DefaultEventHold, would promise a protection that nothing gives."""
 _DAYS_MAX: Final = 36_500
 _YEARS_MAX: Final = 100
 
@@ -107,7 +113,9 @@ class ObjectLocks:
             others = {name: value for name, value in info.metadata.items() if name != RETENTION}
             return others if new is None else {**others, RETENTION: pack_retention(new)}
 
-        await self._store.change_held(ObjectName(call.account, call.bucket, call.key), call.version, change)
+        target = ObjectName(call.account, call.bucket, call.key)
+        changed = await self._store.change_held(target, call.version, change)
+        await self._store.events.written(target, changed, created=False)
         return Response(200)
 
     async def get_legal_hold(self, call: Call) -> Response:
@@ -137,7 +145,8 @@ class ObjectLocks:
 
 
 def read_bucket_lock(root: Element) -> BucketLock:
-    """An ObjectLockConfiguration. Raises MalformedXML, InvalidRetentionPeriod."""
+    """An ObjectLockConfiguration. Raises MalformedXML, InvalidRetentionPeriod, NotImplemented."""
+    read(root, _SHAPE)
     if (child_text(root, "ObjectLockEnabled") or "").strip() != "Enabled":
         raise _malformed("ObjectLockEnabled is Enabled.")
     defaults = [default for rule in children(root, "Rule") for default in children(rule, "DefaultRetention")]
@@ -162,6 +171,7 @@ def read_retention(root: Element, now_us: int) -> Retention | None:
     """A Retention; None for an empty one, which takes it away. Raises MalformedXML, InvalidArgument."""
     if not len(root):
         return None
+    read(root, {"Mode?": str, "RetainUntilDate?": str})
     mode, until = (child_text(root, "Mode") or "").strip(), (child_text(root, "RetainUntilDate") or "").strip()
     until_us = moment(until)
     if mode not in MODES or until_us is None:

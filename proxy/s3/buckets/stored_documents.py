@@ -14,6 +14,7 @@ from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_bucket
 from proxy.s3.xml import CONTENT_TYPE, document
+from proxy.store.data_format import has_format_3
 from proxy.store.model import NoSuchContainer
 from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
@@ -32,6 +33,12 @@ async def load(store: ObjectStore, call: Call, item: str) -> Document:
 async def save(store: ObjectStore, call: Call, item: str, configuration: Document) -> None:
     """Store a configuration; an empty one removes it."""
     await change_settings(store, call, {item: orjson.dumps(configuration).decode() if configuration else ""})
+
+
+def check_upgraded(store: ObjectStore, feature: str) -> None:
+    """Raises InvalidRequest while a node may run release 0.2, which would ignore this part of a configuration."""
+    if not has_format_3(store.cluster):
+        raise S3Error("InvalidRequest", f"{feature} can be set after `ringstead upgrade finish`.")
 
 
 def shown(root: str, configuration: Document) -> Response:

@@ -15,7 +15,7 @@ from urllib.parse import unquote_plus
 import orjson
 
 EVENTS: Final = (
-    "ObjectAccessed:Get", "ObjectAccessed:Head", "ObjectAcl:Put",
+    "ObjectAccessed:Get", "ObjectAccessed:Head", "ObjectAcl:Put", "ObjectRetention:Put",
     "ObjectCreated:CompleteMultipartUpload", "ObjectCreated:Copy", "ObjectCreated:Post", "ObjectCreated:Put",
     "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated", "ObjectTagging:Delete", "ObjectTagging:Put",
     "LifecycleExpiration:Delete", "LifecycleExpiration:DeleteMarkerCreated", "LifecycleTransition",

@@ -3,6 +3,7 @@
 import csv
 import gzip
 import json
+from base64 import b64decode
 from hashlib import md5
 from urllib.parse import unquote_plus
 
@@ -16,9 +17,9 @@ from tests.proxy.s3.steps import contents, keep_versions, unpaced
 NAME = "/AUTH_main/bucket/all"
 
 
-def configure(client, versions="Current", form="CSV", field="EncryptionStatus"):
+def configure(client, versions="Current", form="CSV", field="EncryptionStatus", more=""):
     document = f"""<InventoryConfiguration><Id>all</Id><IsEnabled>true</IsEnabled>
-        <Destination><S3BucketDestination><Bucket>arn:aws:s3:::reports</Bucket><Format>{form}</Format>
+        <Destination><S3BucketDestination><Bucket>arn:aws:s3:::reports</Bucket><Format>{form}</Format>{more}
         </S3BucketDestination></Destination><IncludedObjectVersions>{versions}</IncludedObjectVersions>
         <OptionalFields><Field>{field}</Field><Field>Size</Field></OptionalFields>
         <Schedule><Frequency>Daily</Frequency></Schedule></InventoryConfiguration>"""
@@ -112,3 +113,23 @@ async def test_the_right_to_write_is_checked_where_reports_go(world):
         "PUT", "/reports", json.dumps({"Version": "2012-10-17", "Statement": denial}).encode(), query="policy"
     )
     assert (await configure(world.main)).code == "AccessDenied"
+
+
+async def test_owner_acl_and_expiration_in_an_encrypted_report(world):
+    """The columns agree with the object's ACL and the bucket's rule, and every file of the report is encrypted."""
+    rule = "<Prefix>a</Prefix><Status>Enabled</Status><Expiration><Date>2099-01-01T00:00:00Z</Date></Expiration>"
+    rules = f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>"
+    await world.main("PUT", "/bucket", rules.encode(), query="lifecycle")
+    await world.main("PUT", "/bucket/a", headers={"x-amz-acl": "public-read"})
+    await world.main("PUT", "/bucket/b")
+    fields = "</Field><Field>".join(("ObjectOwner", "ObjectAccessControlList", "LifecycleExpirationDate"))
+    assert (await configure(world.main, field=fields, more="<Encryption><SSE-S3/></Encryption>")).status == 200
+    public, private = await report(world)
+    assert (public["LifecycleExpirationDate"], private["LifecycleExpirationDate"]) == ("2099-01-01T00:00:00.000Z", "")
+    assert public["ObjectOwner"] == world.main.user.id
+    assert json.loads(b64decode(public["ObjectAccessControlList"]))["grants"] == [
+        {"uri": "http://acs.amazonaws.com/groups/global/AllUsers", "permission": "READ", "type": "Group"},
+        {"canonicalId": world.main.user.id, "permission": "FULL_CONTROL", "type": "CanonicalUser"},
+    ]
+    for key in await contents(world.main, "reports"):
+        assert (await world.main("HEAD", f"/reports/{key}")).headers["x-amz-server-side-encryption"] == "AES256"

@@ -74,6 +74,17 @@ async def test_each_change_has_its_event(world, hook):
     assert hook.authorization == "Bearer token"
 
 
+async def test_a_new_retention_has_an_event(world, hook):
+    """PutObjectRetention is reported with its version."""
+    await world.main("PUT", "/vault", headers={"x-amz-bucket-object-lock-enabled": "true"})
+    await subscribe(world.main, ["ObjectRetention:Put"], bucket="/vault")
+    version = (await world.main("PUT", "/vault/a")).headers["x-amz-version-id"]
+    retention = b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>2099-01-01T00:00:00Z</RetainUntilDate></Retention>"
+    await world.main("PUT", "/vault/a", retention, query="retention")
+    (event,) = await delivered(hook)
+    assert (event["eventName"], event["s3"]["object"]["versionId"]) == ("ObjectRetention:Put", version)
+
+
 async def test_filters_and_reads(world, hook):
     """A rule with MinIO's ARN and a suffix reports the reads of matching objects only."""
     suffix = "<Filter><S3Key><FilterRule><Name>suffix</Name><Value>.jpg</Value></FilterRule></S3Key></Filter>"

@@ -123,7 +123,7 @@ def _effects(rule: Element) -> Iterator[str]:
         "DaysAfterInitiation": "unfinished uploads after {} days",
     }
     for tag, phrase in phrases.items():
-        if text := _text(rule, tag):
+        if (text := _text(rule, tag)) not in ("", "false"):
             yield phrase.format(text).replace(" 1 days", " 1 day")
 
 
@@ -151,7 +151,7 @@ async def _lifecycle_form(visit: Visit) -> Form:
     def number(tag: str, label: str, advanced: bool = False) -> Field:
         return Field(tag, label, "number", value=_text(rule, tag), advanced=advanced)
 
-    markers = bool(_text(rule, "ExpiredObjectDeleteMarker"))
+    markers = _text(rule, "ExpiredObjectDeleteMarker") == "true"
     fields = [
         Field("ID", "Name", value=_text(rule, "ID")),
         Field("Prefix", "Prefix", value=_text(rule, "Prefix"), help="Such as logs/. Empty means the whole bucket."),

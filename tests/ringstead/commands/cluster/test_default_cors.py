@@ -7,6 +7,7 @@ import requests
 
 from ringstead.commands.cluster.default_cors import parse_origins
 from ringstead.errors import UsageError
+from tests.ringstead.control_data.test_restore import run
 from tests.support.waiting import until
 
 
@@ -32,13 +33,13 @@ def test_running_proxies_follow_the_default(make_cluster, tmp_path):
         return requests.options(f"{cluster.endpoint}/bucket/key", headers=asked, timeout=60).ok
 
     assert not allows("GET")
-    cluster.ringstead("bucket", "default-cors", "https://*.example", "--read-only")
+    run(cluster.data, "bucket", "default-cors", "https://*.example", "--read-only")
     until(lambda: allows("GET"), "the default")
     assert not allows("PUT")
-    shown = json.loads(cluster.ringstead("bucket", "default-cors", "--json").stdout)
+    shown = json.loads(run(cluster.data, "bucket", "default-cors", "--json"))
     assert shown == {"origins": ["https://*.example"], "methods": ["GET", "HEAD"]}
-    cluster.ringstead("backup", "cluster", str(tmp_path / "backup"))
-    assert "no other origin" in cluster.ringstead("bucket", "default-cors", "--off").stdout
+    run(cluster.data, "backup", "cluster", str(tmp_path / "backup"))
+    assert "no other origin" in run(cluster.data, "bucket", "default-cors", "--off")
     until(lambda: not allows("GET"), "no default")
-    cluster.ringstead("restore", str(tmp_path / "backup"), "--only", "users", "--replace", "--yes")
+    run(cluster.data, "restore", str(tmp_path / "backup"), "--only", "users", "--replace", "--yes")
     until(lambda: allows("GET"), "the restored default")
