@@ -91,7 +91,7 @@ async def test_the_schedule(world):
 async def test_what_is_not_written_is_refused(world):
     """Other formats and unknown columns are named in the error, and nothing is stored."""
     assert b"Parquet is not implemented" in (await configure(world.main, form="Parquet")).body
-    assert b"ObjectOwner" in (await configure(world.main, field="ObjectOwner")).body
+    assert b"Colour" in (await configure(world.main, field="Colour")).body
     assert (await world.main("GET", "/bucket", query="inventory")).texts("InventoryConfiguration/Id") == []
 
 

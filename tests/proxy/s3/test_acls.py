@@ -160,7 +160,7 @@ async def test_what_makes_no_sense_is_refused(world: S3World) -> None:
     for headers, code in (
         ({"x-amz-acl": "public-ready"}, "InvalidArgument"),
         ({"x-amz-grant-read": "id=nobody"}, "InvalidArgument"),
-        ({"x-amz-grant-read": "uri=http://acs.amazonaws.com/groups/s3/LogDelivery"}, "InvalidArgument"),
+        ({"x-amz-grant-read": "uri=http://acs.amazonaws.com/groups/s3/Nobody"}, "InvalidArgument"),
         ({"x-amz-grant-read": "emailAddress=nobody@example.org"}, "UnresolvableGrantByEmailAddress"),
         ({"x-amz-grant-read": f"id={main.user.id}", "x-amz-acl": "private"}, "InvalidRequest"),
     ):

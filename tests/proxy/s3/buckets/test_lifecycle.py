@@ -87,7 +87,7 @@ async def test_transitions_are_shown_as_they_were_set(world: S3World) -> None:
         (ALL + STATUS + transition("GLACIER"), "InvalidStorageClass", "GLACIER"),
         (ALL + STATUS + transition("GLACIER", "<Days>-1</Days>"), "InvalidArgument", "Days"),
         (ALL + STATUS + transition("GLACIER", "<Date>2030-01-01T05:00:00Z</Date>"), "InvalidArgument", "midnight"),
-        (ALL + STATUS + transition("STANDARD_IA", "<Days>29</Days>"), "InvalidArgument", "30"),
+        (ALL + STATUS + transition("STANDARD_IA", "<Days>-1</Days>"), "InvalidArgument", "from 0"),
         (ALL + STATUS + transition("GLACIER") * 2, "InvalidRequest", "different"),
         (ALL + STATUS + transition("GLACIER") + transition("DEEP_ARCHIVE"), "InvalidArgument", "DEEP_ARCHIVE"),
         (ALL + STATUS + transition("GLACIER") + DAYS, "InvalidArgument", "expiration"),
