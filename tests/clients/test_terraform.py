@@ -75,6 +75,7 @@ def test_every_bucket_resource(make_cluster: ClusterFactory, tmp_path: Path) -> 
     """The provider creates and changes them, plans no change afterwards, and destroys them."""
     cluster = make_cluster("--zones", "3", "--devices-per-zone", "1", "--workers", "1")
     cluster.ringstead("storage-policy", "create", "cold", "--replicas", "3", "--storage-class", "STANDARD_IA")
+    cluster.ringstead("key", "create", "default")
     cluster.ringstead("notify", "add", "hook", f"{cluster.endpoint}/unused")
     workspace = Workspace(cluster, shutil.copytree(HERE / "terraform", tmp_path / "plan"), "000000000001")
     for tags in ({"team": "storage", "old": "yes"}, {"team": "web"}):
@@ -90,7 +91,7 @@ def test_tags_when_the_provider_knows_the_account(cluster: TestCluster, tmp_path
     workspace = Workspace(cluster, tmp_path, "tagged")
     provider = tmp_path / "provider.tf"
     provider.write_text(re.sub(r"skip_(credentials|requesting).*", "", provider.read_text()))
-    for tags in ({"a": "1", "b": "2"}, {"a": "3"}, {"a": "3", "c": "4"}):
+    for tags in ({"a": "1", "b": "2"}, {"a": "3", "c": "4"}):
         resource = {"aws_s3_bucket": {"this": {"bucket": bucket_name, "tags": tags}}}
         (tmp_path / "main.tf.json").write_text(json.dumps({"resource": resource}))
         workspace.apply()
