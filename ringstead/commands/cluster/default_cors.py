@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -41,6 +40,8 @@ def default_cors(
     An ORIGIN is like https://app.example.org or 'https://*.example.org'; '*' is every page. They replace the earlier
     ones, in the whole cluster.
     """
+    import trio
+
     from proxy.store.cors import S3_METHODS, Rule
     from proxy.store.default_cors import INTERVAL_S, PATIENCE_S
     from ringstead.commands.access import with_store
@@ -53,11 +54,13 @@ def default_cors(
     wanted = (Rule(allowed, ("GET", "HEAD") if read_only else S3_METHODS, ("*",), (), MAX_AGE_S),) if allowed else ()
 
     async def work(store: ObjectStore) -> Rules:
-        return await (store.default_cors.write(wanted) if wanted or off else store.default_cors.read())
+        if not (wanted or off):
+            return await store.default_cors.read()
+        stored = await store.default_cors.write(wanted)
+        await trio.sleep(INTERVAL_S + PATIENCE_S)  # so that a script's next request meets the new default
+        return stored
 
     rule = next(iter(with_store(data, config, work)), Rule((), ()))
-    if wanted or off:
-        time.sleep(INTERVAL_S + PATIENCE_S)  # so that a script's next request meets the new default
     if as_json:
         click.echo(json.dumps({"origins": rule.origins, "methods": rule.methods}))
     elif rule.origins:
