@@ -23,7 +23,12 @@ from proxy.identity.identity import Identity
 from proxy.s3.app import S3App
 from proxy.s3.body.checksums import HashLane, HashPool
 from proxy.s3.settings import S3Settings
+from proxy.sites.link_run import SiteSettings
+from proxy.sites.registry import SEALING_PURPOSE
+from proxy.sites.service import Sites
+from proxy.sites.transport import Transport
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
@@ -47,7 +52,7 @@ from ring.topology import Device as RingDevice
 from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
 from ringstead.rings.spread import sources_of
-from ringstead.services.daemons.assembly import DaemonSettings, make_store_daemons
+from ringstead.services.daemons.assembly import DaemonSettings, make_mirror, make_store_daemons
 from storage_node.cluster_time import MajorityClock
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
@@ -237,6 +242,12 @@ class SimCluster:
         """Faults come and go."""
         self.proxies: dict[int, Proxy] = {}
         self.keepers: dict[int, Keeper] = {}
+        self.wan: Transport
+        """The way to every remote. A workload that adds one sets it."""
+
+    def sites(self, store: ObjectStore) -> Sites:
+        """The remotes and links, for one process."""
+        return Sites(store, Sealer(CLUSTER_KEY, SEALING_PURPOSE), lambda _: self.wan)
 
     def remove(self) -> None:
         """Throw all of it away."""
@@ -516,6 +527,7 @@ class Keeper:
             move_orders=lambda: follower.generations.state.orders if follower is not None else MoveOrders(),
             shuffle=process.random.shuffle,
         )
+        self.mirror = make_mirror(cluster.sites(store), SiteSettings(2.0, shape.comparison_s, retry_s=8.0), 1000.0)
 
     def __getattr__(self, name: str) -> Any:
         """A daemon by its name."""

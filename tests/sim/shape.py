@@ -34,7 +34,7 @@ class Shape:
     cautious_s: float
     """How long after a failure reads ask more than a bare majority."""
     daemons: tuple[str, ...] = ("auditor", "updater", "reclaimer", "expirer", "reaper")
-    """Those that run beside the replicator. There are also "aborter", "lifecycle", and the daemons for bodies."""
+    """Those that run beside the replicator. There are also "aborter", "lifecycle", "mirror", and the daemons for bodies."""
     day_s: float = 30.0
     """What lifecycle rules take for a day."""
     upload_age_s: float = 600.0
@@ -55,6 +55,8 @@ class Shape:
     """Between two sweeps of the collector."""
     grace_s: float = 20.0
     """How long the collector leaves a body without a record to its writer."""
+    comparison_s: float = 86_400.0
+    """Between two comparisons of a replicated bucket with its target."""
 
     @staticmethod
     def draw(random: Random) -> Shape:
