@@ -31,10 +31,8 @@ from tests.sim.shape import Shape
 
 
 def _shape(shape: Shape, random: Random) -> Shape:
-    """With five machines, a write can be acknowledged by handoffs alone."""
     return replace(
         small(shape, random),
-        machines=random.choice((3, 4, 5)),
         daemons=("mirror", "lifecycle", "auditor"),
         day_s=6.0,
         round_s=10.0,

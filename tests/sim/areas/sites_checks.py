@@ -72,6 +72,8 @@ class KeyCheck:
     def _is_due(self, held: Held) -> bool:
         if self._deleted_by_client(self._target, held):
             return False
+        if self._setup.both_ways and held.name in self._source.deleted:
+            return False  # its origin has sent it again, and then followed the deletion
         later_wins = self._setup.both_ways and not self._setup.versioned
         if later_wins and any(other.written > held.written for other in self._theirs):
             return False

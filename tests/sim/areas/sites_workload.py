@@ -14,14 +14,14 @@ from proxy.migration.sources import SourceBucket
 from proxy.store.containers import CACHE_S
 from proxy.store.sites.rules import Link, Rule
 from proxy.store.store import ObjectStore
-from storage_node.wire.operations import DeleteObject, DeleteReleased, PutObject
+from storage_node.wire.operations import DeleteObject, DeleteReleased, GetObject, PutObject
 from tests.proxy.s3.client import Answer
 from tests.sim.areas.sites_checks import KeyCheck, Setup
 from tests.sim.areas.sites_model import Act, Site, look_at_devices
 from tests.sim.areas.sites_wan import TROUBLES, Wan
 from tests.sim.clients import Action
 from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
-from tests.sim.guests import Guest
+from tests.sim.guests import Guest, LossyLink
 from tests.sim.web import HOST, Credentials
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import BASE_US, SMALL_BYTES_MAX, Unsettled, Violation, World
@@ -60,6 +60,8 @@ class Replicating(WebClients):
         self._setup = _draw_setup(world, random, compares=cluster.shape.comparison_s == COMPARISON_S)
         self._existing_count = world.choice("existing objects", random.choice((0, 3)))
         self._uses_handoffs = world.choice("writes on handoffs", random.random() < 0.5) and cluster.shape.machines > 3
+        self._hidden_until_s: dict[bytes, float] = {}
+        self._busy_keys = KEYS[: world.choice("keys", random.choice((1, 3, 5, 5)))]
         self._sites: list[Site] = []
         self._links: list[tuple[Site, Site]] = []
         self._look = partial(look_at_devices, cluster, self._sites)
@@ -104,17 +106,34 @@ class Replicating(WebClients):
         setup = self._setup
         actions = (self._put, self._delete, self._tag, self._ask_status, self._destroy, self._lock, self._unlock)
         (action,) = random.choices(actions, (6, 2, 4, 3, 2 * setup.versioned, 3 * setup.locks, 2 * setup.locks))
-        if self._uses_handoffs and random.random() < 0.2:
-            proxy = Guest(self._cluster, proxy, writer=200 + self._count % 500)
-            proxy.misses = self._misses_primary
-        await action(random, proxy, random.choice(self._links)[0], random.choice(KEYS))
+        if self._uses_handoffs and random.random() < 0.25:
+            proxy = self._write_on_handoffs(proxy)
+        await action(random, proxy, random.choice(self._links)[0], random.choice(self._busy_keys))
 
-    def _misses_primary(self, operation: object, device: int) -> bool:
-        """A write reaches only the last of its primaries, and handoffs."""
-        if not isinstance(operation, PutObject | DeleteObject | DeleteReleased):
-            return False
-        ring = self._cluster.ring
-        return any(one.id == device for one in ring.primaries(ring.partition(operation.hash))[:-1])
+    def _write_on_handoffs(self, proxy: Proxy) -> Guest:
+        """A process whose writes miss two primaries. For some seconds the daemons then read only from those two."""
+        ring, world = self._cluster.ring, self._world
+
+        def is_missed(hash_: bytes, device: int) -> bool:
+            return any(one.id == device for one in ring.primaries(ring.partition(hash_))[:2])
+
+        def misses(operation: object, device: int) -> bool:
+            if not isinstance(operation, PutObject | DeleteObject | DeleteReleased):
+                return False
+            self._hidden_until_s[operation.hash] = world.now_s + 8.0
+            return is_missed(operation.hash, device)
+
+        def hides(device: int, operation: object) -> bool:
+            hidden = isinstance(operation, GetObject) and world.now_s < self._hidden_until_s.get(operation.hash, 0.0)
+            return hidden and not is_missed(operation.hash, device)
+
+        for keeper in self._cluster.keepers.values():
+            for device, replica in keeper.cluster.replicas.items():
+                if not isinstance(replica.client, LossyLink):
+                    replica.client = LossyLink(replica.client, partial(hides, device))
+        guest = Guest(self._cluster, proxy, writer=200 + self._count % 500)
+        guest.misses = misses
+        return guest
 
     # ----------------------------------------------------------------------------------------------------------- actions
 
