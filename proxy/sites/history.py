@@ -16,21 +16,25 @@ from proxy.sites.plan import History
 from proxy.store.model import DeleteMarker, ListQuery, NoSuchObject, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version
+from proxy.store.replicas.quorum import read
 from proxy.store.row_table import RowTable
 from proxy.store.sites.changes import Change, Kind
 from proxy.store.sites.ledger import Ledger, copy_in
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import split_row, version_name, versions_container
-from storage_node.wire.operations import Row
+from storage_node.timestamp import microseconds
+from storage_node.wire.operations import Found, GetObject, Row
 
 _PAGE_MAX: Final = 1000
+HANDOFF_WAIT_US: Final = 86_400 * 1_000_000
+"""After that a change is left to the comparison: its handoffs may be lost, or its tombstone reclaimed."""
 
 
 async def read_history(
-    store: ObjectStore, ledger: Ledger, target: ObjectName, changes: Sequence[Change] = ()
+    store: ObjectStore, ledger: Ledger, target: ObjectName, changes: Sequence[Change] = (), *, whole: bool = False
 ) -> History:
-    """All versions and copies; with `changes`, those that they can affect."""
-    floor = min((change.written for change in changes), default=0)
+    """All versions and copies; with `changes`, those that they can affect, unless `whole`."""
+    floor = 0 if whole else min((change.written for change in changes), default=0)
     copies = map(copy_in, await _rows_down_to(ledger.copies, target.name, floor))
     history = History(copies={copy.version: copy for copy in copies})
     versions = {0, *history.copies, *(change.version for change in changes)}
@@ -55,6 +59,19 @@ async def read_changed(store: ObjectStore, ledger: Ledger, target: ObjectName, c
     await _look_up(store, target, {change.version for change in changes}, history)
     history.deleted.clear()  # each deletion has a change of its own, for which more is read
     return history
+
+
+async def is_on_primaries(store: ObjectStore, target: ObjectName, change: Change) -> bool:
+    """Whether every read from a majority sees this change, or a later one."""
+    state = change.on_handoffs
+    if state is None or microseconds(max(state)) + HANDOFF_WAIT_US < store.now_us():
+        return True
+    key = (version_name(target, change.version) if change.version else target).key
+    placement = store.cluster.place(key)
+    answers, _ = await read(store.cluster, placement, lambda _: GetObject(placement.hash, key, False), everyone=True)
+    return placement.suffices(
+        replica for replica, found in answers if isinstance(found, Found) and found.entry and found.entry[:2] >= state
+    )
 
 
 async def _rows_down_to(table: RowTable, key: bytes, floor: int) -> list[Row]:

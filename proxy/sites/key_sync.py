@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Sequence
 
 from proxy.sites.errors import RemoteError, SiteError
-from proxy.sites.history import read_changed, read_history
+from proxy.sites.history import is_on_primaries, read_changed, read_history
 from proxy.sites.plan import History, Item, Plan, came_from, plan, wanted
 from proxy.sites.target import Target, copy_of
 from proxy.sites.upload import Stored
@@ -29,15 +29,20 @@ class KeySync:
         self._target = target
         self._confirm = confirm
 
-    async def sync(self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None) -> None:
+    async def sync(
+        self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None, *, whole: bool = False
+    ) -> None:
         """Follow `changes`, or look at all versions. `listed` are the key's version ids in a listing of the target.
 
-        Raises SiteError, StoreError.
+        `whole`: look at all versions in spite of `changes`. Raises SiteError, StoreError.
         """
         target = self._target
-        only_changed = target.state.id and changes and all(change.kind != Kind.DELETED for change in changes)
-        read = read_changed if only_changed else read_history
-        history = await read(target.store, self._ledger, target.name_of(key), changes)
+        store, name = target.store, target.name_of(key)
+        unseen = [change for change in changes if not await is_on_primaries(store, name, change)]
+        if target.state.id and changes and not whole and all(change.kind != Kind.DELETED for change in changes):
+            history = await read_changed(store, self._ledger, name, changes)
+        else:
+            history = await read_history(store, self._ledger, name, changes, whole=whole)
         if listed is not None:
             await self._forget_lost(key, history, listed)
         steps = plan(self._link, key, history, target.state, versioned=bool(target.source.versioning))
@@ -52,6 +57,8 @@ class KeySync:
             await self._update(key, item, item.copy)
         if refusals:
             raise refusals[0]
+        if unseen:
+            raise SiteError("a change has not moved from handoffs to its own devices yet; it will be tried again")
 
     async def _forget_lost(self, key: bytes, history: History, listed: Collection[str]) -> None:
         """The listing may be older than a copy, and MinIO does not list every key. So a HEAD decides."""

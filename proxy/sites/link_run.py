@@ -30,7 +30,7 @@ from proxy.sites.upload import retried
 from proxy.store.entry import CorruptEntry
 from proxy.store.model import StoreError
 from proxy.store.sites.changes import Change, changes_in
-from proxy.store.sites.ledger import Ledger, Progress
+from proxy.store.sites.ledger import Ledger, Progress, failure_in
 from proxy.store.sites.rules import Link
 from storage_node.wire.operations import Row
 
@@ -119,7 +119,7 @@ class LinkRun:
         failures, marker = self._ledger.failures, b""
 
         async def retry(row: Row) -> None:
-            if await self._sync(row.name):
+            if await self._sync(row.name, failure_in(row).changes, whole=True):
                 await failures.remove(row)
 
         while rows := await failures.page(KEYS_PER_STEP, marker):
@@ -149,15 +149,17 @@ class LinkRun:
         if await retried(partial(probe, self._target.client)) != self._target.state:
             raise LinkChanged
 
-    async def _sync(self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None) -> bool:
+    async def _sync(
+        self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None, *, whole: bool = False
+    ) -> bool:
         """Whether the key is up to date. If not, it is noted as failed."""
         async with self._turns.setdefault(key, trio.Lock()), self._slots:
             await self._take(1)
             try:
-                await retried(partial(self._keys.sync, key, changes, listed))
+                await retried(partial(self._keys.sync, key, changes, listed, whole=whole))
             except (SiteError, StoreError, CorruptEntry) as error:
                 await self.check_target()
-                if await self._ledger.fail(key, str(error), self._target.store.now_us()):
+                if await self._ledger.fail(key, str(error), self._target.store.now_us(), changes):
                     log.warning("a key is not replicated", key=key.decode(), to=self._link.target, reason=str(error))
                 return False
         return True

@@ -215,6 +215,7 @@ class Commits:
         else:
             confirm = partial(self._containers.check_replaceable, target)
             timestamp, result = await self.put_tombstone(target, placement, confirm)
+        result.tombstone = timestamp
         try:
             row_degraded = await self._late_rows.write(target, timestamp, 0, 0, b"", deleted=True)
         except NoSuchContainer:

@@ -252,7 +252,8 @@ class Writes:
             else:
                 payload = payload_of(updated)
                 degraded = await self._late_rows.write(target, found.timestamp, timestamp, info.size_bytes, payload)
-            await self.changes.add(own, updated, Kind.UPDATED)
+            on_handoffs = entry[:2] if result.degraded else None
+            await self.changes.add(own, updated, Kind.UPDATED, on_handoffs=on_handoffs)
             return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
         raise Unavailable("the object is being written by others all the time; retry")
 
@@ -363,7 +364,8 @@ class Writes:
         result, degraded = await self._commits.delete(target, found.placement, conditions)
         degraded |= await self._versions.after_plain_deletion(target)
         await self._leftover_segments.after(target.key, noted, result)
-        await self.changes.add(target, info, Kind.DELETED)
+        on_handoffs = (result.tombstone, 0) if result.degraded else None
+        await self.changes.add(target, info, Kind.DELETED, on_handoffs=on_handoffs)
         return replace(info, consistency=DEGRADED) if degraded else info
 
     async def delete_container(self, account: str, container: bytes, confirm: Confirm | None = None) -> None:
@@ -389,7 +391,8 @@ class Writes:
         degraded = await self._versions.list_written(stored, entry)
         await self._leftover_segments.after(stored.key, noted, result)
         info = replace(object_info(entry), version=version_id(stored))
-        await self.changes.add(target, info, Kind.CREATED)
+        on_handoffs = (timestamp, 0) if result.degraded else None
+        await self.changes.add(target, info, Kind.CREATED, on_handoffs=on_handoffs)
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
 
     async def _delete_version(
@@ -426,7 +429,8 @@ class Writes:
             timestamp, result = await self._commits.put_tombstone(stored, found.placement)
         degraded = await self._versions.unlist(stored, timestamp, found.entry.timestamp)
         await self._leftover_segments.after(stored.key, noted, result)
-        await self.changes.add(target, info, Kind.DELETED)
+        on_handoffs = (timestamp, 0) if result.degraded else None
+        await self.changes.add(target, info, Kind.DELETED, on_handoffs=on_handoffs)
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
 
     async def announce_end(self, target: ObjectName, due_s: int | None) -> None:
@@ -523,11 +527,12 @@ class Writes:
         """List the object and forget what it replaced."""
         timestamp, result, noted, meta, manifest = written
         entry = Entry(timestamp, timestamp, False, size_bytes, meta, manifest is not None)
+        on_handoffs = (timestamp, 0) if result.degraded else None
         plain_row_sent = False
         try:
             kept = await self._containers.versioning(target)
             info = object_info(entry, version_id=version_id(target) if kept else "")
-            queued = self.changes.begin(target, info, Kind.CREATED)
+            queued = self.changes.begin(target, info, Kind.CREATED, on_handoffs=on_handoffs)
             if kept:
                 row_degraded = await self._versions.list_written(target, entry)
             else:
@@ -550,7 +555,7 @@ class Writes:
             self._late_rows.add(target.key)
             raise
         await self._leftover_segments.after(target.key, noted, result)
-        await self.changes.add(target, info, Kind.CREATED, queued)
+        await self.changes.add(target, info, Kind.CREATED, queued, on_handoffs=on_handoffs)
         degraded = row_degraded or result.degraded
         if not degraded and manifest is None:
             return info

@@ -103,6 +103,8 @@ class WriteResult:
     """Of what was not applied."""
     detail: str = ""
     degraded: bool = False
+    tombstone: int = 0
+    """The timestamp of a deletion by `Commits.delete`."""
 
 
 class _Write(Waiter):

@@ -31,6 +31,8 @@ from proxy.store.version_names import own_name, parse_id
 
 CHANGES_PER_ROW_MAX: Final = 50
 """With keys of 1,024 bytes they fit a row's 64 KiB."""
+Stamps: TypeAlias = tuple[int, int]
+"""The two timestamps of an entry."""
 
 
 class Kind(IntEnum):
@@ -50,6 +52,8 @@ class Change(NamedTuple):
     written: int
     """The timestamp of its `data_provenance`, which tells null versions apart."""
     kind: int
+    on_handoffs: Stamps | None = None
+    """Set if too few primaries took it: what they will have, in data and metadata."""
 
 
 def queue_of(containers: Containers, link_id: str) -> RowTable:
@@ -59,7 +63,7 @@ def queue_of(containers: Containers, link_id: str) -> RowTable:
 
 def changes_in(payload: bytes) -> list[Change]:
     """Those of one row."""
-    return [Change(*fields) for fields in msgpack.unpackb(payload)]
+    return [Change(*fields) for fields in msgpack.unpackb(payload, use_list=False)]
 
 
 @dataclass
@@ -82,17 +86,34 @@ class ChangeLog:
         self._waiting: dict[str, list[_Batch]] = {}
         """Has an entry for each link whose rows are being written."""
 
-    def begin(self, stored: ObjectName, info: ObjectInfo, kind: Kind, begun: Begun = _NONE) -> Begun:
+    def begin(
+        self,
+        stored: ObjectName,
+        info: ObjectInfo,
+        kind: Kind,
+        begun: Begun = _NONE,
+        *,
+        on_handoffs: Stamps | None = None,
+    ) -> Begun:
         """Start queueing a change that was committed, so that its row is written beside the listing's. `add` must follow."""
         links = self._containers.last_settings(stored).links
         if not links:
             return begun
-        change = Change(own_name(stored).name, parse_id(info.version), data_provenance(info).timestamp, kind)
+        version, written = parse_id(info.version), data_provenance(info).timestamp
+        change = Change(own_name(stored).name, version, written, kind, on_handoffs)
         return {
             link.id: begun.get(link.id) or self._append(link.id, change) for link in links if link.covers(change.key)
         }
 
-    async def add(self, stored: ObjectName, info: ObjectInfo, kind: Kind, begun: Begun = _NONE) -> None:
+    async def add(
+        self,
+        stored: ObjectName,
+        info: ObjectInfo,
+        kind: Kind,
+        begun: Begun = _NONE,
+        *,
+        on_handoffs: Stamps | None = None,
+    ) -> None:
         """Queue a change that was committed and listed, if its bucket is replicated. Raises Unavailable."""
         account, container, _ = own_name(stored)
         settings = self._containers.cached_settings(account, container)
@@ -101,7 +122,7 @@ class ChangeLog:
         if settings is None and not internal(container):
             with suppress(StoreError):  # the next comparison finds what a new link has missed
                 await self._containers.settings(account, container)
-        for batch in self.begin(stored, info, kind, begun).values():
+        for batch in self.begin(stored, info, kind, begun, on_handoffs=on_handoffs).values():
             await batch.ended.wait()
             if not batch.stored:
                 raise Unavailable("the change could not be queued for replication; retry")

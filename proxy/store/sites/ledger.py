@@ -21,7 +21,7 @@ import msgpack
 from proxy.store.containers import Containers
 from proxy.store.model import NO_METADATA, ListQuery, ObjectInfo
 from proxy.store.row_table import RowTable
-from proxy.store.sites.changes import queue_of
+from proxy.store.sites.changes import Change, queue_of
 from proxy.store.sites.marks import data_provenance
 from proxy.store.sites.rules import Link
 from proxy.store.version_names import parse_id
@@ -31,6 +31,8 @@ from storage_node.wire.operations import Row
 COMPLETED: Final = "COMPLETED"
 PENDING: Final = "PENDING"
 FAILED: Final = "FAILED"
+CHANGES_PER_FAILURE_MAX: Final = 100
+"""The latest are kept. A retry finds older ones in the listing and the ledger."""
 _PROGRESS: Final = b"\x00site-progress"
 
 
@@ -60,6 +62,8 @@ class Failure(NamedTuple):
 
     reason: str
     since_us: int
+    changes: tuple[Change, ...] = ()
+    """What has left the queue without being followed. It may be in no listing and have no tombstone."""
 
 
 class Progress(NamedTuple):
@@ -90,7 +94,8 @@ def copy_in(row: Row) -> Copy:
 
 def failure_in(row: Row) -> Failure:
     """The same of a row of failures, which is named by the key."""
-    return Failure(*msgpack.unpackb(row.payload))
+    reason, since_us, *changes = msgpack.unpackb(row.payload, use_list=False)
+    return Failure(reason, since_us, tuple(Change(row.name, *fields) for fields in changes))
 
 
 class Ledger:
@@ -117,10 +122,12 @@ class Ledger:
         """Remove one."""
         await self.copies.discard(row_name(key, version))
 
-    async def fail(self, key: bytes, reason: str, now_us: int) -> bool:
+    async def fail(self, key: bytes, reason: str, now_us: int, changes: Sequence[Change] = ()) -> bool:
         """Note a key that is to be retried; whether it is new."""
         row = await self.failures.get(key)
-        await self.failures.put(key, msgpack.packb(Failure(reason, failure_in(row).since_us if row else now_us)))
+        old = failure_in(row) if row else Failure(reason, now_us)
+        kept = [change[1:] for change in dict.fromkeys((*old.changes, *changes))][-CHANGES_PER_FAILURE_MAX:]
+        await self.failures.put(key, msgpack.packb((reason, old.since_us, *kept)))
         return row is None
 
     async def progress(self) -> Progress:

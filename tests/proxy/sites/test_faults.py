@@ -1,0 +1,49 @@
+"""Faults at awkward moments, as the simulator's area `sites` makes them."""
+
+from contextlib import contextmanager
+from functools import partial
+from unittest.mock import patch
+
+import pytest
+
+from storage_node.wire.operations import DeleteObject, DeleteReleased, PutObject
+from tests.proxy.sites.test_work import linked
+from tests.sim.guests import LossyLink
+from tests.support.sites import running_site
+
+
+@contextmanager
+def on_handoffs(site):
+    """Writes of objects miss their primaries. Gives the calls that deliver them there."""
+    cluster, missed = site.store.cluster, []
+
+    def loses(replica, client, operation):
+        is_write = isinstance(operation, PutObject | DeleteObject | DeleteReleased)
+        if lost := is_write and replica in cluster.place(operation.key).primaries:
+            missed.append(partial(client.call, operation))
+        return lost
+
+    with pytest.MonkeyPatch.context() as patches:
+        for replica in cluster.replicas.values():
+            patches.setattr(replica, "client", LossyLink(replica.client, partial(loses, replica, replica.client)))
+        yield missed
+
+
+@pytest.mark.parametrize(("versions", "after"), [(True, [b"1", b"2"]), (False, [b"2"])])
+async def test_changes_on_handoffs_follow_without_a_comparison(peer, versions, after):
+    """A PUT and a DELETE that the daemon can't see yet are kept until the primaries have them."""
+    async with running_site(devices=6) as here:
+        await linked(here, peer, versions=versions, deletions=True)
+        await here.put("written", b"1")
+        version = await here.put("deleted", b"1")
+        await here.synced()
+        with on_handoffs(here) as missed:
+            await here.put("written", b"2")
+            await here.delete_object(Key="deleted", **({"VersionId": version} if versions else {}))
+        with patch("proxy.store.replicas.cluster.Placement.handoffs", lambda _: iter(())):
+            for _ in range(2):
+                await here.replicate()
+        for deliver in missed:
+            await deliver()
+        await here.synced()
+        assert (await peer.history("written"), await peer.history("deleted")) == (after, [])
