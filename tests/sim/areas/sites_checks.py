@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from hashlib import md5
 from itertools import combinations
 
+from proxy.s3.request.replicas import REPLICA_HEADER
+from proxy.sites.upload import stored_by
 from proxy.store.sites.rules import Rule
 from tests.sim.areas.sites_model import Act, Held, Site
 from tests.sim.areas.sites_wan import Exchange, Wan
@@ -57,6 +60,7 @@ class KeyCheck:
         if self._setup.versioned:
             self._check_order(due)
             self._check_deleted_versions()
+            self._check_removed_markers()
         else:
             self._check_deleted_object()
 
@@ -167,13 +171,29 @@ class KeyCheck:
         if follows and known and not self._ours and not setup.both_ways:
             self._check_gone([held for held in self._theirs[-1:] if not held.info.delete_marker])
 
+    def _check_removed_markers(self) -> None:
+        """Where that brings an object back. A plain server's markers can't be told apart."""
+        for copy in self._theirs if self._setup.rule.delete_markers else ():
+            removed = any(act.acknowledged for act in self._source.did("destroy", copy))
+            left = [held for held in self._ours if held.name in self._acknowledged and held.written < copy.written]
+            if copy.info.delete_marker and removed and left and all(held.name != copy.name for held in self._ours):
+                self._check_gone([copy])
+
     def _check_gone(self, copies: list[Held]) -> None:
-        """Their deletion has followed. An upload that is in doubt can leave a copy that the source does not know of."""
+        """Their deletion has followed, unless they are locked or may have arrived after it."""
         for copy in copies:
-            (body,) = [act.body for site in (self._source, self._target) for act in site.did("put", copy)]
-            uploads = [one for one in self._sent if one.body == body and not one.refused]
-            if not any(copy.locks) and all(one.heard and one.reply.status == 200 for one in uploads):
+            if copy.info.delete_marker:
+                writes = [one for one in self._sent if copy.name in one.headers.get(REPLICA_HEADER.decode(), "")]
+            else:
+                writes = [one for one in self._sent if md5(one.body).hexdigest() == copy.name]
+            was_locked = any(copy.locks) or self._target.did("unlock", copy)
+            if not was_locked and not any(map(self._is_in_doubt, writes)):
                 raise Unsettled(self._told(f"the deletion of {copy} has not followed"))
+
+    def _is_in_doubt(self, write: Exchange) -> bool:
+        """Only the answer tells a copy's id at a plain server, and the sender must live to record it."""
+        unrecorded = self._setup.plain and stored_by(write.reply) not in self._source.recorded
+        return not write.refused and (write.reply.status not in (200, 204) or write in self._overtaken or unrecorded)
 
 
 def _has_no_etag_to_name(write: Exchange) -> bool:

@@ -93,6 +93,8 @@ class Site:
     seen: dict[str, Held] = field(default_factory=dict)
     """Every write that any device has had."""
     deleted: dict[str, Held] = field(default_factory=dict)
+    recorded: set[tuple[str, str]] = field(default_factory=set)
+    """The id and ETag of each copy that its ledger has taken."""
     _settled: dict[bytes, Held] = field(default_factory=dict)
     """What a majority last had under each stored name."""
 

@@ -41,8 +41,6 @@ class Exchange:
     ended_s: float = inf
     reply: Reply = field(default_factory=Reply)
     ended: trio.Event = field(default_factory=trio.Event)
-    heard: bool = False
-    """The sender has got the reply."""
 
     @property
     def refused(self) -> bool:
@@ -92,7 +90,6 @@ class Wan:
         sender.check_alive()
         if trouble == "a lost answer" or not exchange.reply.status:
             raise RemoteError("the remote has closed the connection")
-        exchange.heard = True
         return exchange.reply
 
     async def aclose(self) -> None:

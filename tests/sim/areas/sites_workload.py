@@ -7,11 +7,13 @@ from functools import partial
 from hashlib import md5
 from random import Random
 from time import gmtime, strftime
+from unittest.mock import patch
 
 import trio
 
 from proxy.migration.sources import SourceBucket
 from proxy.store.containers import CACHE_S
+from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.sites.rules import Link, Rule
 from proxy.store.store import ObjectStore
 from storage_node.wire.operations import DeleteObject, DeleteReleased, GetObject, PutObject
@@ -76,6 +78,7 @@ class Replicating(WebClients):
         made = await proxy.call(lambda _: proxy.identity.add_user("far", "receiver"))
         here = Site("here", ACCOUNT, self.credentials)
         there = Site("there", made.user.account, Credentials(made.access_key, made.secret_key))
+        self._watch_ledger(here)
         self._sites += [here, there]
         self._links = [(here, there), (there, here)][: 1 + setup.both_ways]
         for site, versioned in ((here, setup.versioned), (there, setup.target_versioned)):
@@ -93,6 +96,15 @@ class Replicating(WebClients):
         if setup.expiring:
             rules = f"<LifecycleConfiguration>{''.join(map(EXPIRY.format, setup.expiring))}</LifecycleConfiguration>"
             must(await self.s3(proxy, "PUT", "/here", rules.encode(), query="lifecycle"))
+
+    def _watch_ledger(self, site: Site) -> None:
+        record = Ledger.record
+
+        async def watched(ledger: Ledger, key: bytes, copy: Copy) -> None:
+            await record(ledger, key, copy)
+            site.recorded.update((one, copy.remote_etag) for one in copy.remote_ids)
+
+        self._cluster.patches.enter_context(patch.object(Ledger, "record", watched))
 
     async def _link(self, source: Site, target: Site, store: ObjectStore) -> None:
         sites, link = self._cluster.sites(store), Link(target.bucket, target.bucket, (self._setup.rule,))
