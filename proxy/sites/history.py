@@ -37,6 +37,7 @@ async def read_history(
     floor = 0 if whole else min((change.written for change in changes), default=0)
     copies = map(copy_in, await _rows_down_to(ledger.copies, target.name, floor))
     history = History(copies={copy.version: copy for copy in copies})
+    history.markers = {change.written for change in changes if change.delete_marker}
     versions = {0, *history.copies, *(change.version for change in changes)}
     if await store.containers.versioning(target):
         anchor = min((version for version in history.copies if 0 < version < floor), default=0)

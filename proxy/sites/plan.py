@@ -32,6 +32,8 @@ class History:
     copies: dict[int, Copy] = field(default_factory=dict)
     deleted: dict[int, int] = field(default_factory=dict)
     """The latest write that is known to be deleted."""
+    markers: set[int] = field(default_factory=set)
+    """The writes that changes name as delete markers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +121,7 @@ def deleted_copies(history: History, target: TargetState) -> list[Copy]:
     for version in sorted((history.copies.keys() | history.deleted.keys()) - history.versions.keys()):
         copy, written = history.copies.get(version), history.deleted.get(version, 0)
         if target.id and (copy is None or written > copy.written):
-            found.append(Copy(version, written))
+            found.append(Copy(version, written, delete_marker=written in history.markers))
         elif copy is not None and (copy.deleted or written >= copy.written):
             found.append(copy)
     return found

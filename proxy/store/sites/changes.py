@@ -54,6 +54,7 @@ class Change(NamedTuple):
     kind: int
     on_handoffs: Stamps | None = None
     """Set if too few primaries took it: what they will have, in data and metadata."""
+    delete_marker: bool = False
 
 
 def queue_of(containers: Containers, link_id: str) -> RowTable:
@@ -100,7 +101,7 @@ class ChangeLog:
         if not links:
             return begun
         version, written = parse_id(info.version), data_provenance(info).timestamp
-        change = Change(own_name(stored).name, version, written, kind, on_handoffs)
+        change = Change(own_name(stored).name, version, written, kind, on_handoffs, info.delete_marker)
         return {
             link.id: begun.get(link.id) or self._append(link.id, change) for link in links if link.covers(change.key)
         }

@@ -6,8 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
+from proxy.sites.errors import RemoteError
 from storage_node.wire.operations import DeleteObject, DeleteReleased, PutObject
-from tests.proxy.sites.test_work import linked
+from tests.proxy.sites.test_work import down, linked
 from tests.sim.guests import LossyLink
 from tests.support.sites import running_site
 
@@ -47,3 +48,29 @@ async def test_changes_on_handoffs_follow_without_a_comparison(peer, versions, a
             await deliver()
         await here.synced()
         assert (await peer.history("written"), await peer.history("deleted")) == (after, [])
+
+
+async def lose_an_answer(site):
+    """The next write arrives, and an outage begins before its answer."""
+
+    async def lose(send, method, target):
+        reply = await send()
+        if method in ("PUT", "DELETE"):
+            site.around = down
+            raise RemoteError("the remote has closed the connection")
+        return reply
+
+    with patch.object(site, "around", lose):
+        assert await site.replicate() == "the remote does not answer"
+
+
+async def test_a_marker_is_removed_though_its_answer_was_lost(here, peer):
+    """The ledger has no row of it, and the object comes back at the target all the same."""
+    await linked(here, peer, delete_markers=True)
+    await here.put("k", b"1")
+    await here.synced()
+    marker = (await here.delete_object(Key="k"))["VersionId"]
+    await lose_an_answer(here)
+    await here.delete_object(Key="k", VersionId=marker)
+    await here.synced()
+    assert await peer.history("k") == [b"1"]
