@@ -4,7 +4,7 @@ Problem: the server chooses version ids. A request whose answer was lost would b
 cover a later version.
 
 Idea: look at the key first. Versions on top that the ledger lacks, and that equal what is to be sent, are taken for the
-copies. Each upload is conditional on the ETag that was seen.
+copies. Each upload and delete marker is conditional on the ETag that was seen.
 
 Rejected: the origin as user metadata. Applications would see it, it counts towards S3's 2 KiB, and delete markers have none.
 
@@ -24,6 +24,7 @@ from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.headers import has_same_content_headers, headers_of_locks, locks_in
 from proxy.sites.plan import History, Item, already_there
 from proxy.sites.target import Target, copy_of
+from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, stored_by
 from proxy.store.model import TAGGING
 from proxy.store.object_lock import LEGAL_HOLD, ON, RETENTION
@@ -57,7 +58,7 @@ class PlainTarget(Target):
     async def send(self, key: bytes, item: Item, current_etag: str) -> Copy:
         """See Target."""
         if item.info.delete_marker:
-            stored = stored_by(await self.client.request("DELETE", key))
+            stored = stored_by(await self._delete_current(key, current_etag))
         else:
             opened, headers = await self._open(key, item), self._headers(item)
             condition = {"if-match": f'"{current_etag}"'} if current_etag else {"if-none-match": "*"}
@@ -98,9 +99,15 @@ class PlainTarget(Target):
         """See Target."""
         there = await self.head(key)
         if there is not None and stored_by(there) == (copy.remote_ids[-1], copy.remote_etag):
-            condition = {"if-match": f'"{copy.remote_etag}"'}
-            if (await self.client.request("DELETE", key, headers=condition, accept=(404, 501))).status == 501:
-                await self.client.request("DELETE", key)
+            await self._delete_current(key, copy.remote_etag, accept=(404,))
+
+    async def _delete_current(self, key: bytes, etag: str, accept: Sequence[int] = ()) -> Reply:
+        """Under a condition, if there is a current object and the server has conditional deletions."""
+        if etag:
+            reply = await self.client.request("DELETE", key, headers={"if-match": f'"{etag}"'}, accept=(*accept, 501))
+            if reply.status != 501:
+                return reply
+        return await self.client.request("DELETE", key)
 
     def ids_of(self, copy: Copy) -> Sequence[str]:
         """See Target."""

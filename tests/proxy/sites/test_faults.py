@@ -74,3 +74,30 @@ async def test_a_marker_is_removed_though_its_answer_was_lost(here, peer):
     await here.delete_object(Key="k", VersionId=marker)
     await here.synced()
     assert await peer.history("k") == [b"1"]
+
+
+async def as_plain(send, method, target):
+    reply = await send()
+    reply.headers.pop("x-amz-ringstead-replica", None)
+    return reply
+
+
+async def test_a_stalled_marker_does_not_cover_a_later_version(here, peer):
+    """A plain server with conditional deletions refuses it after its retry and the next version."""
+    stalled = []
+
+    async def stall(send, method, target):
+        if method == "DELETE" and not stalled:
+            stalled.append(send)
+            raise RemoteError("the remote does not answer")
+        return await as_plain(send, method, target)
+
+    here.around = stall
+    await linked(here, peer, delete_markers=True)
+    await here.put("k", b"1")
+    await here.delete_object(Key="k")
+    await here.put("k", b"2")
+    await here.synced()
+    await stalled[0]()
+    await stalled[0].func.__self__.aclose()
+    assert await peer.history("k") == [b"1", None, b"2"]
