@@ -7,16 +7,17 @@ no code of its own.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import replace
 
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.history import is_on_primaries, read_changed, read_history
 from proxy.sites.plan import History, Item, Plan, came_from, plan, wanted
 from proxy.sites.target import Target, copy_of
 from proxy.sites.upload import Stored
-from proxy.store.model import NoSuchObject, StoreError, Unavailable
+from proxy.store.model import NoSuchObject, Provenance, StoreError, Unavailable
 from proxy.store.sites.changes import Change, Kind
 from proxy.store.sites.ledger import Copy, Ledger
-from proxy.store.sites.marks import locks_of
+from proxy.store.sites.marks import REPLICA_UPDATE, bucket_id, locks_of, pack_provenance
 from proxy.store.sites.rules import Link
 
 
@@ -54,11 +55,17 @@ class KeySync:
             refusals += await self._send(key, steps.send, history)
         for item in steps.update:
             assert item.copy is not None
-            await self._update(key, item, item.copy)
+            await self._update(key, item if item.copy.updated else self._as_changed_now(item), item.copy)
         if refusals:
             raise refusals[0]
         if unseen:
             raise SiteError("a change has not moved from handoffs to its own devices yet; it will be tried again")
+
+    def _as_changed_now(self, item: Item) -> Item:
+        """For a repair (`mark_outdated`), which has to win over a later change at the target."""
+        source, now = self._target.source, self._target.store.cluster.clock.stamp()
+        mark = pack_provenance(Provenance(now, (bucket_id(source.account, source.container, source.created),)))
+        return replace(item, info=replace(item.info, metadata={**item.info.metadata, REPLICA_UPDATE: mark}))
 
     async def _forget_lost(self, key: bytes, history: History, listed: Collection[str]) -> None:
         """The listing may be older than a copy, and MinIO does not list every key. So a HEAD decides."""

@@ -230,7 +230,7 @@ class Writes:
                 # A restored replica may name a body that a transition has freed. Later metadata would make it win.
                 raise Unavailable("too few devices that should have this object answer; retry")
             kind = info.content_type if content_type is None else content_type
-            new = _redated(target, changed(info), info, touch=not only)
+            new = _redated(target, changed(info), self.changes.with_description_time(own, info), touch=not only)
             meta = repacked(target, replace(info, content_type=kind, metadata=new))
             self._cluster.observe(target.key, found.meta_timestamp + CHANGE_GAP)
             timestamp, result = await write_newest(
@@ -287,7 +287,8 @@ class Writes:
                 raise NoSuchVersion("the object has no such version")
             info = object_info(entry)
             kind = info.content_type if content_type is None else content_type
-            metadata = _redated(stored, change(info, time.now_us), info, touch=touch)
+            old = self.changes.with_description_time(target, info)
+            metadata = _redated(stored, change(info, time.now_us), old, touch=touch)
             if imported_time and not self._containers.last_settings(target).versioning:
                 metadata = _dated(metadata, imported_time)
             if provenance is not None:

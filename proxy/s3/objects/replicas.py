@@ -62,14 +62,15 @@ class Replicas:
         await self._access.admit(call.who, action, call.bucket, call.key)
         if call.settings.source:
             raise S3Error("InvalidBucketState", "The bucket can receive replicas when its migration is finished.")
-        if microseconds(write.data.timestamp) > store.now_us() + CLOCK_ERROR_US:
+        latest = max(write.data.timestamp, write.description.timestamp)
+        if microseconds(latest) > store.now_us() + CLOCK_ERROR_US:
             raise S3Error("InvalidRequest", "The version's time is in the future; check the clocks of both sites.")
         target = ObjectName(call.account, call.bucket, call.key)
+        store.cluster.observe(target.key, latest)  # so that a client's next write or change comes above it
         if updates:
             return await self._update(call, target, write)
         if call.settings.versioning != (ENABLED if write.verb is Verb.VERSION else ""):
             raise S3Error("InvalidBucketState", "The versioning of the target bucket has changed.")
-        store.cluster.observe(target.key, write.data.timestamp)  # so that a client's next write comes above it
         is_long = call.operation == "CreateMultipartUpload" or (call.body.length or 0) > SMALL_BYTES_MAX
         if write.verb is Verb.VERSION and is_long:
             await check_replica(store.containers, target, write.data.timestamp)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias
 
@@ -26,7 +26,7 @@ from proxy.store.containers import Containers
 from proxy.store.model import ObjectInfo, StoreError, Unavailable
 from proxy.store.names import ObjectName, internal
 from proxy.store.row_table import RowTable
-from proxy.store.sites.marks import data_provenance
+from proxy.store.sites.marks import REPLICA_UPDATE, bucket_id, data_provenance, description_provenance, pack_provenance
 from proxy.store.version_names import own_name, parse_id
 
 CHANGES_PER_ROW_MAX: Final = 50
@@ -127,6 +127,15 @@ class ChangeLog:
             await batch.ended.wait()
             if not batch.stored:
                 raise Unavailable("the change could not be queued for replication; retry")
+
+    def with_description_time(self, stored: ObjectName, info: ObjectInfo) -> ObjectInfo:
+        """Call this before changing metadata. Else a new lock or ACL would make old tags look new to other sites."""
+        settings = self._containers.last_settings(stored)
+        if not settings.links or REPLICA_UPDATE in info.metadata:
+            return info
+        here = bucket_id(settings.account, settings.container, settings.created)
+        provenance = description_provenance(info)._replace(path=(here,))
+        return replace(info, metadata={**info.metadata, REPLICA_UPDATE: pack_provenance(provenance)})
 
     def _append(self, link_id: str, change: Change) -> _Batch:
         if link_id not in self._waiting:

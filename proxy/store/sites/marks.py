@@ -4,7 +4,7 @@ Problem: two sites that replicate to each other must not send a version, or a ch
 
 Idea: as in BGP, whatever travels lists the buckets that it has passed, and is never sent to one of them. The data and the
 *description* (headers, user metadata, tags) have a path each, because a client may change a replica's description. Locks
-need none: they only grow.
+need none: they only grow. Of two descriptions the later wins. A site stamps its own after all that it has received.
 
 Invariants: pure; a change from another site never shortens a retention and never releases a legal hold.
 """
@@ -79,6 +79,5 @@ def stronger_locks(present: Metadata, wanted: Metadata, now_us: int) -> dict[str
 
 
 def is_outdated(update: Provenance, info: ObjectInfo) -> bool:
-    """Whether the version has this description already, or a later one from the same bucket."""
-    present = description_provenance(info)
-    return present.path[:1] == update.path[:1] and present.timestamp >= update.timestamp
+    """Whether the version has this description already, or a later one."""
+    return description_provenance(info).timestamp >= update.timestamp

@@ -6,8 +6,11 @@ from unittest.mock import patch
 
 import pytest
 
+from proxy.sites.differences import Compared, Finding, mark_outdated
 from proxy.sites.errors import RemoteError
+from proxy.store.sites.ledger import Ledger
 from storage_node.wire.operations import DeleteObject, DeleteReleased, PutObject
+from tests.proxy.sites.test_ringstead_target import both_ways, quiet
 from tests.proxy.sites.test_work import down, linked
 from tests.sim.guests import LossyLink
 from tests.support.sites import running_site
@@ -101,3 +104,29 @@ async def test_a_stalled_marker_does_not_cover_a_later_version(here, peer):
     await stalled[0]()
     await stalled[0].func.__self__.aclose()
     assert await peer.history("k") == [b"1", None, b"2"]
+
+
+async def test_no_echo_of_a_lock_undoes_new_tags(here, peer):
+    """A replica is locked and then tagged. The origin takes the lock, and its old tags do not come back."""
+    await both_ways(here, peer, locks=True)
+    await here.put("k", Tagging="n=1")
+    await quiet(here, peer)
+    await peer.put_object_legal_hold(Key="k", LegalHold={"Status": "ON"})
+    await peer.synced()
+    await peer.set_tags("k", {"n": "2"})
+    await quiet(here, peer)
+    assert await here.tags("k") == await peer.tags("k") == {"n": "2"}
+
+
+async def test_no_repeated_upload_undoes_new_tags(here, peer):
+    """A replica is tagged before its origin has heard that it arrived. Only a repair replaces those tags."""
+    await linked(here, peer)
+    await here.put("k", Tagging="n=1")
+    await lose_an_answer(here)
+    await peer.set_tags("k", {"n": "2"})
+    await here.synced()
+    assert await peer.tags("k") == {"n": "2"}
+    ledger = Ledger(here.store.containers, (await here.status()).link.id)
+    await mark_outdated(ledger, Compared(b"k", (await here.ids("k"))[0][0], Finding.TAGS))
+    await here.synced(compare=True)
+    assert await peer.tags("k") == {"n": "1"}
