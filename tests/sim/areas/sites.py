@@ -67,8 +67,15 @@ def _locks_are_mirrored() -> Iterator[None]:
         yield
 
 
-_CHEAP = {"machines": 3, "comparison_s": Shape.comparison_s, "versioned": True, "lifecycle": False, "troubles": ()}
-_canary = partial(Canary, kinds=MILD, heal_s=40.0)
+_CHEAP = {
+    "machines": 3,
+    "comparison_s": Shape.comparison_s,
+    "versioned": True,
+    "lifecycle": False,
+    "troubles": (),
+    "existing objects": 0,
+}
+_canary = partial(Canary, kinds=MILD, heal_s=25.0)
 
 AREA = Area(
     Replicating,
@@ -92,7 +99,7 @@ AREA = Area(
             "a weaker lock follows",
             (1,),
             replaced=_locks_are_mirrored,
-            focus=_CHEAP | {"target": "one way", "locks": True},
+            focus=_CHEAP | {"target": "one way", "locks": True, "keys": 1},
         ),
         _canary(
             "a change is sent back to where it came from",

@@ -92,8 +92,10 @@ class KeyCheck:
         changes = [act for kind in ("tag", "lock", "unlock") for act in source.did(kind, held)]
         if not setup.compares and not all(act.acknowledged for act in changes):
             return
-        if not target.did("tag", held):
+        if not (rivals := target.did("tag", held)):
             self._check_tags(held, copies)
+        elif all(act.acknowledged for act in rivals) and held.tags != copies[-1].tags:
+            raise Unsettled(self._told(f"the sites disagree on the tags of {held}"))
         if not target.did("unlock", held) and not any(copy.is_locked_like(held) for copy in copies):
             raise Unsettled(self._told(f"{held} has the locks {held.locks}, its copy {copies[-1].locks}"))
 
