@@ -12,6 +12,7 @@ from proxy.identity.users import User
 from proxy.s3.body.payload import Payload
 from proxy.s3.errors import S3Error
 from proxy.s3.facts import Claim, facts_of, signature_of
+from proxy.s3.request.replica_extras import NO_EXTRAS
 from proxy.s3.xml import DocumentTooLong, MalformedDocument, parse_async, read_body
 from proxy.store.model import Metadata
 from proxy.store.settings import ContainerSettings
@@ -40,6 +41,7 @@ class Call:
         "key",
         "operation",
         "parameters",
+        "replica",
         "request",
         "settings",
         "user",
@@ -72,6 +74,8 @@ class Call:
         self.bucket = bucket
         self.key = key
         self.parameters = parameters
+        self.replica = NO_EXTRAS
+        """What another site has sent along, once `Replicas` has admitted it."""
         self.body = body
         """The payload: framing removed, and checked against all that the client announced of it when read to its end."""
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from proxy.migration.history import SourceRow
 from proxy.s3.request.tags import parse_tag_document, unpack_tags
 from proxy.sites.errors import SiteError
-from proxy.sites.headers import has_same_content_headers, locks_in
+from proxy.sites.headers import locks_in
 from proxy.sites.history import read_history
 from proxy.sites.listings import walk
 from proxy.sites.plan import Item, wanted
@@ -98,7 +98,7 @@ async def _by_metadata(target: Target, key: bytes, item: Item, version_id: str) 
     if reply is None:
         return Finding.MISSING
     try:
-        if not has_same_content_headers(info, reply.headers):
+        if not target.has_same_description(info, reply):
             return Finding.METADATA
     except SiteError:  # S3 can't hold this metadata
         return Finding.METADATA

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from email.errors import HeaderParseError
 from email.header import decode_header, make_header
 from typing import Final
@@ -11,12 +12,14 @@ from urllib.parse import quote, urlencode
 
 from proxy.migration.sources import key_name
 from proxy.s3.request.locks import HOLD, MODE, UNTIL, lock_headers, moment
+from proxy.s3.request.replica_extras import CUSTOMER_ALGORITHM
 from proxy.s3.request.tags import unpack_tags
+from proxy.s3.settings import USER_METADATA_BYTES_MAX
 from proxy.sites.errors import SiteError
 from proxy.store.envelope import Mode
 from proxy.store.model import REDIRECT, TAGGING, Metadata, ObjectInfo
 from proxy.store.object_lock import LEGAL_HOLD, RETENTION, Retention, pack_retention, retention_of
-from proxy.store.sites.marks import HEADER_ITEMS
+from proxy.store.sites.marks import HEADER_ITEMS, SWIFT_ITEMS
 from proxy.store.sites.rules import Rule
 
 ENCRYPTION: Final = "x-amz-server-side-encryption"
@@ -46,10 +49,27 @@ def description_headers(info: ObjectInfo) -> dict[str, str]:
     return headers
 
 
+def split_description(info: ObjectInfo) -> tuple[ObjectInfo, dict[str, str]]:
+    """The version with the metadata that S3's headers can carry, and the rest of its description."""
+    rest, room_bytes = {}, USER_METADATA_BYTES_MAX
+    for name, value in info.metadata.items():
+        if name.startswith("meta:"):
+            room_bytes -= len((name[5:] + value).encode("utf-8", "surrogateescape"))
+            if room_bytes < 0 or not _TOKEN.fullmatch(name, 5):
+                rest[name] = value
+        elif name in SWIFT_ITEMS:
+            rest[name] = value
+    if rest:
+        info = replace(info, metadata={name: value for name, value in info.metadata.items() if name not in rest})
+    return info, rest
+
+
 def storage_headers(info: ObjectInfo, rule: Rule) -> dict[str, str]:
     """Storage class and encryption. What is encrypted here is encrypted there, with that server's keys."""
     headers = {"x-amz-storage-class": rule.storage_class} if rule.storage_class else {}
-    if info.envelope is not None:
+    if info.customer_envelope is not None:
+        headers[CUSTOMER_ALGORITHM.decode()] = "AES256"
+    elif info.envelope is not None:
         encryption = info.envelope.encryption
         headers[ENCRYPTION] = encryption.mode.value
         if encryption.mode is Mode.KMS and (key := rule.kms_key or key_name(encryption.key_id)):

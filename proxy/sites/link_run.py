@@ -146,7 +146,7 @@ class LinkRun:
 
     async def check_target(self) -> None:
         """Raises SiteError if it does not answer."""
-        if await retried(partial(probe, self._target.client)) != self._target.state:
+        if await retried(partial(probe, self._target.client, self._link.sync)) != self._target.state:
             raise LinkChanged
 
     async def _sync(self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None) -> bool:

@@ -25,7 +25,8 @@ from proxy.sites.headers import has_same_content_headers, headers_of_locks, lock
 from proxy.sites.plan import History, Item, already_there
 from proxy.sites.target import Target, copy_of
 from proxy.sites.upload import Stored, stored_by
-from proxy.store.model import TAGGING
+from proxy.store.dynamic_large import DLO
+from proxy.store.model import SYMLINK, TAGGING, ObjectInfo
 from proxy.store.object_lock import LEGAL_HOLD, ON, RETENTION
 from proxy.store.sites.ledger import Copy
 from proxy.store.version_names import NULL
@@ -48,6 +49,8 @@ class PlainTarget(Target):
         else:
             unknown = await self._unknown_versions(key, known, len(send))
         pairs = list(zip(send, already_there(send, unknown), strict=False))
+        if any(_obstacle(item.info) for item, _ in pairs):
+            return [], current.etag
         for item, row in pairs:
             there = reply if row.version_id == current.version_id else await self.head(key, row.version_id)
             if there is None or not (row.delete_marker or has_same_content_headers(item.info, there.headers)):
@@ -56,10 +59,13 @@ class PlainTarget(Target):
 
     async def send(self, key: bytes, item: Item, current_etag: str) -> Copy:
         """See Target."""
+        if obstacle := _obstacle(item.info):
+            raise SiteError(obstacle)
         if item.info.delete_marker:
             stored = stored_by(await self.client.request("DELETE", key))
         else:
-            opened, headers = await self._open(key, item), self._headers(item)
+            opened = await self._open(key, item)
+            headers = self._headers(item.info, opened, item.rule)
             condition = {"if-match": f'"{current_etag}"'} if current_etag else {"if-none-match": "*"}
             try:
                 stored = await self.uploader.upload(key, opened, headers, condition)
@@ -115,3 +121,12 @@ class PlainTarget(Target):
                     break
                 found.append(row)
         return found[::-1]
+
+
+def _obstacle(info: ObjectInfo) -> str:
+    """Why S3 can't store this version; empty if it can."""
+    if SYMLINK in info.metadata or DLO in info.metadata:
+        return "only a Ringstead target can store Swift's symbolic links and dynamic large objects"
+    if info.customer_envelope is not None:
+        return "only a Ringstead target can store an object with a customer's key (SSE-C) without that key"
+    return ""

@@ -8,12 +8,28 @@ from proxy.sites.client import RemoteClient, error_of, field_of
 from proxy.sites.errors import RemoteError, SiteError, TargetMissing
 from proxy.store.settings import ENABLED, SUSPENDED, ContainerSettings
 from proxy.store.sites.marks import bucket_id
+from proxy.store.sites.rules import NO_ACCOUNT, Sync
 
 
-async def probe(client: RemoteClient) -> TargetState:
-    """Raises SiteError."""
+async def probe(client: RemoteClient, sync: Sync | None = None) -> TargetState:
+    """Raises SiteError, also if the target is not the one that a container sync expects."""
+    if sync is None:
+        return await _ask(client, PROBE)
+    state = await _ask(client, PROBE if sync.account == NO_ACCOUNT else f"{PROBE} {sync.key_digest or '-'}")
+    if not state.id and sync.account != NO_ACCOUNT:
+        raise SiteError(f"the remote is an S3 server without accounts; write {NO_ACCOUNT} as the account")
+    if state.id and sync.account != state.account:
+        raise SiteError(
+            f"the remote's keys reach that container in {state.account[:80]!r}, not in {sync.account[:80]!r}"
+        )
+    if not state.accepts_key:
+        raise SiteError("the target container has another sync key, or it was removed; give both the same key")
+    return state
+
+
+async def _ask(client: RemoteClient, question: str) -> TargetState:
     header = REPLICA_HEADER.decode()
-    reply = await client.request("HEAD", headers={header: PROBE}, accept=(301, 400, 403, 404, 501))
+    reply = await client.request("HEAD", headers={header: question}, accept=(301, 400, 403, 404, 501))
     if reply.status == 404:
         raise TargetMissing(f"the remote has no bucket {client.address.bucket}; create it there")
     if header in reply.headers and (state := unpack_state(reply.headers[header])) is not None:

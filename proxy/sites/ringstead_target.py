@@ -2,23 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
+from typing import ClassVar
 
-from proxy.s3.request.replicas import ReplicaWrite, Verb
-from proxy.sites.errors import RemoteError
-from proxy.sites.headers import description_headers, headers_of_locks
+from proxy.s3.request.replica_extras import (
+    CUSTOMER_ALGORITHM,
+    EXTRAS_CHARS_MAX,
+    NO_EXTRAS,
+    Extras,
+    fingerprint,
+    pack_extras,
+)
+from proxy.s3.request.replicas import PROBE, REPLICA_HEADER, ReplicaWrite, Verb
+from proxy.sites.errors import RemoteError, SiteError
+from proxy.sites.headers import ENCRYPTION, description_headers, headers_of_locks, split_description
 from proxy.sites.plan import History, Item, came_from
 from proxy.sites.target import Target, copy_of
+from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, stored_by
-from proxy.store.model import ObjectInfo, Provenance
+from proxy.store.envelope import Ciphertext
+from proxy.store.model import SYMLINK, ObjectInfo, Provenance
 from proxy.store.sites.ledger import Copy
 from proxy.store.sites.marks import PATH_LENGTH_MAX, bucket_id, data_provenance, description_provenance
+from proxy.store.symlinks import EMPTY_ETAG
 from proxy.store.version_names import NULL, id_of
 
 
 class RingsteadTarget(Target):
     """See Target."""
+
+    _HEAD_HEADERS: ClassVar[Mapping[str, str]] = {REPLICA_HEADER.decode(): PROBE}
 
     async def find(self, key: bytes, send: Sequence[Item], history: History) -> tuple[list[Copy], str]:
         """Nothing is looked up: the target refuses what it has."""
@@ -31,12 +45,42 @@ class RingsteadTarget(Target):
             if item.info.delete_marker:
                 stored = stored_by(await self.client.request("DELETE", key, headers=mark))
             else:
-                stored = await self.uploader.upload(key, await self._open(key, item), self._headers(item) | mark, mark)
+                stored = await self._upload(key, item, mark)
         except RemoteError as error:
             if error.code != "PreconditionFailed":
                 raise
-            return copy_of(item, Stored("", ""), current=False)
+            return copy_of(item, Stored("", await self._etag_there(key, item)), current=False)
         return copy_of(item, stored, current=True)
+
+    async def _upload(self, key: bytes, item: Item, mark: Mapping[str, str]) -> Stored:
+        opened = await self._open(key, item)
+        info, items = split_description(item.info)
+        if SYMLINK in info.metadata:
+            items[SYMLINK] = info.metadata[SYMLINK]
+        extras = Extras(items, _ciphertext_of(opened.info))
+        headers = self._headers(info, opened, item.rule)
+        headers |= mark if extras == NO_EXTRAS else self._mark(self._verb, info, extras)
+        if extras.ciphertext is None:
+            return await self.uploader.upload(key, opened, headers, mark)
+
+        def of_part(part: ObjectInfo) -> dict[str, str]:
+            sealed = Extras(ciphertext=_ciphertext_of(part))
+            return {CUSTOMER_ALGORITHM.decode(): "AES256", **self._mark(self._verb, info, sealed)}
+
+        return await self.uploader.upload_ciphertext(key, opened, headers, mark, of_part)
+
+    async def _etag_there(self, key: bytes, item: Item) -> str:
+        """Of an earlier copy of a static large object, which may have other parts than the original."""
+        if "-" not in item.info.etag or (reply := await self.head(key, id_of(item.written))) is None:
+            return ""
+        is_copy = reply.headers.get(REPLICA_HEADER.decode(), "").startswith(id_of(item.written))
+        return stored_by(reply).etag if is_copy else ""
+
+    def has_same_description(self, info: ObjectInfo, reply: Reply) -> bool:
+        """See Target."""
+        needs_encryption = info.envelope is not None and info.customer_envelope is None
+        same = fingerprint(info) in reply.headers.get(REPLICA_HEADER.decode(), "").split()
+        return same and (ENCRYPTION in reply.headers or not needs_encryption)
 
     async def update(self, key: bytes, item: Item, copy: Copy) -> None:
         """See Target. Locks are sent once, so that a legal hold can be released at one site after the other."""
@@ -45,7 +89,8 @@ class RingsteadTarget(Target):
             return
         headers = headers_of_locks(self._new_locks(info, copy.locks))
         if self.state.id not in description_provenance(info).path:
-            headers |= description_headers(info) | self._mark(Verb.UPDATE, info)
+            plain, items = split_description(info)
+            headers |= description_headers(plain) | self._mark(Verb.UPDATE, info, Extras(items))
         elif headers:
             headers |= self._mark(Verb.LOCKS, info)
         if headers:
@@ -71,6 +116,14 @@ class RingsteadTarget(Target):
     def _passed(self, provenance: Provenance) -> Provenance:
         return Provenance(provenance.timestamp, (*provenance.path, self._source_id)[-PATH_LENGTH_MAX:])
 
-    def _mark(self, verb: Verb, info: ObjectInfo) -> dict[str, str]:
+    def _mark(self, verb: Verb, info: ObjectInfo, extras: Extras = NO_EXTRAS) -> dict[str, str]:
+        if len(word := pack_extras(extras)) > EXTRAS_CHARS_MAX:
+            raise SiteError(f"its metadata is longer than {EXTRAS_CHARS_MAX * 3 // 4:,} bytes; shorten it")
         data, description = data_provenance(info), description_provenance(info)
-        return ReplicaWrite(verb, self._passed(data), self._passed(description)).headers
+        return ReplicaWrite(verb, self._passed(data), self._passed(description), word).headers
+
+
+def _ciphertext_of(info: ObjectInfo) -> Ciphertext | None:
+    if (envelope := info.customer_envelope) is None:
+        return None
+    return Ciphertext(envelope, EMPTY_ETAG, 0) if info.manifest else Ciphertext(envelope, info.etag, info.size_bytes)

@@ -10,6 +10,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 import trio
@@ -34,12 +35,29 @@ from proxy.sites.status import LinkStatus, status_of
 from proxy.sites.target import Target
 from proxy.sites.transport import Connect, HttpTransport
 from proxy.store.data_format import has_format_3
-from proxy.store.model import OBJECT_NAME_BYTES_MAX, NameInvalid, NoSuchAccount, NoSuchContainer
+from proxy.store.model import (
+    CONTAINER_NAME_BYTES_MAX,
+    NO_METADATA,
+    OBJECT_NAME_BYTES_MAX,
+    Metadata,
+    NameInvalid,
+    NoSuchAccount,
+    NoSuchContainer,
+)
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.sealing import Sealer
 from proxy.store.settings import ContainerSettings
 from proxy.store.sites.ledger import Ledger
-from proxy.store.sites.rules import LINKS_PER_BUCKET_MAX, REPLICATION, RULES_MAX, Link, Replication, pack
+from proxy.store.sites.rules import (
+    LINKS_PER_BUCKET_MAX,
+    NO_ACCOUNT,
+    REPLICATION,
+    RULES_MAX,
+    Link,
+    Replication,
+    Sync,
+    pack,
+)
 from proxy.store.store import ObjectStore
 
 BYTES_PER_S_MIN: Final = 10_000
@@ -125,6 +143,8 @@ class Sites:
     def client(self, remote: Remote, bucket: str) -> RemoteClient:
         """For a bucket of a remote; the caller closes it."""
         address = self.registry.address(remote, bucket)
+        if address.host_style and bucket and not _BUCKET.fullmatch(bucket):
+            raise SiteError(f"{bucket[:80]!r} can't be part of the remote's host name: use letters, digits and dashes")
         return RemoteClient(address, self.connect(address), self.store.now_us)
 
     # ----------------------------------------------------------------------------------------------------------- links
@@ -138,50 +158,67 @@ class Sites:
         admin: bool,
         document: str = "",
         create: bool = False,
+        owner: bool = False,
+        tried: bool = False,
+        metadata: Metadata = NO_METADATA,
     ) -> None:
-        """Replace all links of a bucket. New targets are tried first; `create` makes those that are missing."""
+        """Replace all links of a bucket. New targets are tried first; `create` makes those that are missing.
+
+        `admin` and `owner` describe the author (see rights). `tried`: `try_links` has just passed. `metadata` are other
+        changes of the bucket, for the same write.
+        """
         source = await self.store.settings(account, container)
-        _check_links(links)
-        if links:
-            self._check_format()
-        present = {link.target: link for link in source.links}
-        ready = [await self._prepare(source, link, present.get(link.target), admin, create) for link in links]
+        if not tried:
+            await self.try_links(source, links, admin=admin, create=create)
+        ready = [await self._register(source, link, admin, owner) for link in links]
         try:
             await self.store.update_container(
-                account, container, {REPLICATION: pack(Replication(tuple(ready), document))}
+                account, container, {**metadata, REPLICATION: pack(Replication(tuple(ready), document))}
             )
         except NameInvalid as error:
             raise SiteError("the bucket's settings would be longer than 64 KiB together; use fewer rules") from error
 
-    async def put_link(self, account: str, container: bytes, link: Link, *, admin: bool, create: bool = False) -> None:
+    async def put_link(
+        self, account: str, container: bytes, link: Link, *, admin: bool, create: bool = False, owner: bool = False
+    ) -> None:
         """Add a link, or replace the one to its target."""
         links = {one.target: one for one in (*(await self.store.settings(account, container)).links, link)}
-        await self.set_links(account, container, list(links.values()), admin=admin, create=create)
+        await self.set_links(account, container, list(links.values()), admin=admin, create=create, owner=owner)
 
     async def remove_link(self, account: str, container: bytes, target: str) -> None:
         """Stop replicating to `REMOTE/BUCKET`. The copies stay."""
         links = (await self.store.settings(account, container)).links
         await self.set_links(account, container, [link for link in links if link.target != target], admin=False)
 
-    async def _prepare(
-        self, source: ContainerSettings, link: Link, old: Link | None, admin: bool, create: bool
-    ) -> Link:
-        if old is not None and (old.rules, old.bytes_per_s) == (link.rules, link.bytes_per_s) and not create:
+    async def try_links(
+        self, source: ContainerSettings, links: Sequence[Link], *, admin: bool, create: bool = False
+    ) -> None:
+        """Raise what `set_links` would, and store nothing here. The source need not exist yet."""
+        _check_links(links)
+        if links:
+            self._check_format()
+        for link in links:
+            old = _present(source, link)
+            if old is not None and _is_same(old, link) and not create:
+                continue
+            contents = await self.registry.read()
+            remote = contents.remotes.get(link.remote)
+            if not admin and (remote is None or not remote.is_open_to(source.account)):
+                raise _closed(link)
+            _with_entry(contents, _entry_of(contents, source, link), admin)
+            # A new sync key is not tried: two containers that sync both ways can only change theirs in turn.
+            if old is None or create or (old.sync and old.sync.account) != (link.sync and link.sync.account):
+                async with aclosing(self.client(contents.remote(link.remote), link.bucket)) as client:
+                    await _in_time(partial(_check_target, client, source, create, link.sync))
+
+    async def _register(self, source: ContainerSettings, link: Link, admin: bool, owner: bool) -> Link:
+        old = _present(source, link)
+        if old is not None and _is_same(old, link):
             return old
-        contents = await self.registry.read()
-        if not admin and not (
-            link.remote in contents.remotes and contents.remote(link.remote).is_open_to(source.account)
-        ):
-            raise _closed(link)
-        entry = LinkEntry(source.account, source.container, source.created, link.remote, link.bucket)
-        entry = entry if old is None else contents.links.get(old.id, entry)
-        _with_entry(contents, entry, admin)
-        if old is None or create:
-            async with aclosing(self.client(contents.remote(link.remote), link.bucket)) as client:
-                await _in_time(lambda: _check_target(client, source, create))
+        entry = _entry_of(await self.registry.read(), source, link)
         await self.registry.change(lambda contents: _with_entry(contents, entry, admin))
         changed = old.changed if old is not None and old.rules == link.rules else self.store.cluster.clock.stamp()
-        return replace(link, id=entry.id, by_admin=admin, changed=changed)
+        return replace(link, id=entry.id, by_admin=admin, by_owner=owner, changed=changed)
 
     async def unregister(self, entry: LinkEntry, is_obsolete: Callable[[], Awaitable[bool]]) -> None:
         """Remove a link from the registry, unless its remote is added again meanwhile."""
@@ -227,12 +264,12 @@ class Sites:
             raise _closed(link)
         client = self.client(remote, link.bucket)
         try:
-            state = await probe(client)
+            state = await probe(client, link.sync)
             check_pair(source, state)
         except BaseException:
             await client.aclose()
             raise
-        return (RingsteadTarget if state.id else PlainTarget)(self.store, source, client, state)
+        return (RingsteadTarget if state.id else PlainTarget)(self.store, source, client, state, link)
 
     async def compare_again(self, link_id: str) -> None:
         """Have the daemon compare both sides now, and copy what is missing."""
@@ -245,6 +282,24 @@ class Sites:
             raise SiteError("replication works once all nodes are upgraded; run `ringstead upgrade finish`")
 
 
+def _present(source: ContainerSettings, link: Link) -> Link | None:
+    return next((one for one in source.links if one.target == link.target), None)
+
+
+def _is_same(old: Link, link: Link) -> bool:
+    return (old.rules, old.bytes_per_s, old.sync) == (link.rules, link.bytes_per_s, link.sync)
+
+
+def _entry_of(contents: Contents, source: ContainerSettings, link: Link) -> LinkEntry:
+    entry = LinkEntry(source.account, source.container, source.created, link.remote, link.bucket)
+    return entry if (old := _present(source, link)) is None else contents.links.get(old.id, entry)
+
+
+def _check_container_name(name: str) -> None:
+    if "/" in name or name in (".", "..") or not name.isprintable() or len(name.encode()) > CONTAINER_NAME_BYTES_MAX:
+        raise SiteError(f"{name[:80]!r} can't be a target: use up to 256 bytes of printable text without a slash")
+
+
 def _closed(link: Link) -> NotPermitted:
     return NotPermitted(
         f"the project may use no remote {link.remote[:64]!r}; an administrator allows it with `ringstead remote allow`"
@@ -255,7 +310,9 @@ def _check_links(links: Sequence[Link]) -> None:
     if len(links) > LINKS_PER_BUCKET_MAX or sum(len(link.rules) for link in links) > RULES_MAX:
         raise SiteError(f"a bucket can have {LINKS_PER_BUCKET_MAX} targets and {RULES_MAX} rules at most")
     for link in links:
-        if not _BUCKET.fullmatch(link.bucket):
+        if link.sync is not None and link.sync.account != NO_ACCOUNT:
+            _check_container_name(link.bucket)
+        elif not _BUCKET.fullmatch(link.bucket):
             raise SiteError(f"{link.bucket[:80]!r} can't name a bucket: use letters, digits, dots and dashes")
         if link.bytes_per_s and not BYTES_PER_S_MIN <= link.bytes_per_s < 1 << 50:
             raise SiteError("a bandwidth limit must be between 10 kB/s and 1 PB/s")
@@ -279,14 +336,14 @@ def _with_entry(contents: Contents, entry: LinkEntry, admin: bool) -> Contents:
     return replace(contents, links=links)
 
 
-async def _check_target(client: RemoteClient, source: ContainerSettings, create: bool) -> None:
+async def _check_target(client: RemoteClient, source: ContainerSettings, create: bool, sync: Sync | None) -> None:
     try:
-        state = await probe(client)
+        state = await probe(client, sync)
     except TargetMissing:
         if not create:
             raise
         await create_target(client, source)
-        state = await probe(client)
+        state = await probe(client, sync)
     check_pair(source, state)
 
 

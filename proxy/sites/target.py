@@ -6,24 +6,33 @@ Invariant: no request bypasses a governance retention, shortens one, or releases
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import ClassVar, Final
 
 from proxy.s3.request.replicas import TargetState
 from proxy.sites.client import RemoteClient
 from proxy.sites.errors import RemoteError, SiteError
-from proxy.sites.headers import description_headers, headers_of_locks, locks_in, storage_headers
+from proxy.sites.headers import (
+    description_headers,
+    has_same_content_headers,
+    headers_of_locks,
+    locks_in,
+    storage_headers,
+)
 from proxy.sites.plan import History, Item, headers_digest
+from proxy.sites.segments import check_segments
 from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, Uploader
-from proxy.store.dynamic_large import DLO
-from proxy.store.model import NO_METADATA, SYMLINK, CustomerKeyRequired, Metadata, ObjectInfo, ObjectLocked, Overwritten
+from proxy.store.exemptions import OPEN_EXPIRED, exempt
+from proxy.store.model import NO_METADATA, Metadata, ObjectInfo, ObjectLocked, Overwritten
 from proxy.store.names import ObjectName
 from proxy.store.object_lock import check_deletion
 from proxy.store.object_reads import OpenObject
 from proxy.store.settings import ContainerSettings
 from proxy.store.sites.ledger import Copy
 from proxy.store.sites.marks import locks_of, stronger_locks
+from proxy.store.sites.rules import Link, Rule
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL
 
@@ -34,7 +43,12 @@ _RETENTION_LEFT_US_MIN: Final = 2_000_000
 class Target(ABC):
     """One bucket of a remote, for one source. Asynchronous methods raise SiteError and StoreError."""
 
-    def __init__(self, store: ObjectStore, source: ContainerSettings, client: RemoteClient, state: TargetState) -> None:
+    _HEAD_HEADERS: ClassVar[Mapping[str, str]] = NO_METADATA
+
+    def __init__(
+        self, store: ObjectStore, source: ContainerSettings, client: RemoteClient, state: TargetState, link: Link
+    ) -> None:
+        self.link = link
         self.store = store
         self.source = source
         self.client = client
@@ -70,9 +84,13 @@ class Target(ABC):
         by_id = bool(version_id and self.state.versioning)
         # 400: the id is not of this server's form, because the remote was replaced by another kind.
         query, accept = ({"versionId": version_id}, (400, 404, 405)) if by_id else ({}, (404,))
-        reply = await self.client.request("HEAD", key, query, accept=accept)
+        reply = await self.client.request("HEAD", key, query, self._HEAD_HEADERS, accept=accept)
         is_marker = reply.status == 405 or reply.headers.get("x-amz-delete-marker") == "true"
         return reply if reply.status == 200 or (by_id and is_marker) else None
+
+    def has_same_description(self, info: ObjectInfo, reply: Reply) -> bool:
+        """Whether an answer of `head` has a version's headers, metadata and encryption. Raises SiteError."""
+        return has_same_content_headers(info, reply.headers)
 
     async def delete(self, key: bytes, copy: Copy) -> bool:
         """Delete a copy for good; False if a lock keeps it."""
@@ -101,23 +119,29 @@ class Target(ABC):
         return False
 
     async def _open(self, key: bytes, item: Item) -> OpenObject:
-        """Raises NoSuchObject if the version was deleted or has expired."""
-        if SYMLINK in item.info.metadata or DLO in item.info.metadata:
-            raise SiteError("the target can't store Swift's symbolic links and dynamic large objects")
-        try:
-            opened = await self.store.open_object(*self.name_of(key), version=item.info.version)
-        except CustomerKeyRequired:
-            raise SiteError("it is encrypted with a customer's key (SSE-C), which the cluster does not have") from None
-        if opened.info.timestamp != item.info.timestamp:
+        """The version's own bytes, or those of its static manifest. Raises NoSuchObject if it is deleted or expired."""
+        store, info, name = self.store, item.info, self.name_of(key)
+
+        async def look_up() -> OpenObject:
+            if info.customer_envelope is not None:
+                return await store.reads.open_ciphertext(name, info.version)
+            return await store.open_object(*name, raw_manifest="-" not in info.etag, version=info.version)
+
+        opened = await exempt(OPEN_EXPIRED, look_up, granted=self.source.keeps_expired and bool(item.version))()
+        if opened.info.timestamp != info.timestamp:
             raise Overwritten("the object is being overwritten; it will be tried again")
+        if (manifest := opened.info.manifest) is not None and not manifest.owned:
+            envelope = await check_segments(store, self.source, self.link, manifest)
+            opened.info = replace(opened.info, envelope=envelope)
+            if opened.info.customer_envelope is not None:
+                raise SiteError("one of its segments is encrypted with a customer's key (SSE-C)")
         return opened
 
     def _new_locks(self, info: ObjectInfo, present: Metadata = NO_METADATA) -> dict[str, str]:
         return stronger_locks(present, info.metadata, self.store.now_us() + _RETENTION_LEFT_US_MIN)
 
-    def _headers(self, item: Item) -> dict[str, str]:
-        info = item.info
-        return description_headers(info) | storage_headers(info, item.rule) | headers_of_locks(self._new_locks(info))
+    def _headers(self, info: ObjectInfo, opened: OpenObject, rule: Rule) -> dict[str, str]:
+        return description_headers(info) | storage_headers(opened.info, rule) | headers_of_locks(self._new_locks(info))
 
 
 def copy_of(item: Item, stored: Stored, *, current: bool) -> Copy:

@@ -1,7 +1,8 @@
 """Sends the bytes of one version to a remote.
 
 As in the import, an object that was uploaded in parts is sent in the same parts, so its ETag and checksum stay. Each
-request has the MD5 that was stored with the data, so the remote keeps nothing that differs from it.
+request has the MD5 that was stored with the data, so the remote keeps nothing that differs from it. Ciphertext has no
+stored MD5, so it is read twice, each time against the devices' checksums.
 """
 
 from __future__ import annotations
@@ -21,8 +22,10 @@ from proxy.s3.xml import document, element
 from proxy.sites.client import RemoteClient, body_headers, field_of
 from proxy.sites.errors import RemoteError
 from proxy.sites.transport import Reply
+from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.entry import checksum_algorithm
-from proxy.store.model import NO_METADATA, Metadata, ObjectInfo, Unavailable
+from proxy.store.model import NO_METADATA, Metadata, NoSuchObject, ObjectInfo, SegmentMissing, Unavailable
+from proxy.store.names import ObjectName
 from proxy.store.object_reads import OpenObject
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL
@@ -88,13 +91,41 @@ class Uploader:
         info = opened.info
         if info.manifest is not None:
             return await self._upload_parts(key, opened, headers, commit)
-        sent = {**headers, **commit, **_checksum(info.metadata, checksum_algorithm(info.metadata))}
+        sent = {**commit, **headers, **_checksum(info.metadata, checksum_algorithm(info.metadata))}
         return stored_by(await self._put(key, opened, _Piece(0, info.size_bytes, info.etag), NO_METADATA, sent))
+
+    async def upload_ciphertext(
+        self,
+        key: bytes,
+        opened: OpenObject,
+        headers: Mapping[str, str],
+        commit: Mapping[str, str],
+        headers_of_part: Callable[[ObjectInfo], Mapping[str, str]],
+    ) -> Stored:
+        """`upload` for what `open_ciphertext` gives. Each part has an envelope of its own."""
+
+        async def put(one: OpenObject, query: Mapping[str, str], sent: Mapping[str, str]) -> Reply:
+            return await self._put(key, one, _Piece(0, stored_bytes(one.info.size_bytes)), query, sent)
+
+        if opened.info.manifest is None:
+            return stored_by(await put(opened, NO_METADATA, {**commit, **headers}))
+        segments = opened.info.manifest.segments
+
+        async def send(index: int, query: Mapping[str, str]) -> str:
+            one = segments[index]
+            try:
+                part = await self._store.reads.open_ciphertext(ObjectName(one.account, one.container, one.name))
+            except NoSuchObject as error:
+                raise SegmentMissing("a part of this object is gone") from error
+            await put(part, query, headers_of_part(part.info))
+            return element("ETag", one.etag)
+
+        return await self._in_parts(key, len(segments), send, headers, commit)
 
     async def _upload_parts(
         self, key: bytes, opened: OpenObject, headers: Mapping[str, str], commit: Mapping[str, str]
     ) -> Stored:
-        info, client = opened.info, self._client
+        info = opened.info
         assert info.manifest is not None
         segments, pieces = info.manifest.segments, _pieces(info)
         algorithm = checksum_algorithm(info.metadata) if info.manifest.owned and pieces[0].etag else ""
@@ -102,24 +133,40 @@ class Uploader:
             kind = {"x-amz-checksum-type": info.metadata.get("checksum:type", "COMPOSITE")}
             headers = {**headers, **kind, "x-amz-checksum-algorithm": algorithm}
             commit = {**commit, **kind, **_checksum(info.metadata, algorithm)}
-        begun = await client.request("POST", key, {"uploads": ""}, headers)
-        query = {"uploadId": field_of(begun, "InitiateMultipartUploadResult", "UploadId")}
-        parts = [""] * len(pieces)
 
-        async def send(index: int) -> None:
+        async def send(index: int, query: Mapping[str, str]) -> str:
             checksum = {}
             if algorithm:
                 part = segments[index]
                 stored = await self._store.head_object(part.account, part.container, part.name)
                 checksum = _checksum(stored.metadata, algorithm)
+            reply = await self._put(key, opened, pieces[index], query, checksum)
+            checksums = "".join(element(f"Checksum{algorithm}", value) for value in checksum.values())
+            return element("ETag", reply.headers.get("etag", "")) + checksums
+
+        return await self._in_parts(key, len(pieces), send, headers, commit)
+
+    async def _in_parts(
+        self,
+        key: bytes,
+        count: int,
+        send: Callable[[int, Mapping[str, str]], Awaitable[str]],
+        headers: Mapping[str, str],
+        commit: Mapping[str, str],
+    ) -> Stored:
+        """`send` uploads the part of an index with a query, and returns its elements for the completion."""
+        client = self._client
+        begun = await client.request("POST", key, {"uploads": ""}, headers)
+        query = {"uploadId": field_of(begun, "InitiateMultipartUploadResult", "UploadId")}
+        parts = [""] * count
+
+        async def send_part(index: int) -> None:
             number = str(index + 1)
-            reply = await self._put(key, opened, pieces[index], {**query, "partNumber": number}, checksum)
-            fields = [("PartNumber", number), ("ETag", reply.headers.get("etag", ""))]
-            fields += [(f"Checksum{algorithm}", value) for value in checksum.values()]
-            parts[index] = f"<Part>{''.join(element(*field) for field in fields)}</Part>"
+            elements = await retried(partial(send, index, {**query, "partNumber": number}))
+            parts[index] = f"<Part>{element('PartNumber', number)}{elements}</Part>"
 
         try:
-            await for_each(range(len(pieces)), lambda index: retried(partial(send, index)), PARTS_AT_ONCE)
+            await for_each(range(count), send_part, PARTS_AT_ONCE)
             reply = await client.request(
                 "POST", key, query, commit, document("CompleteMultipartUpload", "".join(parts))
             )

@@ -152,7 +152,8 @@ class Archives:
         try:
             info = await self._remove(target, current)
         except NoSuchObject:
-            await marker()
+            if conditions.replica is None:  # another site repeats deletions, and sends ours back
+                await marker()
             raise
         await marker()
         return info

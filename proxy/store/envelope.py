@@ -61,6 +61,19 @@ class Envelope:
         assert self.encryption.customer_key is None
 
 
+@dataclass(frozen=True, slots=True)
+class Ciphertext:
+    """Describes a body that another site has encrypted with a customer's key."""
+
+    envelope: Envelope
+    etag: str
+    size_bytes: int
+    """Of the plaintext."""
+
+    def __post_init__(self) -> None:
+        assert self.envelope.encryption.mode is Mode.CUSTOMER
+
+
 def pack_envelope(envelope: Envelope) -> bytes:
     """An envelope as it is stored."""
     how = envelope.encryption

@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import NamedTuple, Protocol, TypeAlias, cast
 
-from proxy.store.envelope import Encryption, Envelope
+from proxy.store.envelope import Ciphertext, Encryption, Envelope, Mode
 from proxy.store.policies.policy import REPLICATED, Storage, StoragePolicy
 from storage_node.timestamp import microseconds
 
@@ -137,6 +137,11 @@ class ObjectInfo:
     def delete_marker(self) -> bool:
         """It stands for a deletion: there are no data."""
         return self.content_type == MARKER_TYPE
+
+    @property
+    def customer_envelope(self) -> Envelope | None:
+        """The envelope, if the key is a customer's (SSE-C)."""
+        return self.envelope if self.envelope is not None and self.envelope.encryption.mode is Mode.CUSTOMER else None
 
     @property
     def changed_timestamp(self) -> int:
@@ -396,6 +401,8 @@ class PutObjectRequest:
     """For a manifest: awaited while the object is locked for the write. If it raises, nothing is stored."""
     storage: Storage | None = None
     """The policy and class to store it under; None: the container's policy."""
+    ciphertext: Ciphertext | None = None
+    """The body is encrypted already, and is stored as it is. `expected_md5` is that of the ciphertext."""
 
 
 # ---------------------------------------------------------------------------------------------------------------- errors

@@ -8,7 +8,7 @@ after the other. A small object's bytes come with its version; all else is a str
 
 Invariants:
 - "There is none" is said on a majority's word only.
-- An open object gives plaintext. Describing an object needs no key.
+- An open object gives plaintext, except from `open_ciphertext`. Describing an object needs no key.
 - Every error is one of `proxy.store.model`.
 """
 
@@ -250,6 +250,16 @@ class Reads:
             check_read(conditions, info)
         small = found.data if info.manifest is None and info.storage.body is None else None
         return OpenObject(self, found, info, small)
+
+    async def open_ciphertext(self, target: ObjectName, version: str | None = None) -> OpenObject:
+        """An encrypted object whose streams give the stored bytes. An upload's parts must be opened one by one."""
+        found, info = await self._find(target, version, data=True, newest=False, raw_manifest=True)
+        self._check_time(info)
+        if found.entry is not None and found.entry.manifest:
+            info = replace(info, manifest=unpack_manifest(await self.read_version(found)))
+        return OpenObject(
+            self, found, info, found.data if info.manifest is None and info.storage.body is None else None
+        )
 
     async def _open_encrypted(
         self, found: Version, info: ObjectInfo, conditions: Conditions, customer_key: bytes | None

@@ -27,9 +27,11 @@ from proxy.store.conditions import check_copy_source, check_write
 from proxy.store.containers import Containers
 from proxy.store.conversion_queue import ConversionQueue
 from proxy.store.dynamic_large import DLO
+from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.data_keys import DataKey
+from proxy.store.encryption.key_service import chosen
 from proxy.store.entry import object_info, pack_manifest, pack_meta, payload_of
-from proxy.store.envelope import Envelope
+from proxy.store.envelope import Ciphertext, Envelope
 from proxy.store.expiry_queue import (
     DELETE_AT,
     ExpiryQueue,
@@ -134,7 +136,9 @@ class Writes:
         containers = self._containers
         settings = containers.cached_settings(account, container) or await containers.settings(account, container)
         key = None
-        if request.encryption is not None or settings.encryption is not None:
+        if request.ciphertext is not None:
+            chosen(request.ciphertext.envelope.encryption, settings.encryption)  # the container may block it
+        elif request.encryption is not None or settings.encryption is not None:
             key = await self._keys.for_write(account, request.encryption, settings.encryption)
         target = ObjectName(account, container, name)
         if request.conditions:
@@ -445,7 +449,8 @@ class Writes:
     ) -> ObjectInfo:
         md5 = md5_of(data) if len(data) < HASH_IN_THREAD_BYTES else await trio.to_thread.run_sync(md5_of, data)
         target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
-        etag, pack, due_s = self._seal(target, md5, len(data), request, key)
+        size_bytes = len(data) if request.ciphertext is None else _plain_bytes(request.ciphertext, len(data))
+        etag, pack, due_s = self._seal(target, md5, size_bytes, request, key)
         meta = pack(request.storage or REPLICATED)
         if due_s is not None:
             await self.announce_end(target, due_s)
@@ -453,7 +458,7 @@ class Writes:
         stored = data if key is None else key.encrypt(data)
         timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions)
         written = _Written(timestamp, result, noted, meta)
-        return await self._finish_put(target, written, etag, len(data), request.content_type)
+        return await self._finish_put(target, written, etag, size_bytes, request.content_type)
 
     async def _put_large(
         self,
@@ -467,9 +472,14 @@ class Writes:
         coded = None if storage.policy is None else await self._bodies.open_upload(target, storage.policy, body.length)
         upload = coded or await self._commits.open_upload(target)
         try:
-            await upload.send(pieces, body, None if key is None else key.encryptor())
+            if request.ciphertext is None:
+                await upload.send(pieces, body, None if key is None else key.encryptor())
+                size_bytes = upload.size_bytes
+            else:
+                await upload.send_stored(body, pieces)
+                size_bytes = _plain_bytes(request.ciphertext, upload.size_bytes)
             target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
-            etag, pack, due_s = self._seal(target, upload.md5, upload.size_bytes, request, key)
+            etag, pack, due_s = self._seal(target, upload.md5, size_bytes, request, key)
             await self.announce_end(target, due_s)
             noted = await self._leftover_segments.before_put(target)
             if isinstance(upload, Upload):
@@ -482,7 +492,7 @@ class Writes:
         finally:
             await upload.abort()
         written = _Written(timestamp, result, noted, meta)
-        info = await self._finish_put(target, written, etag, upload.size_bytes, request.content_type)
+        info = await self._finish_put(target, written, etag, size_bytes, request.content_type)
         await self.conversion_queue.after_write(target, info)
         return info
 
@@ -500,6 +510,8 @@ class Writes:
         if key is not None:
             etag = key.etag(md5)
             metadata, envelope = key.seal(metadata)
+        elif request.ciphertext is not None:
+            etag, envelope = request.ciphertext.etag, request.ciphertext.envelope
         home = self._containers.container_timestamp(target.account, target.container)
         due_s = delete_at_of(metadata) if DELETE_AT in metadata else None
         return etag, partial(_packed, target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
@@ -555,6 +567,13 @@ class Writes:
         if not degraded and manifest is None:
             return info
         return replace(info, manifest=manifest, consistency=Consistency(degraded))
+
+
+def _plain_bytes(ciphertext: Ciphertext, received_bytes: int) -> int:
+    """The size that listings and quotas count. Raises BadDigest unless it fits what has arrived."""
+    if stored_bytes(ciphertext.size_bytes) != received_bytes:
+        raise BadDigest("the ciphertext does not have the length that was announced")
+    return ciphertext.size_bytes
 
 
 def _dated(metadata: Metadata, imported: int | None) -> Metadata:

@@ -26,6 +26,8 @@ from proxy.access.operations import NEEDS
 from proxy.access.side_permissions import authorize_side, authorize_sides, has_policies
 from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
+from proxy.sites.registry import SEALING_PURPOSE
+from proxy.sites.service import Sites
 from proxy.store.cors import CACHEABLE
 from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED, exempt
 from proxy.store.names import ObjectName
@@ -139,6 +141,7 @@ class SwiftApp:
         settings = settings or SwiftSettings()
         self._service = Service(store, identity, settings, clock)
         self._service.perform = perform
+        self.sites = self._service.sites = Sites(store, identity.sealer(SEALING_PURPOSE))
         self._quoting_accounts = store.accounts.quoted_etags
         self._with_cors, self._default_cors = store.containers.with_cors, store.default_cors
         self._version = _version()

@@ -16,6 +16,7 @@ from proxy.access.authorization import Action, Refused, RequestFacts, SignedUrl,
 from proxy.access.facts import IN_FORM, IN_HEADER, IN_QUERY, NO_HEADERS, Signature, unsigned_payload
 from proxy.http.message import BodyReader, Request, Response, parse_query
 from proxy.identity.identity import Identity, User
+from proxy.sites.service import Sites
 from proxy.store.model import Conditions, Metadata, NoSuchContainer, ObjectInfo
 from proxy.store.names import ObjectName
 from proxy.store.settings import ContainerSettings
@@ -32,7 +33,7 @@ NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
 class Service:
     """What the operations of all requests share."""
 
-    __slots__ = ("clock", "identity", "perform", "settings", "store")
+    __slots__ = ("clock", "identity", "perform", "settings", "sites", "store")
 
     def __init__(
         self, store: ObjectStore, identity: Identity, settings: SwiftSettings, clock: Callable[[], float]
@@ -44,6 +45,8 @@ class Service:
         """Seconds since 1970."""
         self.perform: Callable[[Service, Call], Awaitable[Response]]
         """Routes, authorizes and runs a call (see subrequests). The app sets it."""
+        self.sites: Sites
+        """For container sync. The app sets it."""
 
 
 class Call:

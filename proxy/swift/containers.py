@@ -46,6 +46,7 @@ from proxy.swift.metadata import add_catalog_headers, catalog_changes, check_mer
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.policies import check_same_policy, policy_headers, policy_metadata, policy_name, requested_policy
 from proxy.swift.quotas import account_quota_headers, authorized_quota_changes
+from proxy.swift.sync import requested_sync, sync_headers
 from proxy.swift.times import decimal_seconds
 from proxy.swift.versions.deleting import delete_versioned_container
 from proxy.swift.versions.listing import versions_page, with_version_links
@@ -223,7 +224,9 @@ async def put_container(service: Service, call: Call) -> Response:
                 await _check_rights(service, call, changes)
             changes = {name: value for name, value in changes.items() if value}
             changes.update(await policy_metadata(service, policy))
+    sync = await requested_sync(service, call, changes)
     new = await service.store.create_container(call.account, call.container, changes)
+    await sync.store(service, call)
     await switch.settle(service, call.account, new=new)
     await etags.settle(service, before, changes)
     if not new and not changes:
@@ -248,7 +251,8 @@ async def post_container(service: Service, call: Call) -> Response:
     await _check_rights(service, call, changes)
     changes = web_header_changes(info.metadata, swift_changes(info.metadata, changes))
     check_merged(info.metadata, changes, service.settings)
-    await service.store.update_container(call.account, call.container, changes or {_TOUCHED: ""})
+    sync = await requested_sync(service, call, changes)
+    await sync.store(service, call, changes or {_TOUCHED: ""})
     await switch.settle(service, call.account)
     await etags.settle(service, info.metadata, changes)
     return Response(204, [HTML])
@@ -327,6 +331,8 @@ def _container_headers(call: Call, info: ContainerInfo) -> HeaderList:
         (b"Accept-Ranges", b"bytes"),
     ]
     headers += versioning_headers(info.metadata)
+    if call.sees_secrets:
+        headers += sync_headers(info.metadata)
     add_catalog_headers(
         headers, with_web_headers(swift_metadata(info.metadata)), b"X-Container-Meta-", owner=call.sees_secrets
     )

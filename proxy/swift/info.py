@@ -8,6 +8,7 @@ from proxy.http.message import HeaderList, Request, Response
 from proxy.swift.call import Service
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.settings import info_document
+from proxy.swift.sync import sync_info
 
 _ALLOW = (b"Allow", b"GET, HEAD, OPTIONS")
 
@@ -24,4 +25,5 @@ async def answer_info(service: Service, request: Request, version: str) -> Respo
     if origin := request.headers.get(b"origin"):
         headers += [(b"Access-Control-Allow-Origin", origin), (b"Access-Control-Expose-Headers", b"x-trans-id")]
     policies = await service.store.policies.table_or_empty()
-    return Response(200, headers, orjson.dumps(info_document(service.settings, version, policies)))
+    document = {**info_document(service.settings, version, policies), "container_sync": await sync_info(service)}
+    return Response(200, headers, orjson.dumps(document))

@@ -24,8 +24,6 @@ __getattr__ = renamed_in(__name__)
 SYNC = "container synchronisation"
 
 _CONTAINER_HEADERS = {
-    b"x-container-sync-to": SYNC,
-    b"x-container-sync-key": SYNC,
     b"x-container-sharding": "sharding of containers on request",
 }
 _SWITCHES = frozenset((b"x-container-sharding",))
@@ -38,7 +36,7 @@ _RESERVED = (
     "To create a static large object add query param multipart-manifest=put."
 )
 _OBJECT_HEADERS = {
-    b"x-container-sync-auth": SYNC,
+    b"x-container-sync-auth": f"{SYNC} from a Swift cluster",
     b"content-range": "writing a part of an object",
     _LARGE: "a large object without ?multipart-manifest=put",
 }

@@ -129,9 +129,9 @@ class Site(Bucket):
 
 
 @asynccontextmanager
-async def running_site():
+async def running_site(devices=1):
     """A site whose bucket is still to be created."""
-    async with s3_world() as world, trio.open_nursery() as nursery:
+    async with s3_world(devices=devices) as world, trio.open_nursery() as nursery:
         listeners = open_listeners("127.0.0.1", 0)
         await nursery.start(HttpServer(world.app.handle).serve, listeners)
         yield Site(world, f"http://127.0.0.1:{listeners[0].getsockname()[1]}")

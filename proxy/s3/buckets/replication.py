@@ -14,7 +14,6 @@ from typing import Final
 
 import orjson
 
-from proxy.access.authorization import Action, Refused, Who, authorize
 from proxy.http.message import Response
 from proxy.s3.buckets.shapes import Document, Shape, read
 from proxy.s3.buckets.stored_documents import shown
@@ -23,11 +22,11 @@ from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.request.tags import check_tags
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.sites.errors import NotPermitted, RemoteError, SiteError
+from proxy.sites.rights import check_readable, is_administrator, is_owner
 from proxy.sites.service import Sites
 from proxy.store.names import project_of
 from proxy.store.settings import ENABLED
 from proxy.store.sites.rules import REPLICATION, RULES_MAX, Link, Rule, unpack
-from proxy.store.store import ObjectStore
 
 _ROOT: Final = "ReplicationConfiguration"
 _ARN: Final = "arn:aws:s3:::"
@@ -93,13 +92,13 @@ class ReplicationSettings:
         if settings.versioning != ENABLED:
             message = "Versioning must be 'Enabled' on the bucket to apply a replication configuration"
             raise S3Error("InvalidRequest", message)
-        admin = call.user.admin and not call.user.is_restricted
+        admin, owner = is_administrator(call.user), is_owner(call.user, call.account)
         remotes = await self._sites.usable_remotes(call.account, admin=admin)
         links = links_of(configuration, remotes, settings.links, self._store.cluster.clock.stamp())
         try:
             await check_readable(self._store, call.who, call.account, call.bucket, links)
             written = orjson.dumps(configuration).decode()
-            await self._sites.set_links(call.account, call.bucket, links, admin=admin, document=written)
+            await self._sites.set_links(call.account, call.bucket, links, admin=admin, owner=owner, document=written)
         except SiteError as error:
             passing = isinstance(error, RemoteError) and error.transient
             code = "AccessDenied" if isinstance(error, NotPermitted) else "InvalidRequest"
@@ -110,16 +109,6 @@ class ReplicationSettings:
         """DeleteBucketReplication."""
         await self._sites.set_links(call.account, call.bucket, (), admin=False)
         return Response(204)
-
-
-async def check_readable(store: ObjectStore, who: Who, account: str, bucket: bytes, links: Sequence[Link]) -> None:
-    """Nobody may send elsewhere what they may not read. Raises NotPermitted."""
-    for prefix in sorted({rule.prefix for link in links for rule in link.rules}):
-        for action in (Action.GET_OBJECT, Action.GET_OBJECT_VERSION):
-            try:
-                await authorize(store, who, action, account, bucket, f"{prefix}*".encode())
-            except Refused as refused:
-                raise NotPermitted(f"you need s3:{action.value} for the objects that are to be copied") from refused
 
 
 def links_of(configuration: Document, remotes: Sequence[str], present: Sequence[Link], now: int) -> list[Link]:

@@ -40,7 +40,7 @@ from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.objects.copying import checksum_elements
 from proxy.s3.objects.multipart import Multipart, no_such_upload
 from proxy.s3.objects.objects import DEGRADED
-from proxy.s3.objects.upload_store import UPLOAD_ID, Fence, Part, Upload, UploadStore
+from proxy.s3.objects.upload_store import OF_CIPHERTEXT, UPLOAD_ID, Fence, Part, Upload, UploadStore
 from proxy.s3.request.conditions import write_conditions
 from proxy.s3.request.encryption import (
     customer_key,
@@ -161,7 +161,8 @@ class Completion:
         """The object's metadata, checksum and encryption."""
         # A customer's key is needed only for checksums, which are encrypted with it.
         key = customer_key(call.headers)
-        with_key = key is not None or any(part.algorithm for part in parts)
+        is_sealed = OF_CIPHERTEXT in upload.marker.metadata
+        with_key = key is not None or (not is_sealed and any(part.algorithm for part in parts))
         encryption = upload.encryption(key) if with_key else None
         envelope = None if with_key else upload.marker.envelope
         metadata = upload.object_metadata | await self._checksum(call, upload, named, parts)

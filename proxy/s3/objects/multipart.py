@@ -36,6 +36,7 @@ from proxy.s3.objects.upload_store import (
     ALGORITHM,
     CHECKSUM_TYPE,
     INITIATOR,
+    OF_CIPHERTEXT,
     Part,
     Upload,
     UploadStore,
@@ -55,7 +56,7 @@ from proxy.s3.settings import COPY_BYTES_MAX, PART_NUMBER_MAX, S3Settings
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, document, element, escape
 from proxy.store.encryption.data_keys import unlocked
-from proxy.store.envelope import Encryption
+from proxy.store.envelope import Ciphertext, Encryption, Envelope
 from proxy.store.grants import OBJECT_OWNER
 from proxy.store.model import BodySource, Metadata, ObjectInfo, PutObjectRequest
 from proxy.store.policies.policy import STANDARD
@@ -90,8 +91,10 @@ class Multipart:
             metadata |= {ALGORITHM: algorithm, CHECKSUM_TYPE: checksum_type}
         metadata |= recorded_headers(call.headers)
         metadata[INITIATOR] = f"{call.user.id} {call.user.display_name}"
-        key = await self._store.keys.for_write(call.account, wanted_encryption(call.headers), call.settings.encryption)
-        envelope = None if key is None else key.envelope
+        metadata.update(call.replica.items)
+        if call.replica.ciphertext is not None:
+            metadata[OF_CIPHERTEXT] = "1"
+        envelope = await self._new_envelope(call)
         upload_id = await self._uploads.create(
             call.account, call.bucket, call.key, content_type, metadata, envelope, storage
         )
@@ -104,6 +107,12 @@ class Multipart:
             f"<UploadId>{upload_id.decode()}</UploadId>"
         )
         return Response(200, headers, document("InitiateMultipartUploadResult", content))
+
+    async def _new_envelope(self, call: Call) -> Envelope | None:
+        if call.replica.ciphertext is not None:
+            return call.replica.ciphertext.envelope
+        key = await self._store.keys.for_write(call.account, wanted_encryption(call.headers), call.settings.encryption)
+        return None if key is None else key.envelope
 
     async def abort(self, call: Call) -> Response:
         """AbortMultipartUpload: removes the upload and its parts. A completion under way goes first."""
@@ -141,7 +150,7 @@ class Multipart:
         if upload.algorithm and not given:
             body = digesting = DigestingBody(body, upload.algorithm)
             late = digesting.checksum_metadata
-        info = await self._store_part(upload, number, body, late, md5, encryption)
+        info = await self._store_part(upload, number, body, late, md5, encryption, call.replica.ciphertext)
         headers: HeaderList = [(b"etag", b'"' + info.etag.encode() + b'"')]
         headers += [pair for pair in checksum_headers(info.metadata) if pair[0] != b"x-amz-checksum-type"]
         headers += encryption_headers(info.envelope, call.headers)
@@ -183,11 +192,16 @@ class Multipart:
         late: Callable[[], Metadata] | None,
         md5: bytes | None,
         encryption: Encryption | None,
+        ciphertext: Ciphertext | None = None,
     ) -> ObjectInfo:
         await self._uploads.ensure_parts(upload)
         name = self._uploads.new_part_name(upload, number)
         request = PutObjectRequest(
-            expected_md5=md5, late_metadata=late, encryption=encryption, storage=upload.part_storage
+            expected_md5=md5,
+            late_metadata=late,
+            encryption=encryption,
+            storage=upload.part_storage,
+            ciphertext=ciphertext,
         )
         info = await self._store.put_object(upload.account, parts_container(upload.bucket), name, body, request)
         if not await self._uploads.settle_part(upload, name):
@@ -388,6 +402,10 @@ def no_such_upload(upload_id: str) -> S3Error:
 
 def _part_encryption(call: Call, upload: Upload) -> Encryption | None:
     """The upload's encryption. Raises InvalidRequest, EncryptionRefused if the part asks for another kind."""
+    if (OF_CIPHERTEXT in upload.marker.metadata) != (call.replica.ciphertext is not None):
+        raise S3Error("InvalidRequest", "Ciphertext from another site and other parts can't be in one upload.")
+    if call.replica.ciphertext is not None:
+        return None
     encryption = upload.encryption(customer_key(call.headers))
     if encryption is None and wanted_encryption(call.headers) is not None:
         raise S3Error("InvalidRequest", "This upload is not encrypted. Ask for encryption in CreateMultipartUpload.")

@@ -232,6 +232,8 @@ class Objects:
         metadata |= lock_metadata(call.settings, headers, self._store.now_us)
         if call.user.account != call.account or not ACL_HEADERS.isdisjoint(headers):
             metadata |= await self._acls.of_object(call.user, call.settings, headers)
+        if call.replica.items:
+            metadata.update(call.replica.items)
         check_length(call)
         request = PutObjectRequest(
             content_type,
@@ -241,6 +243,7 @@ class Objects:
             call.late_metadata,
             wanted_encryption(headers),
             storage=await requested_storage(self._store.policies, headers) if STORAGE_CLASS in headers else None,
+            ciphertext=call.replica.ciphertext,
         )
         info = await self._store.put_object(call.account, call.bucket, call.key, call.body, request)
         answer: HeaderList = [(b"etag", b'"' + info.etag.encode() + b'"')]
@@ -327,7 +330,7 @@ def check_length(call: Call) -> None:
         sent = call.request.headers
         if b"content-length" not in sent and b"transfer-encoding" not in sent:
             raise S3Error("MissingContentLength", close=True)
-    elif length > OBJECT_SIZE_BYTES_MAX:
+    elif length > OBJECT_SIZE_BYTES_MAX and call.replica.ciphertext is None:
         raise S3Error(
             "EntityTooLarge",
             fields=(("ProposedSize", str(length)), ("MaxSizeAllowed", str(OBJECT_SIZE_BYTES_MAX))),

@@ -6,6 +6,7 @@ Invariant: the other site can do nothing to a locked version that a client with 
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from proxy.access.authorization import Action
@@ -13,18 +14,33 @@ from proxy.http.message import HeaderList, Response
 from proxy.s3.access import BucketAccess
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, not_implemented
-from proxy.s3.request.headers import object_metadata
+from proxy.s3.request.encryption import ENCRYPTION_HEADERS, encryption_headers
+from proxy.s3.request.headers import object_headers, object_metadata
 from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.locks import lock_metadata
+from proxy.s3.request.replica_extras import CUSTOMER_ALGORITHM, Extras, fingerprint, unpack_extras
 from proxy.s3.request.replicas import REPLICA_HEADER, STATUS_HEADER, ReplicaWrite, TargetState, Verb, pack_state
 from proxy.store.data_format import has_format_3
+from proxy.store.dynamic_large import DLO
+from proxy.store.encryption.chunks import stored_bytes
+from proxy.store.encryption.key_service import chosen
+from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.imported import check_replica
-from proxy.store.model import Metadata, NoSuchVersion, ObjectInfo, Unavailable
+from proxy.store.model import SYMLINK, Metadata, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_certainly
-from proxy.store.settings import ENABLED
+from proxy.store.settings import ENABLED, parse
 from proxy.store.sites.ledger import PENDING, replication_status
-from proxy.store.sites.marks import REPLICA, bucket_id, data_provenance, description_of, is_outdated, stronger_locks
+from proxy.store.sites.marks import (
+    REPLICA,
+    bucket_id,
+    data_provenance,
+    description_of,
+    is_outdated,
+    locks_of,
+    stronger_locks,
+)
+from proxy.store.sites.sync_keys import accepts
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import id_of, version_name
 from storage_node.timestamp import microseconds
@@ -33,6 +49,7 @@ from storage_node.wire.operations import SMALL_BYTES_MAX
 CLOCK_ERROR_US: Final = 15 * 60 * 1_000_000
 """What S3 allows between two clocks."""
 _WRITES: Final = frozenset(("PutObject", "CreateMultipartUpload", "CompleteMultipartUpload", "DeleteObject"))
+_OF_CIPHERTEXT: Final = frozenset(("PutObject", "CreateMultipartUpload", "UploadPart"))
 
 
 class _Unchanged(Exception):
@@ -53,9 +70,12 @@ class Replicas:
             raise not_implemented(REPLICA_HEADER.decode(), "Replication needs `ringstead upgrade finish` here.")
         if call.operation == "HeadBucket":
             return await self._describe(call)
+        if call.operation == "HeadObject":
+            return await self._describe_object(call)
         write = ReplicaWrite.parse(call.headers[REPLICA_HEADER])
+        extras = unpack_extras(write.extras, call.account) if write.extras else call.replica
         updates = write.verb in (Verb.UPDATE, Verb.LOCKS)
-        operations = {"PutObject"} if updates else _WRITES
+        operations = {"PutObject"} if updates else _WRITES if extras.ciphertext is None else _OF_CIPHERTEXT
         if call.operation not in operations or call.version is not None or IMPORT in call.headers:
             raise S3Error("InvalidRequest", f"This {call.operation} can't write a replica.")
         action = Action.REPLICATE_DELETE if call.operation == "DeleteObject" else Action.REPLICATE_OBJECT
@@ -65,6 +85,8 @@ class Replicas:
         if microseconds(write.data.timestamp) > store.now_us() + CLOCK_ERROR_US:
             raise S3Error("InvalidRequest", "The version's time is in the future; check the clocks of both sites.")
         target = ObjectName(call.account, call.bucket, call.key)
+        if write.extras:
+            _admit_extras(call, extras, write.verb)
         if updates:
             return await self._update(call, target, write)
         if call.settings.versioning != (ENABLED if write.verb is Verb.VERSION else ""):
@@ -76,14 +98,28 @@ class Replicas:
         return await run(call)
 
     async def _describe(self, call: Call) -> Response:
-        settings = await self._store.settings(call.account, call.bucket)
+        info = await self._store.containers.confirmed_container(call.account, call.bucket)
+        settings = parse(call.account, call.bucket, info)
+        digest = call.headers[REPLICA_HEADER].partition(b" ")[2]
+        accepted = not digest or accepts(info.metadata, digest)
         own = bucket_id(call.account, call.bucket, settings.created)
-        state = TargetState(own, settings.versioning, settings.object_lock is not None)
+        state = TargetState(own, settings.versioning, settings.object_lock is not None, call.account, accepted)
         return Response(200, [(REPLICA_HEADER, pack_state(state))])
+
+    async def _describe_object(self, call: Call) -> Response:
+        """A HEAD that follows no link, lists no segments and needs no customer's key."""
+        await self._access.admit(call.who, Action.REPLICATE_OBJECT, call.bucket, call.key)
+        head = exempt(OPEN_EXPIRED, self._store.head_object, granted=call.settings.keeps_expired)
+        info = await head(call.account, call.bucket, call.key, raw_manifest=True, version=call.version)
+        headers = object_headers(replace(info, metadata=locks_of(info.metadata)), False)
+        headers += encryption_headers(info.envelope, {})
+        headers.append((REPLICA_HEADER, f"{id_of(data_provenance(info).timestamp)} {fingerprint(info)}".encode()))
+        return Response(200, [*headers, (b"content-length", b"%d" % info.size_bytes)])
 
     async def _update(self, call: Call, target: ObjectName, write: ReplicaWrite) -> Response:
         store, written = self._store, write.data.timestamp
         content_type, description = object_metadata(call.headers)
+        description.update(call.replica.items)
         locks = lock_metadata(call.settings, call.headers, store.now_us)
         if write.verb is Verb.UPDATE:
             await self._access.admit(call.who, Action.REPLICATE_TAGS, call.bucket, call.key)
@@ -93,6 +129,8 @@ class Replicas:
         if found.live and not found.placement.suffices(found.sources):
             raise Unavailable("too few devices have this version yet; retry")
         seen = await store.head_object(*target, raw_manifest=True, version=version)
+        if DLO in description and "-" in seen.etag:
+            raise S3Error("InvalidRequest", "An object of several parts can't become a dynamic large object.")
         describes = write.verb is Verb.UPDATE and not is_outdated(write.description, seen)
 
         def change(info: ObjectInfo, now_us: int) -> Metadata:
@@ -118,6 +156,30 @@ class Replicas:
         except _Unchanged:
             await store.list_again(stored.key)  # the first attempt may have died before its rows
         return Response(200)
+
+
+def _admit_extras(call: Call, extras: Extras, verb: Verb) -> None:
+    """Hand the extras to the operation, if they fit it. Raises InvalidRequest, CustomerKeysBlocked."""
+    items, ciphertext = extras
+    is_put, creates = call.operation == "PutObject", verb in (Verb.VERSION, Verb.OBJECT)
+    if (
+        (items and not is_put and (call.operation != "CreateMultipartUpload" or DLO in items))
+        or (SYMLINK in items and not (is_put and creates and call.body.length == 0))
+        or (ciphertext is not None and not creates)
+    ):
+        raise S3Error("InvalidRequest", f"The replica's metadata does not fit this {call.operation}.")
+    if ciphertext is not None:
+        headers = dict(call.headers)
+        # Policies have judged these headers, so they must be true of what is stored.
+        if headers.pop(CUSTOMER_ALGORITHM, b"") != b"AES256" or not ENCRYPTION_HEADERS.isdisjoint(headers):
+            raise S3Error("InvalidRequest", f"Ciphertext comes with {CUSTOMER_ALGORITHM.decode()} alone.")
+        fits = call.body.length == stored_bytes(ciphertext.size_bytes) and call.content_md5 is not None
+        has_checksum = call.late_metadata is not None or b"x-amz-checksum-algorithm" in headers
+        if has_checksum or not (fits or call.operation == "CreateMultipartUpload"):
+            raise S3Error("InvalidRequest", "Ciphertext needs its exact length and Content-MD5, and no other checksum.")
+        chosen(ciphertext.envelope.encryption, call.settings.encryption)
+        call.headers = headers
+    call.replica = extras
 
 
 async def status_header(store: ObjectStore, call: Call, info: ObjectInfo) -> HeaderList:

@@ -77,9 +77,11 @@ from storage_node.wire.operations import Catalog
 ALGORITHM = "sys:upload-algorithm"
 CHECKSUM_TYPE = "sys:upload-checksum-type"
 INITIATOR = "sys:upload-initiator"
+OF_CIPHERTEXT = "sys:upload-ciphertext"
+"""Its parts come encrypted from another site, and its marker has the envelope of the whole object."""
 _PINNED_ETAG = "sys:upload-etag"
 _BUCKET_CREATED = "sys:upload-bucket-created"
-_OF_THE_UPLOAD = frozenset((ALGORITHM, CHECKSUM_TYPE, INITIATOR, _PINNED_ETAG, _BUCKET_CREATED))
+_OF_THE_UPLOAD = frozenset((ALGORITHM, CHECKSUM_TYPE, INITIATOR, OF_CIPHERTEXT, _PINNED_ETAG, _BUCKET_CREATED))
 
 _PAGE = 1000
 _OPEN = b""

@@ -1,7 +1,8 @@
 """The header by which one Ringstead cluster replicates to another (see proxy.store.sites.marks).
 
-    x-amz-ringstead-replica: probe                  HeadBucket answers with `ID VERSIONING LOCKABLE`
-    x-amz-ringstead-replica: VERB DATA DESCRIPTION  a write, with the provenance of the data and of the description
+    probe [KEY]                     HeadBucket answers with `ID VERSIONING LOCKABLE ACCOUNT ACCEPTS`; KEY is the digest of
+                                    a sync key. HeadObject describes the object as stored, with `WRITTEN FINGERPRINT`
+    VERB DATA DESCRIPTION [EXTRAS]  a write, with the provenance of the data and of the description (see replica_extras)
 
     version    a PUT, upload or delete marker becomes the version whose id is DATA's timestamp; 412 if that exists
     object     without versioning, a PUT, upload or DELETE replaces only what was written before DATA's timestamp
@@ -16,6 +17,7 @@ from __future__ import annotations
 from dataclasses import replace
 from enum import StrEnum
 from typing import Final, NamedTuple
+from urllib.parse import quote, unquote
 
 from proxy.s3.errors import invalid_argument
 from proxy.store.model import Conditions, Provenance
@@ -42,22 +44,23 @@ class ReplicaWrite(NamedTuple):
     verb: Verb
     data: Provenance
     description: Provenance
+    extras: str = ""
 
     @property
     def headers(self) -> dict[str, str]:
         """As it is sent."""
-        value = f"{self.verb} {pack_provenance(self.data)} {pack_provenance(self.description)}"
-        return {REPLICA_HEADER.decode(): value}
+        value = f"{self.verb} {pack_provenance(self.data)} {pack_provenance(self.description)} {self.extras}"
+        return {REPLICA_HEADER.decode(): value.rstrip()}
 
     @classmethod
     def parse(cls, value: bytes) -> ReplicaWrite:
         """Raises InvalidArgument."""
         text = value.decode("latin-1")
-        verb, *rest = text.split(" ", 2)
-        found = [provenance for word in rest if (provenance := unpack_provenance(word)) is not None]
+        verb, *rest = text.split(" ", 3)
+        found = [provenance for word in rest[:2] if (provenance := unpack_provenance(word)) is not None]
         if len(found) != 2 or verb not in list(Verb):
             raise invalid_argument(REPLICA_HEADER.decode(), text[:64], "Only another cluster sends this header.")
-        return cls(Verb(verb), *found)
+        return cls(Verb(verb), found[0], found[1], *rest[2:])
 
     def added_to(self, conditions: Conditions) -> Conditions:
         """The conditions of this write."""
@@ -74,14 +77,20 @@ class TargetState(NamedTuple):
     """Its `bucket_id`; empty if the server is not Ringstead."""
     versioning: str
     lockable: bool
+    account: str = ""
+    accepts_key: bool = True
+    """Whether it takes the container sync that has asked."""
 
 
 def pack_state(state: TargetState) -> bytes:
     """The answer to a probe."""
-    return f"{state.id} {state.versioning or '-'} {state.lockable:d}".encode()
+    bucket = f"{state.id} {state.versioning or '-'} {state.lockable:d}"
+    return f"{bucket} {quote(state.account)} {state.accepts_key:d}".encode()
 
 
 def unpack_state(text: str) -> TargetState | None:
     """The reverse; None if the text is not one. Later releases may add words."""
     words = text.split()
-    return TargetState(words[0], words[1].strip("-"), words[2] == "1") if words[2:] and parse_id(words[0]) else None
+    if len(words) < 5 or not parse_id(words[0]):
+        return None
+    return TargetState(words[0], words[1].strip("-"), words[2] == "1", unquote(words[3]), words[4] == "1")

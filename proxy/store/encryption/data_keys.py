@@ -13,6 +13,8 @@ Invariant: pure.
 from __future__ import annotations
 
 import hmac
+import re
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -26,6 +28,8 @@ from proxy.store.envelope import Encryption, Envelope, Mode
 from proxy.store.model import CustomerKeyRequired, EncryptionRefused, Metadata, ObjectInfo, Undecryptable
 
 SALT_BYTES: Final = 32
+_CHECKSUM_NAME: Final = re.compile(r"checksum:[a-z0-9]+")
+_CHECKSUM_VALUE: Final = re.compile(r"[A-Za-z0-9+/=_-]*")
 
 
 class DataKey:
@@ -78,8 +82,17 @@ class DataKey:
         if info.envelope is None or not info.envelope.checksums:
             return info
         sealed = info.envelope.checksums
-        checksums = msgpack.unpackb(Decryptor(self._checksums, len(sealed) - TAG_BYTES).whole(sealed))
+        checksums = _unpack_checksums(Decryptor(self._checksums, len(sealed) - TAG_BYTES).whole(sealed))
         return replace(info, metadata={**info.metadata, **checksums})
+
+
+def _unpack_checksums(packed: bytes) -> Metadata:
+    """Another site may have sealed them, so nothing else gets into the metadata this way. Raises Undecryptable."""
+    with suppress(ValueError, TypeError):
+        items = dict(msgpack.unpackb(packed))
+        if all(_CHECKSUM_NAME.fullmatch(name) and _CHECKSUM_VALUE.fullmatch(value) for name, value in items.items()):
+            return items
+    raise Undecryptable("the checksums of the encrypted object were altered")
 
 
 def _encrypt(key: bytes, data: bytes) -> bytes:

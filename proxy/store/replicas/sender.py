@@ -148,10 +148,10 @@ class Sender(ABC):
         """How many devices take the upload."""
         return len(self._targets)
 
-    async def send_stored(self, body: BodySource) -> None:
+    async def send_stored(self, body: BodySource, first: Sequence[bytes] = ()) -> None:
         """`send` for bytes that were stored before. The ciphertext of the largest object is longer than an upload may be."""
         self._size_bytes_max = float("inf")
-        await self.send((), body)
+        await self.send(first, body)
 
     async def send(self, first: Sequence[bytes], body: BodySource, encryptor: Encrypting | None = None) -> None:
         """Send what was read of the body already, then the rest of it. Size and MD5 are those of the plaintext.

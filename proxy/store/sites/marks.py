@@ -25,7 +25,10 @@ REPLICA_UPDATE: Final = "sys:replica-update"
 """That of a version's description. A client's change removes it."""
 PATH_LENGTH_MAX: Final = 16
 HEADER_ITEMS: Final = ("cache-control", "content-disposition", "content-encoding", "content-language", "expires")
-_DESCRIPTIVE: Final = frozenset((*HEADER_ITEMS, TAGGING, REDIRECT))
+ROBOTS: Final = "x-robots-tag"
+SWIFT_ITEMS: Final = (ROBOTS, "dlo", "dlo-inclusive")
+"""What a POST can change, and S3 has no header for. X-Delete-At stays at its site: the deletion follows, or does not."""
+_DESCRIPTIVE: Final = frozenset((*HEADER_ITEMS, *SWIFT_ITEMS, TAGGING, REDIRECT))
 
 
 def bucket_id(account: str, container: bytes, created: int) -> str:

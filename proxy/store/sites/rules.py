@@ -22,6 +22,7 @@ from proxy.store.model import TAGGING, ObjectInfo
 
 REPLICATION: Final = "sys:replication"
 """The item of a container's metadata. Only in clusters of data format 3."""
+NO_ACCOUNT: Final = "-"
 RULES_MAX: Final = 100
 LINKS_PER_BUCKET_MAX: Final = 8
 """Each write waits for a row in each queue."""
@@ -54,6 +55,18 @@ class Rule:
 
 
 @dataclass(frozen=True, slots=True)
+class Sync:
+    """What Swift's container sync expects of its target."""
+
+    to: str
+    """X-Container-Sync-To as it was written."""
+    account: str
+    """NO_ACCOUNT for a server that is not Ringstead."""
+    key_digest: str = ""
+    """See sync_keys."""
+
+
+@dataclass(frozen=True, slots=True)
 class Link:
     """The rules for one target, the highest priority first."""
 
@@ -67,6 +80,9 @@ class Link:
     """An administrator made it, so the remote need not be open to the project."""
     changed: int = 0
     """The timestamp at which it got these rules."""
+    by_owner: bool = False
+    """Its author owns the whole project, so segments in other containers can be sent (proxy.sites.segments)."""
+    sync: Sync | None = None
 
     @property
     def enabled(self) -> bool:
@@ -126,7 +142,8 @@ def unpack(text: str) -> Replication:
         links = []
         for link in stored["links"]:
             rules = tuple(Rule(**{**rule, "tags": tuple(map(tuple, rule["tags"]))}) for rule in link["rules"])
-            links.append(Link(**{**link, "rules": rules}))
+            sync = Sync(**link["sync"]) if link.get("sync") else None
+            links.append(Link(**{**link, "rules": rules, "sync": sync}))
         return Replication(tuple(links), stored["document"])
     except (ValueError, TypeError, KeyError):
         return Replication()

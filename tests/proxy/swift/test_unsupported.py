@@ -7,13 +7,7 @@ import pytest
 from proxy.swift.settings import SwiftSettings, info_document
 from tests.proxy.swift.conftest import Cloud
 
-MISSING_IN_INFO = ("container_sync",)
-"""What Swift's /info calls the features whose requests are refused."""
-CONTAINER = (
-    ("X-Container-Sync-To", "//realm/cluster/AUTH_x/c"),
-    ("X-Container-Sync-Key", "secret"),
-    ("X-Container-Sharding", "true"),
-)
+CONTAINER = (("X-Container-Sharding", "true"),)
 OBJECT = (
     ("X-Container-Sync-Auth", "realm nonce signature"),
     ("X-Static-Large-Object", "true"),
@@ -73,9 +67,8 @@ async def test_settings_that_ask_for_what_is_the_case(cloud: Cloud) -> None:
     assert (await cloud.ask("GET", "c/o")).status == 404
 
 
-async def test_info_names_no_missing_feature(cloud: Cloud) -> None:
-    """What is refused is not announced; there is no information that needs an administrator's signature."""
+async def test_info_has_no_part_for_administrators(cloud: Cloud) -> None:
+    """There is no information that needs an administrator's signature."""
     document = info_document(SwiftSettings(), "1")
-    assert not set(MISSING_IN_INFO) & set(document)
     assert document["tempauth"] == {"account_acls": True}
     assert (await cloud.ask("GET", "/info?swiftinfo_sig=00&swiftinfo_expires=1", by=None)).status == 403
