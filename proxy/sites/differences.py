@@ -13,7 +13,7 @@ from proxy.sites.errors import SiteError
 from proxy.sites.headers import locks_in
 from proxy.sites.history import read_history
 from proxy.sites.listings import walk
-from proxy.sites.plan import Item, wanted
+from proxy.sites.plan import Item, came_from, wanted
 from proxy.sites.target import Target
 from proxy.sites.upload import stored_by
 from proxy.store.model import TAGGING
@@ -56,7 +56,7 @@ async def compare(link: Link, ledger: Ledger, target: Target, *, deep: bool) -> 
                     ids = [NULL]  # this is the copy of a null version
                 listed = [left.pop(one, None) for one in ids]
                 row = listed[-1] or await _unlisted(target, key, ids[-1]) if ids else None
-                finding = _by_listing(item, row, rows if item is items[-1] else ())
+                finding = _by_listing(item, row, rows if item is items[-1] else (), came_from(target.state, item.info))
                 if deep and row is not None and finding is Finding.SAME and not row.delete_marker:
                     finding = await _by_metadata(target, key, item, row.version_id)
                 yield Compared(key, item.info.version, finding)
@@ -80,12 +80,14 @@ async def _unlisted(target: Target, key: bytes, version_id: str) -> SourceRow | 
     return SourceRow("", version_id, 0, stored_by(reply).etag, size_bytes, delete_marker=reply.status != 200)
 
 
-def _by_listing(item: Item, row: SourceRow | None, rivals: Sequence[SourceRow]) -> Finding:
-    """`rivals`: all rows of the key, if this version should be the current one."""
+def _by_listing(item: Item, row: SourceRow | None, rivals: Sequence[SourceRow], is_replica: bool) -> Finding:
+    """`rivals`: all rows of the key, if this version should be the current one. `is_replica`: it came from the target."""
     if row is None:
         return Finding.MISSING
     info = item.info
     etags = (info.etag, item.copy.remote_etag if item.copy else "")
+    if is_replica and "-" in info.etag and "-" in row.etag:  # a static large object may have come in other parts
+        etags = (info.etag, row.etag)
     same = row.delete_marker if info.delete_marker else row.size_bytes == info.size_bytes and row.etag in etags
     if not same:
         return Finding.CONTENT

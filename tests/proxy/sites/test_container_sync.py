@@ -58,6 +58,19 @@ async def test_both_directions(here, peer, pair):
     assert (await shown(a), await b.names("c")) == ((None, "secret"), ["new"])
 
 
+async def test_an_assembled_copy_compares_as_the_same(here, peer, pair):
+    """A static large object of small segments has another ETag at the target, and neither site calls that a difference."""
+    a, b = pair
+    for swift in pair:
+        await swift.do("POST", "c", **sync())
+    await a.put("c/1", b"ab")
+    await a.put_manifest("c/large", "c/1", "c/1")
+    for site in (here, peer):
+        await site.synced()
+        assert await site.differences() == []
+    assert await b.read("c/large") == b"abab"
+
+
 async def test_forms_and_names(here, peer, pair):
     """A PUT creates a synced container; the target is named by remote or address, and needs no name that S3 allows."""
     a, b = pair
