@@ -14,6 +14,7 @@ from proxy.http.message import HeaderList, Response
 from proxy.s3.access import BucketAccess
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, not_implemented
+from proxy.s3.objects.guarded_headers import permitted
 from proxy.s3.request.encryption import ENCRYPTION_HEADERS, encryption_headers
 from proxy.s3.request.headers import object_headers, object_metadata
 from proxy.s3.request.imports import IMPORT
@@ -112,7 +113,7 @@ class Replicas:
         head = exempt(OPEN_EXPIRED, self._store.head_object, granted=call.settings.keeps_expired)
         info = await head(call.account, call.bucket, call.key, raw_manifest=True, version=call.version)
         headers = object_headers(replace(info, metadata=locks_of(info.metadata)), False)
-        headers += encryption_headers(info.envelope, {})
+        headers = await permitted(self._store, call, info, headers) + encryption_headers(info.envelope, {})
         headers.append((REPLICA_HEADER, f"{id_of(data_provenance(info).timestamp)} {fingerprint(info)}".encode()))
         return Response(200, [*headers, (b"content-length", b"%d" % info.size_bytes)])
 
