@@ -8,7 +8,7 @@ it has changed back. The mark sends this version to the registry and hides the u
 
 Invariants:
 - A change that is interrupted gives nobody more rights than before, and repeating it finishes it.
-- A new project inherits no role, key, ACL or bucket from a deleted one of the same name.
+- A new project inherits no role, key, ACL, bucket or remote from a deleted one of the same name.
 - A change of the registry or of a role applies to the generation of the project that `register` returned, or fails.
 """
 
@@ -41,6 +41,7 @@ from proxy.identity.users import (
 from proxy.store.accounts import ACCOUNT_ACL
 from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount
 from proxy.store.names import SERVICE_PREFIX, accounts_of
+from proxy.store.records.stored import StoredRecords
 
 TAGS_MAX: Final = 80
 
@@ -165,10 +166,16 @@ class Projects:
                     where = f" in the account {account}" if account.startswith(SERVICE_PREFIX) else ""
                     raise Conflict(f"project {name} still has buckets{where}; delete them first")
 
-    async def delete(self, name: str, clear_cloud: Callable[[], Awaitable[object]] | None = None) -> None:
+    async def delete(
+        self,
+        name: str,
+        clear_cloud: Callable[[], Awaitable[object]] | None = None,
+        close_remotes: Callable[[StoredRecords, str], Awaitable[None]] | None = None,
+    ) -> None:
         """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources.
 
         `clear_cloud` removes what the cloud has granted to the project, and raises if the project has resources there.
+        `close_remotes` is the function in `proxy.sites.registry`, which stands above this package.
         """
         project = await self.register(name)
         await self.check_deletable(name)
@@ -179,6 +186,9 @@ class Projects:
         await self._clear_users(project)
         await self.check_deletable(name)  # its users could create buckets and servers until now
         await self._clear_cloud(project, clear_cloud)
+        if close_remotes is not None and is_marked:  # earlier data formats have no remotes
+            await self.current(project)
+            await close_remotes(self._identity.store.records, name)
         await self._change(partial(_unlisted, project))
         if clear_cloud is not None and not is_marked:
             await clear_cloud()

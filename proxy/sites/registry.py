@@ -122,3 +122,16 @@ class Registry:
         """How to reach a bucket of a remote. Raises SecretUnreadable."""
         fields = msgpack.unpackb(self._sealer.open(remote.sealed, remote.name.encode()))
         return replace(SourceBucket(*fields), bucket=bucket)
+
+
+async def close_remotes(records: StoredRecords, project: str) -> None:
+    """Close every remote to a project that is being deleted. A failed grant does not appear later. Raises Unavailable."""
+
+    def close(data: bytes | None) -> bytes:
+        contents = Contents.unpack(data)
+        for remote in contents.remotes.values():
+            contents = contents.with_remote(remote, {*remote.projects} - {project})
+        return contents.pack()
+
+    if (await records.read(RECORD, final=True)).data is not None:
+        await records.change(RECORD, close)

@@ -13,6 +13,7 @@ from proxy.identity.profiles import DEFAULT_DOMAIN
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Domain, Project
 from proxy.identity.scopes import assignments_of
+from proxy.sites.registry import close_remotes
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -107,7 +108,7 @@ async def delete_empty_project(call: Call, project: str) -> None:
     """Delete it in the cloud and in the registry."""
     await require_no_resources(call, project)
     clear_cloud = None if call.backend.cloud is None else partial(call.ask, ClearProject(project))
-    await Projects(call.backend.identity).delete(project, clear_cloud)
+    await Projects(call.backend.identity).delete(project, clear_cloud, close_remotes)
 
 
 async def require_no_resources(call: Call, project: str) -> None:

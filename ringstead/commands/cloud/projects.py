@@ -80,6 +80,7 @@ def remove(name: str, data: Path, config: Path | None) -> None:
     import trio
 
     from proxy.identity.projects import Projects
+    from proxy.sites.registry import close_remotes
     from ringstead.one_machine.layout import DataDirectory, load_shape
 
     with_identity(data, config, lambda identity: Projects(identity).check_deletable(name))
@@ -92,5 +93,5 @@ def remove(name: str, data: Path, config: Path | None) -> None:
         clear = partial(Controller(data, beside).send, ClearProject(name))
         clear()  # refuses a project that has resources, before its deletion begins
         clear_cloud = partial(trio.to_thread.run_sync, clear)
-    with_identity(data, config, lambda identity: Projects(identity).delete(name, clear_cloud))
+    with_identity(data, config, lambda identity: Projects(identity).delete(name, clear_cloud, close_remotes))
     click.echo(f"removed project {name}")
