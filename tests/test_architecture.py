@@ -42,7 +42,7 @@ INSIDE: dict[str, frozenset[str]] = {
     "node": frozenset({"settings", "processes", "rings", "one_machine"}),
     "commands": frozenset({"control_data", "node", "settings", "processes", "rings", "one_machine"}),
     "commands/cloud": frozenset(
-        {"settings", "processes", "rings", "one_machine", "services/controller", "api", "commands"}
+        {"settings", "processes", "rings", "one_machine", "services/controller", "api", "commands", "commands/cluster"}
     ),
     "commands/cluster": frozenset(
         {"settings", "processes", "rings", "one_machine", "node", "commands", "commands/ring"}

@@ -109,13 +109,14 @@ async def open_store(settings: ProxyConfig) -> AsyncIterator[ObjectStore]:
     """The store of a running cluster. Raises ClusterDown where too few devices are up to read or write."""
     from proxy.store.model import Unavailable
     from proxy.store.store import ObjectStore
+    from ringstead.settings.master_keys import MasterKeyFile
 
     async with open_cluster(settings) as cluster:
         if not any(replica.reachable for replica in cluster.replicas.values()):
             command = "node start" if DataDirectory(settings.ring_file.parent).member_file.exists() else "up"
             raise ClusterDown(f"no device answers; is the cluster running? (`ringstead {command}`)")
         try:
-            yield ObjectStore(cluster)
+            yield ObjectStore(cluster, master_keys=lambda: MasterKeyFile(settings).load())
         except Unavailable as error:
             raise ClusterDown(f"too few devices answer: {error}") from error
 

@@ -108,11 +108,39 @@ class Repository:
             async for block in blocks:
                 batch.append(block)
                 if len(batch) == BLOCKS_AT_ONCE:
-                    await _gather(write, batch)
+                    await gather(write, batch)
                     batch.clear()
                     progress(written.read_bytes // BLOCK_BYTES)
-        await _gather(write, batch)
+        await gather(write, batch)
         return written
+
+    async def take_blocks(
+        self,
+        digests: Collection[bytes],
+        reusable: Collection[bytes],
+        fetch: Callable[[bytes], Awaitable[bytes]],
+        progress: Progress,
+    ) -> None:
+        """Store these blocks and read them back. `fetch` gives one that is not whole here, compressed and checked.
+
+        One that is here but not `reusable`, which a manifest must name, is written again from itself. Raises Damaged.
+        """
+
+        async def take(digest: bytes) -> None:
+            name = self._blocks + digest.hex()
+            packed = await self._store.get(name) or b""
+            try:
+                await trio.to_thread.run_sync(unpack_block, packed, digest)
+                if digest in reusable:
+                    return
+            except Damaged:
+                packed = await fetch(digest)
+            await self._store.put(name, packed)
+            await self._read_block(digest)
+
+        for number, batch in enumerate(batches(sorted(digests))):
+            progress(number * BLOCKS_AT_ONCE / len(digests))
+            await gather(take, batch)
 
     async def _is_whole(self, digest: bytes) -> bool:
         try:
@@ -125,13 +153,13 @@ class Repository:
         packed = await self._store.get(self._blocks + digest.hex(), certain=certain)
         if packed is None:
             raise Damaged(f"block {digest.hex()[:16]} of the backup is missing")
-        return await trio.to_thread.run_sync(_unpack, packed, digest)
+        return await trio.to_thread.run_sync(unpack_block, packed, digest)
 
     async def verify(self, digests: Collection[bytes], progress: Progress) -> None:
         """Read these blocks. Raises Damaged."""
-        for number, batch in enumerate(_batches(sorted(digests))):
+        for number, batch in enumerate(batches(sorted(digests))):
             progress(number * BLOCKS_AT_ONCE / len(digests))
-            await _gather(self._read_block, batch)
+            await gather(self._read_block, batch)
 
     def image(self, manifest: Manifest, disk_index: int) -> VhdImage:
         """A disk as a pool imports it. Reading it raises Damaged. Any replica will do, since each block is checked."""
@@ -139,8 +167,8 @@ class Repository:
         indexes = sorted(digests)
 
         async def blocks() -> Blocks:
-            for batch in _batches(indexes):
-                found = await _gather(partial(self._read_block, certain=False), [digests[index] for index in batch])
+            for batch in batches(indexes):
+                found = await gather(partial(self._read_block, certain=False), [digests[index] for index in batch])
                 for block in zip(batch, found, strict=True):
                     yield block
 
@@ -170,8 +198,8 @@ class Repository:
         until_s, digests = manifest.record.blocks_locked_until_s, manifest.digests()
         if base is not None and base.record.blocks_locked_until_s >= until_s:
             digests -= base.digests()
-        for batch in _batches(sorted(digests)):
-            await _gather(lambda digest: self._store.lock(self._blocks + digest.hex(), until_s), batch)
+        for batch in batches(sorted(digests)):
+            await gather(lambda digest: self._store.lock(self._blocks + digest.hex(), until_s), batch)
         await self._store.lock(self._manifests + manifest.record.id, manifest.record.locked_until_s)
 
     async def delete_manifest(self, backup_id: str) -> bool:
@@ -189,7 +217,7 @@ class Repository:
         for backup_id in sorted(listed.union(recorded)):
             unused -= {self._blocks + digest.hex() for digest in (await self.read_manifest(backup_id)).digests()}
         delete = partial(self._store.delete, confirm=confirm)
-        gone = [await _gather(delete, batch) for batch in _batches(sorted(unused))]
+        gone = [await gather(delete, batch) for batch in batches(sorted(unused))]
         return all(map(all, gone))
 
 
@@ -209,7 +237,8 @@ async def block_map(blocks: Blocks) -> BlockMap:
         return {index: await digest_of(data) async for index, data in blocks if data != ZEROS}
 
 
-def _unpack(packed: bytes, digest: bytes) -> bytes:
+def unpack_block(packed: bytes, digest: bytes) -> bytes:
+    """The data of a stored block. Raises Damaged."""
     try:
         data = zstd.decompress(packed) if zstd.get_frame_info(packed).decompressed_size == BLOCK_BYTES else b""
     except zstd.ZstdError:
@@ -219,11 +248,12 @@ def _unpack(packed: bytes, digest: bytes) -> bytes:
     return data
 
 
-def _batches(items: Sequence[T]) -> Iterable[Sequence[T]]:
+def batches(items: Sequence[T]) -> Iterable[Sequence[T]]:
+    """As many at a time as a transfer works on."""
     return (items[start : start + BLOCKS_AT_ONCE] for start in range(0, len(items), BLOCKS_AT_ONCE))
 
 
-async def _gather(work: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+async def gather(work: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
     """The results in order. The first error is raised as itself, not in a group, once all have ended."""
     results: dict[int, R] = {}
     errors: list[Exception] = []

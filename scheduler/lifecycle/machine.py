@@ -366,6 +366,15 @@ MACHINES: Final[Mapping[str, Machine]] = {
         },
         verb="back up snapshot",
     ),
+    "backup-recover": Machine(
+        "fetch",
+        {
+            "fetch": _step("fetch_backup", "seal", "fail", 10),
+            "seal": _step("seal_recovered", DONE, "fail", None),
+            "fail": _undoing("fail_recovery", Go(FAILED)),
+        },
+        verb="recover backup",
+    ),
     "backup-verify": _simple("verify_backup", "verify backup"),
     "backup-test": Machine(
         "restore",

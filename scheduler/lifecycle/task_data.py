@@ -379,6 +379,14 @@ class VerifyData(BackupData, ScratchData):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
+class RecoverData(BackupData):
+    """`backup-recover`."""
+
+    bucket: str
+    """`BUCKET` or `REMOTE/BUCKET`."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
 class PruneData(TaskData):
     """`backup-prune`."""
 

@@ -43,6 +43,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskData, TaskRecord
 
 if TYPE_CHECKING:  # commands import this module, and must not load numpy
+    from scheduler.backups.replica import OpenBucket
     from scheduler.backups.repository import BackupStore
     from scheduler.booking import Booked
     from scheduler.placement.moves import Move, MovePlan
@@ -114,6 +115,7 @@ class Tools:
     """Whether the clocks of a majority of the machines agree with `now_s`."""
     secrets: PoolSecrets | None = None
     """Opens guests' passwords for their config drives."""
+    replica_buckets: OpenBucket | None = None
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from scheduler import references
 from scheduler.backups import policy
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.errors import RequestError, SchedulerError
-from scheduler.lifecycle.backups import operations, planner, restores, schedules
+from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
 from scheduler.lifecycle.backups.description import RestoredServer
 from scheduler.lifecycle.backups.operations import Source
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
@@ -186,6 +186,24 @@ class ScanBackups(Request[Scan]):
             except SchedulerError as error:
                 problems.append(str(error))
         return Scan(tuple(found), tuple(problems))
+
+
+@dataclass(frozen=True)
+class RecoverBackup(Request[BackupWork]):
+    """Copy a backup from `bucket`, which is `BUCKET` or `REMOTE/BUCKET`. For administrators only.
+
+    `backup` is the record in its manifest there, with the project that gets it. The task is 0 if it is available already.
+    """
+
+    action: ClassVar[str] = "backup-replica.recover"
+    backup: BackupRecord
+    bucket: str
+
+    async def perform(self, context: Context) -> BackupWork:
+        wanted, repository = self.backup, operations.repository_of(context.controller.tools, self.backup)
+        stored = await repository.read_manifest(wanted.id) if await repository.has_manifest(wanted.id) else None
+        backup, task = await context.request(lambda desk: recovery.begin_recovery(desk, wanted, self.bucket, stored))
+        return BackupWork(backup, task.id if task else 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ringstead.commands.cloud.backup_recover import recover
+from ringstead.commands.cloud.backup_replicate import compare, replicate
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
@@ -93,6 +95,9 @@ def backup() -> None:
 
 
 backup.add_command(backup_cluster)
+backup.add_command(replicate)
+backup.add_command(compare)
+backup.add_command(recover)
 
 
 @backup.command()

@@ -16,9 +16,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Final
 
 from proxy.store import object_lock
+from proxy.store.backup_container import CONTAINER as CONTAINER
+from proxy.store.backup_container import create_backup_container
 from proxy.store.model import (
     ListedObject,
     ListQuery,
@@ -33,18 +34,11 @@ from proxy.store.model import (
 )
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.policies.policy import Storage
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from scheduler.drivers.hypervisor import Refused, TryAgain
 from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest
-
-CONTAINER: Final = b"server-backups"
-_SETTINGS: Final = {
-    VERSIONING: ENABLED,
-    object_lock.OBJECT_LOCK: object_lock.pack_bucket_lock(object_lock.BucketLock()),
-}
 
 
 class StoreBackups:
@@ -63,8 +57,7 @@ class StoreBackups:
                 )
         try:
             if create and not self._created:
-                await self._store.create_account(RESERVED_ACCOUNT, {})
-                await self._store.create_container(RESERVED_ACCOUNT, CONTAINER, _SETTINGS)
+                await create_backup_container(self._store)
                 self._created = True
             yield ObjectName(RESERVED_ACCOUNT, CONTAINER, name.encode())
         except StoreError as error:

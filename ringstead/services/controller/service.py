@@ -23,7 +23,11 @@ import trio
 from sqlalchemy import Engine
 
 from old_imports import renamed_in
+from proxy.sites.registry import SEALING_PURPOSE
+from proxy.sites.service import Sites
+from proxy.store.model import KeysUnavailable
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from ringstead.api.core.rights import may
 from ringstead.control_data.sqlite_file import sqlite_path
@@ -41,9 +45,11 @@ from ringstead.services.controller.failover import Failover
 from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.own_hosts import HostList, add_pool
+from ringstead.services.controller.replica_buckets import open_for_recovery
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
-from ringstead.settings.config import ApiConfig, ControllerConfig
+from ringstead.settings.config import ApiConfig, ControllerConfig, ProxyConfig
 from ringstead.settings.config_file import load
+from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
@@ -168,7 +174,7 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         ssl_context=client_context(config.cluster_key_file),
     )
     sources = partial(sources_of, cluster.replicas)
-    objects = ObjectStore(cluster)
+    objects = ObjectStore(cluster, master_keys=partial(_master_keys, config))
     path = None if config.failover == "off" else sqlite_path(config)
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
@@ -184,6 +190,16 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
                 await _control(config, key, objects, failover, stop, ready)
                 await failover.release()
         nursery.cancel_scope.cancel()
+
+
+def _master_keys(config: ControllerConfig) -> list[bytes]:
+    """Those of this machine's proxy. Only recovery from an encrypted bucket needs them. Raises KeysUnavailable."""
+    api_file = config.api_file
+    try:
+        proxy_file = load(ApiConfig, api_file).proxy_file if api_file.exists() else api_file.with_name("proxy-1.toml")
+        return MasterKeyFile(load(ProxyConfig, proxy_file)).load()
+    except ConfigError as error:
+        raise KeysUnavailable(f"the controller needs a proxy's settings to read encrypted objects: {error}") from error
 
 
 async def _control(
@@ -268,6 +284,7 @@ def _assemble(
         backups=StoreBackups(objects),
         is_time_agreed=lambda: cluster.time.agreed_us() is not None,
         secrets=secrets,
+        replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(key, SEALING_PURPOSE))),
     )
     settings = controller_settings(config)
     topology = config.topology_file

@@ -26,6 +26,7 @@ from scheduler.lifecycle.actions import (
     volume_upload,
     volumes,
 )
+from scheduler.lifecycle.backups import recovery
 from scheduler.lifecycle.task_data import CaptureData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
@@ -106,6 +107,7 @@ ACTIONS: Final[Mapping[str, Action]] = {
         *adopt_vm.ACTIONS,
         *backups.ACTIONS,
         *pool_check.ACTIONS,
+        *recovery.ACTIONS,
         *restore.ACTIONS,
         *volume_move.ACTIONS,
         *volume_revert.ACTIONS,

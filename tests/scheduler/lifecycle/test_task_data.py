@@ -55,6 +55,7 @@ RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
     ("snapshot-backup", kinds.NewBackupData, {"backup": "b", "lock_s": 0, "full": True, "snapshot": "s", "pool": "p1"}),
     ("volume-revert", kinds.VolumeRevertData, {"snapshot": "s", "scratch": "x", "pool": "p1"}),
     ("volume-upload", kinds.VolumeUploadData, {"image": "i", "bytes_max": 1, "scratch": "x", "pool": "p1"}),
+    ("backup-recover", kinds.RecoverData, {"backup": "b", "bucket": "site-b/vault"}),
     ("backup-prune", kinds.PruneData, {"source": "s"}),
     ("restore", kinds.RestoreServerData, {**RESTORE, "start": False}),
     ("volume-restore", kinds.RestoreData, RESTORE),

@@ -90,6 +90,7 @@ ETH0 = "Pool-wide network associated with eth0"
 NOTHING = str(uuid.UUID(int=404))
 OPERATORS = (
     "aggregate",
+    "backup-replica",
     "cloud",
     "flavor",
     "host",

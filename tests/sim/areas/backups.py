@@ -3,7 +3,8 @@
 The volume's blocks take few values, so the garbage collector deletes blocks that the next backup needs again. Each request
 to the store goes through any proxy, and is given up after a while though it may still take effect. The controller's clock
 runs fast, so that a run has many intervals, and it jumps in both directions. In some runs the blocks' replicas are split
-(splits.py): one misses most deletions, and is at times the only one that the controller can read.
+(splits.py): one misses most deletions, and is at times the only one that the controller can read. With an even seed
+the operator also recovers deleted backups from another site.
 
 Invariants: a backup that is listed as available restores byte for byte, and retention never removes the last good one.
 """
@@ -24,17 +25,18 @@ from proxy.store.store import ObjectStore
 from ringstead.services.controller import backup_store
 from ringstead.services.controller.backup_store import StoreBackups
 from scheduler.backups import policy, repository, vhd
-from scheduler.backups.manifest import Damaged
+from scheduler.backups.manifest import Damaged, Manifest, encode
 from scheduler.backups.repository import Repository
 from scheduler.drivers.hypervisor import DiskFacts, Gone, ImageFormat, TryAgain
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle import tasks, volume_operations
-from scheduler.lifecycle.backups import operations, planner, schedules
+from scheduler.lifecycle.backups import operations, planner, recovery, schedules
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.tools import LostLease
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
+from scheduler.zstd import zstd
 from tests.scheduler.lifecycle.world import EPOCH_S, MIB
 from tests.scheduler.lifecycle.world import World as Cloud
 from tests.sim.area import MILD, Area, Canary, small
@@ -94,6 +96,24 @@ class Pool(MemoryHypervisor):
         return vhd.VhdImage(MIB, sorted(content), blocks).open()
 
 
+class OtherSite:
+    """A replica bucket that keeps every backup that was ever good."""
+
+    def __init__(self) -> None:
+        self.backups: dict[str, BackupRecord] = {}
+        self._objects: dict[str, bytes] = {}
+
+    def keep(self, backup: BackupRecord, content: Content) -> None:
+        self.backups[backup.id] = backup
+        blocks = {index: sha256(data).digest() for index, data in content.items()}
+        self._objects[f"manifests/{backup.source_id}/{backup.id}"] = encode(Manifest(backup, (blocks,), {}))
+        for index, data in content.items():
+            self._objects[f"blocks/{backup.source_id}/{blocks[index].hex()}"] = zstd.compress(data)
+
+    async def versions(self, name: str, bytes_max: int) -> AsyncIterator[bytes]:
+        yield self._objects[name]
+
+
 class Backups(Clients):
     """A controller with a schedule, a guest that writes, and an operator who makes, deletes and restores backups."""
 
@@ -110,6 +130,8 @@ class Backups(Clients):
         self._reads_from: Side = "both"
         self._stores: dict[Proxy, StoreBackups] = {}
         self._restored = ""
+        self._other_site = OtherSite()
+        self._recovers = self._world.choice("recover", self._world.seed % 2 == 0)
         self._good: list[str] = []
         """Ids of the schedule's backups, in the order in which they became available."""
 
@@ -124,6 +146,7 @@ class Backups(Clients):
         self._volume = cloud.volume("data")
         tools, _ = cloud.tools()
         self._pool = tools.pools.links["p1"].hypervisor = Pool(cloud.pools["p1"])
+        tools = replace(tools, replica_buckets=lambda _: nullcontext(self._other_site))
         self._tools = replace(tools, backups=Routed(self._request), lease_clock=lambda _: self._world.now_s)
         keep_last = self._random.choice((1, 1, 2))
         wanted = schedules.ScheduleSettings(volumes=("data",), every_s=INTERVAL_S, keep_last=keep_last, test_every_s=0)
@@ -178,7 +201,8 @@ class Backups(Clients):
     # --------------------------------------------------------------------------------------------------------- workload
 
     def _actions(self) -> list[tuple[int, Action]]:
-        return [(2, self._jump), (1, self._by_hand), (2, self._delete), (2, self._restore)]
+        usual = [(2, self._jump), (1, self._by_hand), (2, self._delete), (2, self._restore)]
+        return usual + [(3, self._recover)] * self._recovers
 
     def _write(self) -> None:
         data = bytes([self._random.randint(1, BLOCK_VALUES)]) * BLOCK_BYTES
@@ -197,6 +221,12 @@ class Backups(Clients):
     async def _delete(self, random: Random, _: Proxy) -> None:
         for backup in [each for each in self._cloud.records(BackupRecord) if not each.schedule_id][:1]:
             self._operate(lambda desk: operations.delete_backup(desk, backup.id, "demo"))  # noqa: B023
+
+    async def _recover(self, random: Random, _: Proxy) -> None:
+        good = {each.id for each in policy.good(self._cloud.records(BackupRecord))}
+        if lost := [each for each in self._other_site.backups.values() if each.id not in good]:
+            self._world.counts["operation: recover a backup"] += 1
+            self._operate(lambda desk: recovery.begin_recovery(desk, random.choice(lost), "vault", None))
 
     async def _restore(self, random: Random, _: Proxy) -> None:
         if backups := policy.good(self._cloud.records(BackupRecord)):
@@ -220,6 +250,8 @@ class Backups(Clients):
         backups = {each.id: each for each in self._cloud.records(BackupRecord) if each.schedule_id}
         new = sorted({each.id for each in policy.good(backups.values())} - set(self._good))
         self._good += new
+        for backup_id in new:
+            self._other_site.keep(backups[backup_id], self._pool.snapshots[operations.snapshot_id(backup_id, 0)])
         self._world.counts["operation: scheduled backup"] += len(new)
         if self._good and backups.get(self._good[-1]) not in policy.good(backups.values()):
             raise Violation(f"retention has removed {self._good[-1]}, the last good backup")

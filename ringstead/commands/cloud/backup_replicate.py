@@ -1,0 +1,187 @@
+"""`ringstead backup replicate` and `compare`: the backups' copy at another site.
+
+Backups are objects of one container, so a link copies them like a bucket's. These commands need no controller.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from ringstead.commands.cloud.client import Progress, cloud_command, given, show_list
+from ringstead.commands.cloud.when import when_text
+from ringstead.commands.cluster.bucket_compare import compare_link
+from ringstead.commands.cluster.bucket_replicate import chosen_link, printable, rate_of, set_link, show, stop_link
+from ringstead.commands.cluster.remotes import with_sites
+from ringstead.errors import RingsteadError, UsageError
+
+if TYPE_CHECKING:
+    from proxy.sites.service import Sites
+    from proxy.store.settings import ContainerSettings
+    from scheduler.backups.replica import Found, ReplicaBucket
+
+T = TypeVar("T")
+
+
+@click.command()
+@click.option("--to", "target", metavar="REMOTE/BUCKET", help="The target. There can be several.")
+@click.option("--create", is_flag=True, help="Create the target bucket, with versioning and object lock.")
+@click.option(
+    "--deletions", type=click.Choice(["none", "all"]), help="Whether deleted backups are deleted there too.  [none]"
+)
+@click.option("--limit", metavar="RATE", help="The most bandwidth, such as 50MB/s or 100Mbit/s; -1 is no limit.")
+@click.option("--storage-class", metavar="CLASS", help="Of the copies.  [the target's default]")
+@click.option("--resume/--pause", "enabled", default=None, help="Go on, or copy nothing for now.")
+@click.option("--stop", is_flag=True, help="Remove the rule. The copies stay.")
+@click.option("--wait", is_flag=True, help="Show the progress until nothing waits. Exits with 1 if copies have failed.")
+@cloud_command
+def replicate(
+    target: str | None,
+    create: bool,
+    deletions: str | None,
+    limit: str | None,
+    stop: bool,
+    wait: bool,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+    **options: Any,
+) -> int:
+    """Replicate all projects' backups to another site.
+
+    Existing and new backups are copied in the background. Repeat the command to change an option; the others stay. Without
+    options it shows the backlog.
+    """
+    changes, rate = given(**options), rate_of(limit)
+    if deletions is not None:
+        changes |= dict.fromkeys(("delete_markers", "deletions"), deletions == "all")
+    sets = bool(changes or create or rate is not None)
+    if stop and (sets or wait):
+        raise UsageError("--stop removes the rule; leave out the other options")
+
+    async def run(sites: Sites) -> int:
+        source = await _container(sites)
+        if stop:
+            await stop_link(sites, source, target, as_json)
+            return 0
+        if sets or target is not None:
+            await set_link(sites, source, target, changes, rate, create=create)
+        return await show(sites, source, target, wait=wait, as_json=as_json)
+
+    return with_replicas(data, config, run)
+
+
+@click.command()
+@click.option("--to", "target", metavar="REMOTE/BUCKET", help="The target, if there are several.")
+@click.option("--verify", is_flag=True, help="Also download every block there, and check it.")
+@click.option(
+    "--objects", is_flag=True, help="Compare each object's ETag and lock instead, as `bucket compare --deep`."
+)
+@click.option("--repair", is_flag=True, help="As --objects, and have missing objects and locks sent again now.")
+@cloud_command
+def compare(
+    target: str | None, verify: bool, objects: bool, repair: bool, data: Path, config: Path | None, as_json: bool
+) -> int:
+    """Show which backups are complete at the other site.
+
+    Exits with 1 if a backup of this cluster is missing, incomplete or damaged there.
+    """
+    from ringstead.services.controller.replica_buckets import LocalBucket, open_bucket
+
+    if verify and (objects or repair):
+        raise UsageError("--verify does not go with --objects or --repair")
+
+    async def run(sites: Sites) -> int:
+        source = await _container(sites)
+        if objects or repair:
+            return await compare_link(sites, source, target, deep=True, repair=repair, as_json=as_json)
+        place = chosen_link(source, target).target
+        here = await surveyed(LocalBucket(sites.store, source.account, source.container), "this cluster's backups")
+        async with open_bucket(sites, place) as bucket:
+            there = await surveyed(bucket, place, verify=verify)
+        return _print_comparison(here, there, place, as_json)
+
+    return with_replicas(data, config, run)
+
+
+def _print_comparison(here: Sequence[Found], there: Sequence[Found], place: str, as_json: bool) -> int:
+    ours, theirs = {each.id for each in here}, {each.id for each in there}
+    rows = [{**fields_of(each), "only_at_target": each.id not in ours} for each in there]
+    missing = {"state": "missing", "problem": "", "only_at_target": False}
+    rows += [fields_of(each) | missing for each in here if each.id not in theirs]
+    print_backups(rows, as_json)
+    complete_count = sum(each.id in ours and not each.problem for each in there)
+    if not as_json:
+        click.echo(f"{place} has {complete_count:,} of this cluster's {len(ours):,} backups completely")
+    return int(complete_count < len(ours))
+
+
+def with_replicas(data: Path, config: Path | None, work: Callable[[Sites], Awaitable[T]]) -> T:
+    """As `with_sites`, for work on replica buckets. Raises RingsteadError."""
+    from scheduler.drivers.hypervisor import HypervisorError
+
+    try:
+        return with_sites(data, config, work)
+    except HypervisorError as error:
+        raise RingsteadError(str(error)) from error
+
+
+async def surveyed(bucket: ReplicaBucket, title: str, *, verify: bool = False) -> list[Found]:
+    """The backups in a bucket, with a line of progress meanwhile."""
+    from scheduler.backups.replica import survey
+
+    progress = Progress()
+    try:
+        return await survey(bucket, lambda done: progress.show(f"reading {title}: {done:.0%}"), verify=verify)
+    finally:
+        progress.clear()
+
+
+def fields_of(found: Found) -> dict[str, Any]:
+    """For --json and `print_backups`."""
+    record = found.record
+    return {
+        "id": found.id,
+        "name": record.name if record else found.id,
+        "project": record.project if record else "",
+        "source_kind": record.source_kind.value if record else "",
+        "source_id": found.source_id,
+        "source_name": record.source_name if record else found.source_id,
+        "created_s": record.created_s if record else None,
+        "state": found.state,
+        "problem": found.problem,
+    }
+
+
+def print_backups(rows: Sequence[dict[str, Any]], as_json: bool) -> None:
+    """A table, the oldest first, and below it what is wrong."""
+    rows = sorted(rows, key=lambda row: row["created_s"] or 0)
+    columns: dict[str, Any] = {
+        "NAME": lambda row: printable(row["name"].encode()),
+        "PROJECT": lambda row: printable(row["project"].encode()),
+        "OF": lambda row: printable(f"{row['source_kind']} {row['source_name']}".strip().encode()),
+        "CREATED": lambda row: when_text(row["created_s"]) if row["created_s"] else "",
+        "STATE": lambda row: row["state"] + ", only there" * row.get("only_at_target", False),
+    }
+    show_list(rows, columns, as_json=as_json)
+    for row in rows:
+        if row["problem"] and not as_json:
+            click.echo(printable(f"{row['name']}: {row['problem']}".encode()))
+
+
+async def _container(sites: Sites) -> ContainerSettings:
+    from proxy.store.backup_container import CONTAINER, create_backup_container
+    from proxy.store.data_format import has_format_3
+    from proxy.store.model import NoSuchContainer
+    from proxy.store.names import RESERVED_ACCOUNT
+
+    if not has_format_3(sites.store.cluster):
+        raise UsageError("replication works once all nodes are upgraded; run `ringstead upgrade finish`")
+    try:
+        return await sites.store.settings(RESERVED_ACCOUNT, CONTAINER)
+    except NoSuchContainer:
+        await create_backup_container(sites.store)
+    return await sites.store.settings(RESERVED_ACCOUNT, CONTAINER)

@@ -1,0 +1,142 @@
+"""Takes a backup out of a replica bucket into this cluster: the request, and the actions of its task.
+
+Problem: until its manifest is written, a backup's blocks are garbage to the collector.
+
+Idea: the task waits in its source's queue, like a new backup. So it never runs beside a collection, and it outlives the
+controller. If it fails, its record stays as `failed`, and deleting that frees its blocks.
+
+Rejected: copying in the command, and `backup scan` afterwards. Nothing would hold the collector off.
+
+Invariants:
+- A manifest that is here keeps its content. Only its missing or damaged blocks are fetched.
+- A source and all its backups belong to one project, because the backups share blocks.
+- A backup that this cluster had no record of gets no lock and no schedule. So a drill can be cleaned up, and retention
+  does not delete what was just fetched.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.backups import policy
+from scheduler.backups.manifest import Damaged, Manifest
+from scheduler.backups.replica import Replica
+from scheduler.errors import SchedulerError
+from scheduler.lifecycle.backups.operations import COMPLETE, queue_of, repository_of, with_free_name
+from scheduler.lifecycle.backups.restores import read_backup, read_manifest
+from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, check_name
+from scheduler.lifecycle.task_data import RecoverData, Uses
+from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, BackupState
+from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
+
+KIND: Final = "backup-recover"
+NEIGHBOURS_MAX: Final = 32
+"""The backups nearest in time whose blocks are reused without being written again."""
+
+
+def begin_recovery(
+    desk: TransactionContext, wanted: BackupRecord, bucket: str, stored: Manifest | None
+) -> tuple[BackupRecord, TaskRecord | None]:
+    """`stored` is its manifest in this cluster. No task is needed if it is available already. InUse, Busy, RequestError."""
+    connection = desk.connection
+    store.lock_name(connection, wanted.source_id)
+    known = store.find(connection, BackupRecord, wanted.id, lock=True)
+    queue = store.all_of(connection, TaskRecord, subject=queue_of(wanted.source_id), state=TaskState.OPEN)
+    if known is not None and known.source_id != wanted.source_id:
+        raise InUse(f"backup {known.name} has the same id here, and is of another source")
+    if known is not None and known.state in (BackupState.DELETING, BackupState.DELETED):
+        if queue or known.state is BackupState.DELETING:
+            raise Busy(f"backup {wanted.name} is being deleted here; try again when that is done")
+        store.remove(connection, BackupRecord, known.id)
+        known = None
+    _check_project(connection, wanted, stored)
+    if known is None:
+        known = with_free_name(connection, stored.record if stored else _as_new(wanted))
+        known = replace(known, state=BackupState.CREATING)
+        store.add(connection, known)
+    elif known.state is BackupState.AVAILABLE and stored is not None:
+        return known, None
+    elif running := [task for task in queue if Uses.of(task.data).backup == wanted.id]:
+        if running[0].kind != KIND:
+            raise Busy(f"task {running[0].id} works on backup {known.name}; try again when it has ended")
+        return known, running[0]
+    else:
+        known = replace(known, state=BackupState.DAMAGED if known.state in COMPLETE else BackupState.CREATING)
+        store.change(connection, BackupRecord, known.id, state=known.state)
+    data = RecoverData(backup=known.id, bucket=bucket)
+    return known, desk.submit(KIND, queue_of(known.source_id), known.project, **data)
+
+
+def _as_new(backup: BackupRecord) -> BackupRecord:
+    check_name("backup", backup.name)
+    return replace(backup, schedule_id="", locked_until_s=0.0, blocks_locked_until_s=0.0, verified_s=0.0)
+
+
+def _check_project(connection: Connection, wanted: BackupRecord, stored: Manifest | None) -> None:
+    backups = store.all_of(connection, BackupRecord, source_id=wanted.source_id)
+    owners = {each.project for each in backups if each.state is not BackupState.DELETED}
+    owners.update(each.project for each in store.all_of(connection, ServerRecord, id=wanted.source_id))
+    owners.update(each.project for each in store.all_of(connection, VolumeRecord, id=wanted.source_id))
+    owners.update([stored.record.project] if stored else [])
+    if others := owners - {wanted.project}:
+        raise InUse(
+            f"project {min(others)} has {wanted.source_name} or backups of it; recover into that project, or delete those"
+        )
+
+
+async def fetch_backup(job: Job) -> Outcome:
+    """Store and verify the blocks, then write the manifest."""
+    backup, open_bucket = await read_backup(job), job.tools.replica_buckets
+    if open_bucket is None:
+        raise SchedulerError("this controller can't read replicated backups")
+    repository = repository_of(job.tools, backup)
+    async with open_bucket(job.data(RecoverData).bucket) as bucket:
+        replica = Replica(bucket, backup.source_id)
+        if await repository.has_manifest(backup.id):
+            manifest = await repository.read_manifest(backup.id)
+            reusable = manifest.digests()
+        else:
+            manifest = await replica.manifest(backup.id)
+            record = replace(backup, state=BackupState.AVAILABLE, contents=manifest.record.contents, fault="")
+            manifest, reusable = replace(manifest, record=record), await _reusable(job, backup, manifest.digests())
+        await repository.take_blocks(manifest.digests(), reusable, replica.block, job.progress)
+    await job.tools.database.transact(job.fenced)
+    await repository.write_manifest(manifest)  # one that was found may be on a single replica
+    return Outcome()
+
+
+async def _reusable(job: Job, backup: BackupRecord, digests: set[bytes]) -> set[bytes]:
+    others = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=backup.source_id))
+    found: set[bytes] = set()
+    for other in sorted(policy.good(others), key=lambda each: abs(each.created_s - backup.created_s))[:NEIGHBOURS_MAX]:
+        with suppress(Damaged):
+            found |= digests & (await repository_of(job.tools, other).read_manifest(other.id)).digests()
+    return found
+
+
+async def seal_recovered(job: Job) -> Outcome:
+    """Lock it again if this cluster had locked it, and record it as available."""
+    manifest, now_s = await read_manifest(job, certain=True), job.tools.now_s()
+    record = manifest.record
+    if record.locked_until_s > now_s:
+        await repository_of(job.tools, record).lock(manifest, None)
+    values = {"state": BackupState.AVAILABLE, "contents": list(record.contents), "verified_s": now_s, "fault": ""}
+    return Outcome(changes=[lambda connection: store.change(connection, BackupRecord, record.id, **values)])
+
+
+async def fail_recovery(job: Job) -> Outcome:
+    """Record why. Its blocks stay for the next attempt."""
+    backup = await read_backup(job)
+    state = BackupState.FAILED if backup.state is BackupState.CREATING else backup.state
+    return Outcome(
+        changes=[lambda c: store.change(c, BackupRecord, backup.id, state=state, fault=job.task.data.reason)]
+    )
+
+
+ACTIONS: Final = (fetch_backup, seal_recovered, fail_recovery)
