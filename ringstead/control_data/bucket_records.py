@@ -3,7 +3,7 @@
 Problem: S3 clients copy objects back after a loss, but not policies, lifecycle rules, encryption or object lock.
 
 Idea: all settings are the container's metadata, which is saved as it is. A restore also makes what lies beside it: the claim
-on the S3 name, and the schedule of inventories.
+on the S3 name, the schedule of inventories, and the links to other sites.
 
 Invariants:
 - Versioning and object lock of a bucket that exists are never changed: its versions depend on them.
@@ -23,9 +23,11 @@ from proxy.store.names import CONTAINER, ObjectName, accounts_of, container_key
 from proxy.store.object_lock import OBJECT_LOCK
 from proxy.store.row_table import RowTable
 from proxy.store.settings import ENABLED, MIGRATED, SOURCE, SWIFT_VERSIONING, VERSIONING
+from proxy.store.sites.rules import REPLICATION
 from proxy.store.store import ObjectStore
 from proxy.swift.versions.totals import mark_account
 from ringstead.control_data.archive import SavedRecord
+from ringstead.control_data.site_records import without_ids, write_links
 
 BUCKETS: Final = "buckets"
 """The kind of record. Its name is PROJECT/BUCKET."""
@@ -61,7 +63,10 @@ async def write_bucket(store: ObjectStore, record: SavedRecord) -> None:
         if item.startswith(INVENTORY):
             row = ObjectName(account, bucket, item.removeprefix(INVENTORY).encode()).key
             await RowTable(store.containers, SCHEDULE).put(row, b"%d" % store.now_us())
-    await store.create_container(account, bucket, changes)  # last: an interrupted restore finds this step still to do
+    links = changes.pop(REPLICATION) if changes.get(REPLICATION) else ""
+    await store.create_container(account, bucket, changes)  # late: an interrupted restore finds this step still to do
+    if links:
+        await write_links(store, account, bucket, links)
 
 
 def would_change(present: bytes, saved: bytes) -> bool:
@@ -78,7 +83,8 @@ async def _settings(store: ObjectStore, account: str, bucket: bytes) -> Metadata
     catalog = await store.certain_catalog(CONTAINER, container_key(account, bucket))
     if catalog is None or not is_live(catalog):
         return None
-    return {item: value for item, value in items_of(catalog).items() if item not in (SOURCE, MIGRATED)}
+    items = {item: value for item, value in items_of(catalog).items() if item not in (SOURCE, MIGRATED)}
+    return {**items, REPLICATION: without_ids(items[REPLICATION])} if REPLICATION in items else items
 
 
 async def _names(store: ObjectStore, account: str) -> list[bytes]:

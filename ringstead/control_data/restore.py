@@ -29,6 +29,7 @@ from ringstead.control_data.backup import normal
 from ringstead.control_data.bucket_records import BUCKET_KINDS, would_change
 from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
 from ringstead.control_data.replication import marker_path
+from ringstead.control_data.site_records import BACKUP_LINKS, SITE_KINDS
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
 from ringstead.control_data.store_records import (
     KEYRING,
@@ -120,9 +121,10 @@ def record_steps(
     stored = {(one.kind, one.name): one.data for one in present}
     steps = []
     for one in saved:
-        if one.kind not in (*OBJECTS, *TABLES, *QUOTA_KINDS, *BUCKET_KINDS):
+        if one.kind not in (*OBJECTS, *TABLES, *QUOTA_KINDS, *BUCKET_KINDS, *SITE_KINDS):
             raise UsageError(f"the backup has records ({one.kind!r}) of a later version; restore it with that one")
         data, subject = stored.get((one.kind, one.name)), f"{one.kind}/{one.name}"
+        subject += " (paused, without deletions)" if one.kind == BACKUP_LINKS else ""
         if data is None:
             steps.append(Step(ADD, subject, one))
         elif data == one.data or one.kind == NODES or (one.kind in BUCKET_KINDS and not would_change(data, one.data)):

@@ -1,5 +1,5 @@
-"""The store's records that a backup holds: users, projects and their quotas, keys, nodes, storage policies, event targets
-and buckets.
+"""The store's records that a backup holds: users, projects and their quotas, keys, nodes, storage policies, event targets,
+remotes and buckets.
 
 They are copied as they are stored, with their secrets still encrypted. Queues, logs and images are left out:
 they belong to the objects.
@@ -33,6 +33,7 @@ from proxy.store.quota_limits import ACCOUNT_QUOTA, is_account_quota
 from proxy.store.store import ObjectStore
 from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import BUCKET_KINDS, read_buckets, write_bucket
+from ringstead.control_data.site_records import SITE_KINDS, read_sites, write_site
 
 KEYRING: Final = "keys"
 NODES: Final = "nodes"
@@ -56,6 +57,7 @@ async def read_records(store: ObjectStore) -> list[SavedRecord]:
             records += await _read_objects(store, kind)
     rows = await store.events.targets.rows()
     records += [SavedRecord(EVENT_TARGETS, row.name.decode(), "", bytes(row.payload)) for row in rows]
+    records += await read_sites(store)
     of_users = (one.name.partition(":")[0] for one in records if one.kind == "users")
     for project in sorted({DEFAULT_PROJECT, *of_users, *(await RegistryStore(store).read()).projects}):
         records += [*await _read_quotas(store, project), *await read_buckets(store, project)]
@@ -71,6 +73,8 @@ async def write_record(store: ObjectStore, record: SavedRecord) -> None:
         await store.create_account(accounts_of(record.name)[QUOTA_KINDS.index(record.kind)], json.loads(record.data))
     elif record.kind in BUCKET_KINDS:
         await write_bucket(store, record)
+    elif record.kind in SITE_KINDS:
+        await write_site(store, record)
     elif record.kind == POLICIES:
         await store.records.change(POLICY_RECORD, partial(with_saved_policies, saved=record.data), record.content_type)
     elif record.kind == EVENT_TARGETS:
