@@ -1,0 +1,194 @@
+"""The steps of docs/site-loss.md on two real clusters with simulated pools."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import random
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import TestCluster
+from tests.support.operator import Operator
+from tests.support.two_sites import add_remote, destroy, s3_of
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+SMALL = ("--zones", "1", "--devices-per-zone", "1", "--workers", "1")
+ENCRYPTED = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
+
+
+@pytest.fixture
+def sites(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Operator]]:
+    clusters = [TestCluster(tmp_path_factory.mktemp("site") / "data", *SMALL, xen=True) for _ in "ab"]
+    try:
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(TestCluster.start, clusters))
+        yield [Operator(cluster) for cluster in clusters]
+    finally:
+        for cluster in clusters:
+            cluster.kill_all()
+
+
+def await_hosts(site: Operator) -> None:
+    until(lambda: '"up"' in site.attempt("host list --json").out, site.cluster.logs)
+
+
+def disk_of(site: Operator) -> Path:
+    """The file behind the root disk of the only server, which no other disk equals in size."""
+    (path,) = (path for path in site.cluster.data.rglob("*.raw") if path.stat().st_size == 8 << 20)
+    return path
+
+
+def write_disk(site: Operator, seed: int) -> bytes:
+    """As the guest would; all that the disk holds then."""
+    with disk_of(site).open("r+b") as file:
+        file.seek(5 << 20)
+        file.write(random.Random(seed).randbytes(100_000))
+    return disk_of(site).read_bytes()
+
+
+def versions(site: Operator, bucket: str) -> dict[tuple[str, str], bytes]:
+    s3 = s3_of(site)
+    rows = [(row["Key"], row["VersionId"]) for row in s3.list_object_versions(Bucket=bucket).get("Versions", ())]
+    return {(key, one): s3.get_object(Bucket=bucket, Key=key, VersionId=one)["Body"].read() for key, one in rows}
+
+
+def states(site: Operator, line: str, code: int = 0) -> dict[str, str]:
+    answer = site.attempt(f"backup {line} --json")
+    assert answer.code == code, answer
+    return {row["name"]: row["state"] for row in json.loads(answer.out)}
+
+
+def test_buckets_and_servers_outlive_their_site(sites: list[Operator], tmp_path: Path) -> None:
+    """They come back byte for byte at the other site, and again at the first once it is rebuilt on empty disks."""
+    a, b = sites
+    prepare(a, b, tmp_path)
+    disk = make_backups(a, b)
+    photos = versions(a, "photos")
+    a(f"backup cluster {tmp_path}/a.tgz")
+    destroy(a)
+
+    assert len(photos) == 3
+    assert versions(b, "photos") == photos
+    vault = versions(b, "vault")
+    check_refusals(b)
+    fail_over(b)
+    assert disk_of(b).read_bytes() == disk
+    disk = write_disk(b, 9)
+    s3_of(b).put_object(Bucket="photos", Key="meanwhile", Body=b"written at b")
+    photos = versions(b, "photos")
+
+    rebuild(a, tmp_path / "a.tgz")
+    go_back(a, b)
+    assert disk_of(a).read_bytes() == disk
+    assert versions(a, "photos") == versions(b, "photos")
+    assert versions(a, "photos").items() > photos.items()
+    assert versions(b, "vault") == vault
+
+
+def prepare(a: Operator, b: Operator, folder: Path) -> None:
+    add_remote(a, "site-b", b)
+    assert a.json("backup replicate") == []
+    assert "--create" in a.attempt("backup replicate --to site-b/vault").error
+    (link,) = a.json("backup replicate --to site-b/vault --create --deletions all --limit 500MB/s")
+    assert (link["bytes_per_s"], link["rules"][0]["deletions"]) == (500_000_000, True)
+    s3_of(b).put_bucket_encryption(Bucket="vault", ServerSideEncryptionConfiguration=ENCRYPTED)
+    s3 = s3_of(a)
+    s3.create_bucket(Bucket="photos", ObjectLockEnabledForBucket=True)
+    a("bucket replicate photos --to site-b/photos --create --deletions all")
+    for seed, key in enumerate(("cat", "cat", "dog")):
+        s3.put_object(Bucket="photos", Key=key, Body=random.Random(seed).randbytes(300_000))
+    for project in ("shop", "gone"):
+        a(f"project add {project}")
+        a(f"remote allow site-b {project}")
+    a("project remove gone")
+    a("project add gone")
+    assert a.json("remote list")[0]["projects"] == ["shop"]
+    (folder / "disk.raw").write_bytes(random.Random(1).randbytes(3_000_000))
+    await_hosts(a)
+    a(f"image create debian {folder}/disk.raw --project shop")
+    a("flavor create mini --memory 256M --vcpus 1 --disk 8M")
+    a.do("server create web --flavor mini --image debian --project shop")
+
+
+def make_backups(a: Operator, b: Operator) -> bytes:
+    """Only `mon` and `tue` are whole at the other site. Returns the disk as `tue` has it."""
+    disks = {}
+    for seed, name in enumerate(("mon", "tue", "wed", "thu")):
+        disks[name] = write_disk(a, seed)
+        a.do(f"backup create web --name {name} --lock {'1d' if name == 'mon' else '0'} --project shop")
+    a.do("backup replicate", "bucket replicate photos")
+    assert "4 of this cluster's 4 backups" in a("backup compare --verify")
+    assert a.json("backup compare --objects")["counts"] == {"same": 10}
+    assert "paused" in a("backup replicate --pause")
+    s3 = s3_of(b)
+    for name in ("thu", "wed"):
+        digest = hashlib.sha256(disks[name][4 << 20 : 6 << 20]).hexdigest()
+        ((key, version_id),) = (pair for pair in versions(b, "vault") if pair[0].endswith(digest))
+        s3.delete_object(Bucket="vault", Key=key, VersionId=version_id)
+    s3.put_object(Bucket="vault", Key=key, Body=b"junk")
+    expected = {"mon": "complete", "tue": "complete", "wed": "damaged", "thu": "incomplete"}
+    assert states(a, "compare --verify", 1) == expected
+    return disks["tue"]
+
+
+def check_refusals(b: Operator) -> None:
+    for line, reason in (
+        ("--from vault", "say who gets"),
+        ("--from vault --same-projects", "no project 'shop'"),
+        ("--from vault --into-project typo", "no project 'typo'"),
+        ("--from vault --dry-run --of web --of typo", "no backup of 'typo'"),
+        ("--from photos --dry-run", "has no backups"),
+        ("--from typo --dry-run", "no bucket typo"),
+        ("--from typo/vault --dry-run", "no remote 'typo'"),
+        ("--from s3://vault --dry-run", "names no bucket"),
+    ):
+        answer = b.attempt(f"backup recover {line}")
+        assert (answer.code, reason in answer.error) == (2, True), answer
+    assert states(b, "recover --from vault --dry-run --backup mon") == {"mon": "complete"}
+    assert b.json("backup list") == []
+
+
+def fail_over(b: Operator) -> None:
+    b("project add shop")
+    await_hosts(b)
+    skipped = {"thu": "incomplete", "wed": "failed"}
+    assert states(b, "recover --from vault --same-projects --of web --newest", 1) == {**skipped, "tue": "recovered"}
+    assert states(b, "recover --from vault --same-projects", 1) == {
+        **skipped,
+        "tue": "already here",
+        "mon": "recovered",
+    }
+    b.do(*(f"backup delete {name} --project shop" for name in ("mon", "wed")))
+    b.do("backup restore tue --new-server web --project shop")
+
+
+def rebuild(a: Operator, file: Path) -> None:
+    a(f"restore {file} --only files --yes")
+    a.cluster.start()
+    line = f"restore {file} --only users --only buckets --replace --yes"
+    until(lambda: a.attempt(line).code == 0, a.cluster.logs)
+    assert "Nothing is missing" in a(line)
+    assert a.json("remote list")[0]["projects"] == ["shop"]
+    (link,) = a.json("backup replicate")
+    assert (link["state"], link["rules"][0]["deletions"]) == ("paused", False)
+    s3_of(a).put_object(Bucket="photos", Key="rebuilt", Body=b"written at a")
+
+
+def go_back(a: Operator, b: Operator) -> None:
+    add_remote(b, "site-a", a)
+    b("backup replicate --to site-a/from-b --create")
+    b("bucket replicate photos --to site-a/photos")
+    b.do("backup create web --name last --project shop")
+    await_hosts(a)
+    assert states(a, "recover --from site-b/vault --into-project shop --backup mon") == {"mon": "recovered"}
+    a.do("bucket replicate photos")
+    b.do("backup replicate", "bucket replicate photos")
+    assert states(a, "recover --from from-b --same-projects --backup last") == {"last": "recovered"}
+    a.do("backup restore last --new-server web --project shop")
+    assert "the copies there stay" in a("backup replicate --stop")
