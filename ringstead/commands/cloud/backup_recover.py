@@ -72,7 +72,8 @@ def recover(
         return [_owned_by(each, into_project) for each in chosen]
 
     found = with_replicas(data, config, look)
-    controller = Controller(data, config.with_name(f"{CONTROLLER}.toml") if config else None)
+    beside = config.with_name(f"{CONTROLLER}.toml") if config else None
+    controller = Controller(data, beside if beside and beside.exists() else config)
     rows = _Recovery(controller, place, found, newest=newest, dry_run=dry_run).run()
     print_backups(rows, as_json)
     if not (as_json or dry_run) and not all(row["problem"] for row in rows):

@@ -149,7 +149,8 @@ async def test_manifests_are_read_whole_and_checked(any_vault):
     """One is larger than a remote's answer may be; junk and a manifest under another name are reported as damaged."""
     vault, source_id = any_vault, any_vault.first.source_id
     large = Manifest(replace(vault.second, id="large"), (dict.fromkeys(range(230_000), bytes(32)),), {})
-    assert len(data := encode(large)) > DOCUMENT_BYTES_MAX
+    data = encode(large)
+    assert len(data) > DOCUMENT_BYTES_MAX
     no_map = b"ringstead backup 1\n" + hashlib.sha256(b"\x01").digest() + b"\x01"
     for name, body in {"large": data, "moved": encode(vault.manifest), "odd": no_map, "a/b": b"ignored"}.items():
         await vault.bucket.put(f"manifests/{source_id}/{name}", body)
