@@ -51,7 +51,7 @@ def _check_places(places: Sequence[str], actions: frozenset[Action], bucket: str
     """Whether each resource is in this bucket, and an action goes with one of them."""
     objects = buckets = False
     for place in places:
-        is_bucket, has_objects = Patterns([place]).match(bucket), _reaches(place, f"{bucket}/")
+        is_bucket, has_objects = Patterns([place]).match(bucket), reaches(place, f"{bucket}/")
         if not is_bucket and not has_objects:
             raise MalformedPolicy(f"Policy has invalid resource: {place[:128]} is not in the bucket {bucket}")
         objects, buckets = objects or has_objects, buckets or is_bucket
@@ -60,7 +60,7 @@ def _check_places(places: Sequence[str], actions: frozenset[Action], bucket: str
         raise MalformedPolicy(f"Action does not apply to any resource(s) in statement; it is about {kind}")
 
 
-def _reaches(pattern: str, beginning: str) -> bool:
+def reaches(pattern: str, beginning: str) -> bool:
     """Whether a pattern matches any text that begins so."""
     for index, character in enumerate(pattern):
         if index == len(beginning) or character == "*":

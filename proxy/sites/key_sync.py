@@ -6,12 +6,14 @@ no code of its own.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
+from typing import TypeAlias
 
+from proxy.migration.history import SourceRow
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.history import is_on_primaries, read_changed, read_history
-from proxy.sites.plan import History, Item, Plan, came_from, plan, wanted
+from proxy.sites.plan import History, Item, Plan, came_from, headers_digest, plan, wanted
 from proxy.sites.target import Target, copy_of
 from proxy.sites.upload import Stored
 from proxy.store.model import NoSuchObject, Provenance, StoreError, Unavailable
@@ -19,6 +21,11 @@ from proxy.store.sites.changes import Change, Kind
 from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.sites.marks import REPLICA_UPDATE, bucket_id, locks_of, pack_provenance
 from proxy.store.sites.rules import Link
+from proxy.store.version_names import NULL
+from storage_node.timestamp import microseconds
+
+Listed: TypeAlias = Mapping[str, SourceRow]
+"""One key's rows, by version id."""
 
 
 class KeySync:
@@ -31,9 +38,9 @@ class KeySync:
         self._confirm = confirm
 
     async def sync(
-        self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None, *, whole: bool = False
+        self, key: bytes, changes: Sequence[Change] = (), listed: Listed | None = None, *, whole: bool = False
     ) -> None:
-        """Follow `changes`, or look at all versions. `listed` are the key's version ids in a listing of the target.
+        """Follow `changes`, or look at all versions. `listed` is what a listing of the target has.
 
         `whole`: look at all versions in spite of `changes`. Raises SiteError, StoreError.
         """
@@ -67,15 +74,22 @@ class KeySync:
         mark = pack_provenance(Provenance(now, (bucket_id(source.account, source.container, source.created),)))
         return replace(item, info=replace(item.info, metadata={**item.info.metadata, REPLICA_UPDATE: mark}))
 
-    async def _forget_lost(self, key: bytes, history: History, listed: Collection[str]) -> None:
+    async def _forget_lost(self, key: bytes, history: History, listed: Listed) -> None:
         """The listing may be older than a copy, and MinIO does not list every key. So a HEAD decides."""
         target = self._target
         for item in wanted(self._link, key, history):
-            if item.copy is not None and not came_from(target.state, item.info):
-                version_id = target.ids_of(item.copy)[-1]
-                if version_id not in listed and (not version_id or await target.head(key, version_id) is None):
-                    await self._ledger.forget(key, item.version)
-                    del history.copies[item.version]
+            if item.copy is None or came_from(target.state, item.info):
+                continue
+            version_id, null = target.ids_of(item.copy)[-1], listed.get(NULL)
+            if null is not None and not item.version and null.etag in (item.info.etag, item.copy.remote_etag):
+                continue
+            if null is not None and not target.state.versioning:
+                lost = null.modified_us < microseconds(item.written)  # the target was restored to an earlier state
+            else:
+                lost = version_id not in listed and (not version_id or await target.head(key, version_id) is None)
+            if lost:
+                await self._ledger.forget(key, item.version)
+                del history.copies[item.version]
 
     async def _remove(self, key: bytes, steps: Plan) -> list[Exception]:
         """A deletion that does not succeed is noted in the ledger, because its tombstone may not last."""
@@ -109,8 +123,8 @@ class KeySync:
         for index, item in enumerate(items):
             if index < len(found):
                 copy = found[index]
-            elif item is items[-1] and item.copy is not None and 0 < index == len(refusals):
-                break  # nothing has covered it after all
+            elif 0 < index == len(refusals) and item.copy and item.copy.headers_digest == headers_digest(item.info):
+                copy = item.copy  # the newest version, which nothing has covered after all
             else:
                 try:
                     copy = await target.send(key, item, current_etag)
@@ -134,6 +148,7 @@ class KeySync:
 
     async def _update(self, key: bytes, item: Item, copy: Copy) -> None:
         info = item.info
-        if not info.delete_marker:
-            await self._target.update(key, item, copy)
+        found = info.delete_marker or await self._target.update(key, item, copy)
+        if not found and not came_from(self._target.state, info):
+            return  # deleted or replaced there: it stays PENDING, and the next comparison decides
         await self._ledger.record(key, copy._replace(updated=info.meta_timestamp, locks=locks_of(info.metadata)))

@@ -10,7 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -22,7 +22,7 @@ import trio
 
 from proxy.concurrency import for_each
 from proxy.sites.errors import SiteError
-from proxy.sites.key_sync import KeySync
+from proxy.sites.key_sync import KeySync, Listed
 from proxy.sites.listings import walk
 from proxy.sites.probe import probe
 from proxy.sites.target import Target
@@ -38,6 +38,7 @@ log = structlog.get_logger("sites")
 
 ROWS_PER_BATCH: Final = 100
 BATCHES_MAX: Final = 8
+NODE_TRANSFERS: Final = 256
 KEYS_PER_STEP: Final = 500
 """The comparison saves its position after so many keys."""
 
@@ -82,6 +83,10 @@ class LinkRun:
         self._slots = trio.CapacityLimiter(settings.transfers)
         self._taken: set[bytes] = set()
         """The names of the queue's rows that are being worked on."""
+
+    def share(self, run_count: int) -> None:
+        """Take a fair part of the node's transfers, so that no link waits for another."""
+        self._slots.total_tokens = max(1, min(self._settings.transfers, NODE_TRANSFERS // run_count))
 
     async def next_batch(self) -> list[Row]:
         """The oldest rows that nobody works on. `follow` must get them."""
@@ -129,14 +134,14 @@ class LinkRun:
     async def compare(self, progress: Progress, save: Callable[[Progress], Awaitable[None]]) -> None:
         """Go on with the comparison to its end, copying what is missing."""
 
-        async def check(line: tuple[bytes, set[str]]) -> None:
+        async def check(line: tuple[bytes, Listed]) -> None:
             await self._sync(line[0], listed=line[1])
 
         async with aclosing(walk(self._link, self._ledger, self._target, progress.marker or b"")) as keys:
             while progress.marker is not None:
-                step: list[tuple[bytes, set[str]]] = []
+                step: list[tuple[bytes, Listed]] = []
                 while len(step) < KEYS_PER_STEP and (line := await anext(keys, None)) is not None:
-                    step.append((line[0], {row.version_id for row in line[1]}))
+                    step.append((line[0], {row.version_id: row for row in line[1]}))
                 await for_each(step, check, max(1, self._settings.transfers // 2))
                 if step:
                     progress = progress._replace(marker=step[-1][0], compared_count=progress.compared_count + len(step))
@@ -150,7 +155,7 @@ class LinkRun:
             raise LinkChanged
 
     async def _sync(
-        self, key: bytes, changes: Sequence[Change] = (), listed: Collection[str] | None = None, *, whole: bool = False
+        self, key: bytes, changes: Sequence[Change] = (), listed: Listed | None = None, *, whole: bool = False
     ) -> bool:
         """Whether the key is up to date. If not, it is noted as failed."""
         async with self._turns.setdefault(key, trio.Lock()), self._slots:

@@ -67,6 +67,10 @@ class PlainTarget(Target):
         else:
             opened = await self._open(key, item)
             headers = self._headers(item.info, opened, item.rule)
+            if "x-amz-meta-snowball-auto-extract" in headers:
+                raise SiteError(
+                    "MinIO would unpack it, because of its metadata snowball-auto-extract; remove that item"
+                )
             condition = {"if-match": f'"{current_etag}"'} if current_etag else {"if-none-match": "*"}
             try:
                 stored = await self.uploader.upload(key, opened, headers, condition)
@@ -82,11 +86,11 @@ class PlainTarget(Target):
             stored = stored_by(reply)
         return copy_of(item, stored, current=True)
 
-    async def update(self, key: bytes, item: Item, copy: Copy) -> None:
+    async def update(self, key: bytes, item: Item, copy: Copy) -> bool:
         """See Target."""
         there = await self.head(key, copy.remote_ids[-1])
         if there is None or stored_by(there).etag != copy.remote_etag:
-            return
+            return False
         version = {"versionId": copy.remote_ids[-1]} if self.state.versioning else {}
 
         async def put(subresource: str, root: str, content: str) -> None:
@@ -100,6 +104,7 @@ class PlainTarget(Target):
             said = headers_of_locks(locks)
             content = element("Mode", said[MODE.decode()]) + element("RetainUntilDate", said[UNTIL.decode()])
             await put("retention", "Retention", content)
+        return True
 
     async def cover(self, key: bytes, copy: Copy) -> None:
         """See Target."""

@@ -82,19 +82,25 @@ class RingsteadTarget(Target):
         same = fingerprint(info) in reply.headers.get(REPLICA_HEADER.decode(), "").split()
         return same and (ENCRYPTION in reply.headers or not needs_encryption)
 
-    async def update(self, key: bytes, item: Item, copy: Copy) -> None:
+    async def update(self, key: bytes, item: Item, copy: Copy) -> bool:
         """See Target. Locks are sent once, so that a legal hold can be released at one site after the other."""
         info = item.info
         if came_from(self.state, info) and not item.rule.replica_changes:
-            return
+            return True
         headers = headers_of_locks(self._new_locks(info, copy.locks))
         if self.state.id not in description_provenance(info).path:
             plain, items = split_description(info)
             headers |= description_headers(plain) | self._mark(Verb.UPDATE, info, Extras(items))
         elif headers:
             headers |= self._mark(Verb.LOCKS, info)
-        if headers:
-            await self.client.request("PUT", key, headers=headers, accept=(404,))
+        return not headers or (await self.client.request("PUT", key, headers=headers, accept=(404,))).status != 404
+
+    async def delete(self, key: bytes, copy: Copy) -> bool:
+        """See Target. A null version may have been copied before the target kept versions."""
+        there = await self.head(key, NULL) if self.state.versioning and not copy.version else None
+        if there is not None and there.headers.get(REPLICA_HEADER.decode(), "").startswith(id_of(copy.written)):
+            return await self._delete_version(key, NULL)
+        return await super().delete(key, copy)
 
     async def cover(self, key: bytes, copy: Copy) -> None:
         """See Target. The deletion is dated just after the copy, so it does nothing to a later write."""

@@ -65,4 +65,6 @@ async def _check_outside(
         return
     place = segment.account, segment.container
     if not link.by_owner or (store.cached_settings(*place) or await store.settings(*place)).policy:
-        raise SiteError("the rule's author may lack the right to read its segments; have an administrator set the rule")
+        raise SiteError(
+            "the rule's author may lack the right to read its segments; have an administrator stop it and set it anew"
+        )

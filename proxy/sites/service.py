@@ -218,6 +218,8 @@ class Sites:
         entry = _entry_of(await self.registry.read(), source, link)
         await self.registry.change(lambda contents: _with_entry(contents, entry, admin))
         changed = old.changed if old is not None and old.rules == link.rules else self.store.cluster.clock.stamp()
+        if admin and old is not None:  # it stays its author's, and ends when the remote is closed to them
+            admin, owner = old.by_admin, old.by_owner
         return replace(link, id=entry.id, by_admin=admin, by_owner=owner, changed=changed)
 
     async def unregister(self, entry: LinkEntry, is_obsolete: Callable[[], Awaitable[bool]]) -> None:

@@ -64,8 +64,8 @@ class Target(ABC):
         """Store a version or a delete marker. The copy needs an update if `updated` is 0."""
 
     @abstractmethod
-    async def update(self, key: bytes, item: Item, copy: Copy) -> None:
-        """Give a copy the tags and locks of its version."""
+    async def update(self, key: bytes, item: Item, copy: Copy) -> bool:
+        """Give a copy the tags and locks of its version; False if the target does not have that copy."""
 
     @abstractmethod
     async def cover(self, key: bytes, copy: Copy) -> None:
@@ -102,12 +102,17 @@ class Target(ABC):
                 there = await self.head(key, NULL)
                 if there is None or there.headers.get("etag", "").strip('"') != copy.remote_etag:
                     continue
-            try:
-                await self.client.request("DELETE", key, {"versionId": version_id}, accept=(404,))
-            except RemoteError as error:
-                if error.transient or not await self._is_locked(key, version_id):
-                    raise
+            if not await self._delete_version(key, version_id):
                 return False
+        return True
+
+    async def _delete_version(self, key: bytes, version_id: str) -> bool:
+        try:
+            await self.client.request("DELETE", key, {"versionId": version_id}, accept=(404,))
+        except RemoteError as error:
+            if error.transient or not await self._is_locked(key, version_id):
+                raise
+            return False
         return True
 
     async def _is_locked(self, key: bytes, version_id: str) -> bool:

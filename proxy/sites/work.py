@@ -20,7 +20,7 @@ import trio
 from xxhash import xxh3_64_hexdigest
 
 from proxy.s3.request.replicas import pack_state
-from proxy.sites.errors import SiteError
+from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.link_run import ROWS_PER_BATCH, LinkChanged, LinkRun, SiteSettings, Take
 from proxy.sites.registry import LinkEntry
 from proxy.sites.service import ActiveLink, Sites
@@ -58,6 +58,7 @@ class SiteWork:
         self._settings = settings
         self._limit_of = limit_of
         self._schedules: dict[LinkEntry, _Schedule] = {}
+        self._run_count = 0
         self._named: dict[str, LinkEntry] = {}
 
     async def waiting(self) -> Mapping[str, tuple[int, int]] | None:
@@ -82,6 +83,7 @@ class SiteWork:
         if entry is None or (schedule := self._schedules.get(entry)) is None:
             return ""
         ledger = Ledger(self._store.containers, entry.id)
+        self._run_count += 1
         try:
             if (active := await self._sites.active(entry)) is None:
                 await self._clean_up(entry, ledger)
@@ -96,6 +98,8 @@ class SiteWork:
                 if (progress := await ledger.progress()).problem != str(error):
                     await ledger.save(progress._replace(problem=str(error)))
             return str(error)
+        finally:
+            self._run_count -= 1
         return ""
 
     async def _poll(self, entry: LinkEntry) -> tuple[int, int] | None:
@@ -131,6 +135,7 @@ class SiteWork:
             nonlocal probed_s
             while True:
                 await confirm()
+                run.share(self._run_count)
                 if trio.current_time() > probed_s + PROBE_INTERVAL_S:
                     await run.check_target()
                     probed_s = trio.current_time()
@@ -186,7 +191,13 @@ class SiteWork:
             await save(fresh)
         elif saved.marker is None:
             await save(fresh._replace(finished_us=saved.finished_us))
-        await run.compare(saved, save)
+        try:
+            await run.compare(saved._replace(problem=""), save)
+        except RemoteError as error:
+            await run.check_target()
+            # Only the listing fails, so new changes go on.
+            await save(saved._replace(problem=f"the target can't be compared: {error}"))
+            await trio.sleep(self._settings.retry_s)
 
     async def _is_obsolete(self, entry: LinkEntry) -> bool:
         """Whether no rule can name this link again: its remote was removed, or its bucket deleted."""

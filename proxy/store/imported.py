@@ -26,8 +26,9 @@ from proxy.store.entry import object_info
 from proxy.store.late_rows import list_again
 from proxy.store.model import IMPORTED, PreconditionFailed, Superseded, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.replicas.newest import find_certainly, find_version
+from proxy.store.replicas.newest import Version, find_certainly, find_version
 from proxy.store.replicas.newest_version import find_newest, name_of
+from proxy.store.sites.marks import data_provenance
 from proxy.store.version_names import id_of, version_id, version_name
 
 DELETED_BY_CLIENT = "a client has deleted it"
@@ -78,18 +79,24 @@ async def check_import(containers: Containers, target: ObjectName, timestamp: in
         raise Superseded("it would cover a version that a client wrote here")
 
 
+async def find_replica(containers: Containers, target: ObjectName, timestamp: int) -> tuple[Version, Version]:
+    """What was first written at that timestamp, and the null version. They are one if it predates versioning here."""
+    found = await find_certainly(containers.cluster, version_name(target, timestamp).key)
+    null = await find_certainly(containers.cluster, target.key)
+    is_null = null.entry is not None and null.live and data_provenance(object_info(null.entry)).timestamp == timestamp
+    return null if is_null and not found.live else found, null
+
+
 async def check_replica(containers: Containers, target: ObjectName, timestamp: int) -> None:
     """`check_import` for a version that another site replicates. It may cover what clients wrote earlier."""
-    stored = version_name(target, timestamp)
-    found = await find_certainly(containers.cluster, stored.key)
+    found, null = await find_replica(containers, target, timestamp)
     if found.live:
         # The sender takes the refusal for a confirmation, so what a failed attempt left on a minority is not enough.
         if not found.placement.suffices(found.sources):
             raise Unavailable("too few devices have this version yet; retry")
-        await list_again(containers, stored.key)
+        await list_again(containers, found.key)
         raise PreconditionFailed("this version was replicated already", "If-None-Match")
     if found.entry is not None:
         containers.cluster.observe(target.key, found.entry.timestamp)
-    null = await find_certainly(containers.cluster, target.key)
     if null.entry is not None and null.live and null.entry.timestamp > timestamp:
         raise Superseded("the key has a newer null version at the target, and no version can be put below that")

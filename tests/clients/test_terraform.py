@@ -11,6 +11,7 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import requests
@@ -34,6 +35,10 @@ class Workspace:
     def __init__(self, cluster: TestCluster, folder: Path, project: str) -> None:
         self.folder = folder
         user = json.loads(cluster.ringstead("user", "add", f"{project}:terraform", "--json").stdout)
+        self.keys = {
+            "RINGSTEAD_REMOTE_ACCESS_KEY": user["access_key"],
+            "RINGSTEAD_REMOTE_SECRET_KEY": user["secret_key"],
+        }
         self.s3 = s3_client(cluster.endpoint, user["access_key"], user["secret_key"])
         self._environment = {
             "HOME": str(folder),
@@ -78,6 +83,8 @@ def test_every_bucket_resource(make_cluster: ClusterFactory, tmp_path: Path) -> 
     cluster.ringstead("key", "create", "default")
     cluster.ringstead("notify", "add", "hook", f"{cluster.endpoint}/unused")
     workspace = Workspace(cluster, shutil.copytree(HERE / "terraform", tmp_path / "plan"), "000000000001")
+    with patch.dict(os.environ, workspace.keys):
+        cluster.ringstead("remote", "add", "site-b", cluster.endpoint, "--project", "000000000001")
     for tags in ({"team": "storage", "old": "yes"}, {"team": "web"}):
         workspace.apply(bucket="managed", tags=tags)
     answer = requests.get(f"{cluster.endpoint}/managed/key", timeout=60)

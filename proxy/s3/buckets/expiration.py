@@ -279,9 +279,9 @@ class Expiration:
         return rule_id
 
     async def _awaits_replication(self, target: ObjectName, info: ObjectInfo) -> bool:
-        """As at AWS, no rule deletes what the other site still lacks."""
+        """As at AWS, no rule deletes what the other site still lacks. That holds during a pause too."""
         store, place = self._store, target[:2]
-        links = (store.cached_settings(*place) or await store.settings(*place)).links
+        links = [link.resumed() for link in (store.cached_settings(*place) or await store.settings(*place)).links]
         return await replication_status(store.containers, links, target.name, info) in (PENDING, FAILED)
 
     def _ended_by(self, rules: Rules, target: ObjectName, version: Version, until_us: int) -> str | None:

@@ -27,6 +27,7 @@ from proxy.sites.service import Sites
 from proxy.store.names import project_of
 from proxy.store.settings import ENABLED
 from proxy.store.sites.rules import REPLICATION, RULES_MAX, Link, Rule, unpack
+from storage_node.timestamp import from_microseconds
 
 _ROOT: Final = "ReplicationConfiguration"
 _ARN: Final = "arn:aws:s3:::"
@@ -94,7 +95,7 @@ class ReplicationSettings:
             raise S3Error("InvalidRequest", message)
         admin, owner = is_administrator(call.user), is_owner(call.user, call.account)
         remotes = await self._sites.usable_remotes(call.account, admin=admin)
-        links = links_of(configuration, remotes, settings.links, self._store.cluster.clock.stamp())
+        links = links_of(configuration, remotes, settings.links, from_microseconds(self._store.now_us()))
         try:
             await check_readable(self._store, call.who, call.account, call.bucket, links)
             written = orjson.dumps(configuration).decode()
@@ -127,7 +128,7 @@ def links_of(configuration: Document, remotes: Sequence[str], present: Sequence[
     for rule in sorted(rules, key=_priority, reverse=True):
         place = _destination(rule["Destination"]["Bucket"].strip(), configuration.get("Role", "").strip(), remotes)
         old = next((link for link in present if (link.remote, link.bucket) == place), Link(*place, ()))
-        since = next((one.since for one in old.rules if one.id == rule["ID"]), 0) or now
+        since = min(now, next((one.since for one in old.rules if one.id == rule["ID"]), 0) or now)
         link = links.get(place) or Link(*place, (), old.bytes_per_s)
         links[place] = replace(link, rules=(*link.rules, _rule_of(rule, since)))
     return list(links.values())

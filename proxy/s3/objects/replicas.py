@@ -26,10 +26,9 @@ from proxy.store.dynamic_large import DLO
 from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.key_service import chosen
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
-from proxy.store.imported import check_replica
+from proxy.store.imported import check_replica, find_replica
 from proxy.store.model import SYMLINK, Metadata, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.replicas.newest import find_certainly
 from proxy.store.settings import ENABLED, parse
 from proxy.store.sites.ledger import PENDING, replication_status
 from proxy.store.sites.marks import (
@@ -43,7 +42,7 @@ from proxy.store.sites.marks import (
 )
 from proxy.store.sites.sync_keys import accepts
 from proxy.store.store import ObjectStore
-from proxy.store.version_names import id_of, version_name
+from proxy.store.version_names import NULL, id_of
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import SMALL_BYTES_MAX
 
@@ -125,9 +124,8 @@ class Replicas:
         locks = lock_metadata(call.settings, call.headers, store.now_us)
         if write.verb is Verb.UPDATE:
             await self._access.admit(call.who, Action.REPLICATE_TAGS, call.bucket, call.key)
-        version = id_of(written) if call.settings.versioning else None
-        stored = version_name(target, written) if version else target
-        found = await find_certainly(store.cluster, stored.key)
+        found, _ = await find_replica(store.containers, target, written)
+        version = None if not call.settings.versioning else NULL if found.key == target.key else id_of(written)
         if found.live and not found.placement.suffices(found.sources):
             raise Unavailable("too few devices have this version yet; retry")
         seen = await store.head_object(*target, raw_manifest=True, version=version)
@@ -136,7 +134,7 @@ class Replicas:
         describes = write.verb is Verb.UPDATE and not is_outdated(write.description, seen)
 
         def change(info: ObjectInfo, now_us: int) -> Metadata:
-            if not version and data_provenance(info).timestamp != written:
+            if found.key == target.key and data_provenance(info).timestamp != written:
                 raise NoSuchVersion("another object has replaced this one")
             if info.meta_timestamp != seen.meta_timestamp:
                 raise Unavailable("the version is being changed by others; retry")
@@ -156,7 +154,7 @@ class Replicas:
             else:
                 await store.change_held(target, version, change)
         except _Unchanged:
-            await store.list_again(stored.key)  # the first attempt may have died before its rows
+            await store.list_again(found.key)  # the first attempt may have died before its rows
         return Response(200)
 
 

@@ -19,6 +19,7 @@ from typing import Final
 
 from proxy.s3.errors import S3Error
 from proxy.s3.request.imports import IMPORT
+from proxy.s3.request.replicas import REPLICA_HEADER
 
 _SNOWBALL: Final = b"x-amz-meta-snowball-auto-extract"
 MINIO_HEADERS: Final = (b"x-minio-", _SNOWBALL)
@@ -41,10 +42,12 @@ _ADVICE: Final = {
 
 
 def check_header(name: bytes, headers: Mapping[bytes, bytes], operation: str) -> None:
-    """Raises NotImplemented if this one of `MINIO_HEADERS` asks for anything. An import only copies metadata."""
+    """Raises NotImplemented if this one of `MINIO_HEADERS` asks for anything. An import or replica only copies metadata."""
     if headers[name].lower() == b"false" or (name, operation) in _HOLD_ANYWAY:
         return
-    if not name.startswith(_SNOWBALL) or (name == _SNOWBALL and IMPORT not in headers):
+    if not name.startswith(_SNOWBALL) or (
+        name == _SNOWBALL and IMPORT not in headers and REPLICA_HEADER not in headers
+    ):
         raise refusal(name.decode("latin-1"))
 
 

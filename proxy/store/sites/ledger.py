@@ -51,7 +51,7 @@ class Copy(NamedTuple):
     locks: Mapping[str, str] = NO_METADATA
     """What the source had when they were last sent."""
     sequence: int = 0
-    """Orders the copies of a key as a plain S3 server lists them."""
+    """When it was sent, in microseconds. It orders the copies of a key as a plain S3 server lists them."""
     delete_marker: bool = False
     deleted: bool = False
     """The source's version was deleted, and the target has not followed yet."""
@@ -80,6 +80,10 @@ class Progress(NamedTuple):
     """When the last one ended; 0 until the existing objects are copied."""
     problem: str = ""
     """Why nothing can be copied at present."""
+
+    def doubts(self, key: bytes, copy: Copy) -> bool:
+        """Whether a copy is older than a first comparison that has not reached it. The target may have been replaced."""
+        return not self.finished_us and key > (self.marker or b"") and copy.sequence < self.begun_us
 
 
 def row_name(key: bytes, version: int) -> bytes:
@@ -155,7 +159,7 @@ async def replication_status(containers: Containers, links: Sequence[Link], key:
         ledger = Ledger(containers, link.id)
         copy = await ledger.copy_of(key, parse_id(info.version))
         if copy is not None and (copy.written, copy.updated) == (data_provenance(info).timestamp, info.meta_timestamp):
-            status = status or COMPLETED
+            status = PENDING if (await ledger.progress()).doubts(key, copy) else status or COMPLETED
         elif await ledger.failures.get(key) is not None:
             return FAILED
         else:

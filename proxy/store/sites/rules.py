@@ -10,7 +10,7 @@ Invariant: pure.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 from urllib.parse import parse_qsl
@@ -97,6 +97,10 @@ class Link:
     def covers(self, key: bytes) -> bool:
         """Whether some rule can apply to this key."""
         return any(rule.covers(key) for rule in self.rules)
+
+    def resumed(self) -> Link:
+        """Itself, with all rules enabled if none is."""
+        return self if self.enabled else replace(self, rules=tuple(replace(rule, enabled=True) for rule in self.rules))
 
     def rule_for(self, key: bytes, info: ObjectInfo) -> Rule | None:
         """The rule under which a version or delete marker is copied."""

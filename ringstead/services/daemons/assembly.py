@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from proxy.conversion.work import ConversionWork
 from proxy.removal.orphans import AGE_S
 from proxy.sites.link_run import SiteSettings
+from proxy.sites.registry import LINKS_MAX
 from proxy.sites.service import Sites
 from proxy.sites.work import SiteWork
 from proxy.store.bodies.freeing import Freeing
@@ -146,6 +147,6 @@ def make_mirror(sites: Sites, settings: SiteSettings, keys_per_s: float) -> Queu
         units_per_s=keys_per_s,
         interval_s=settings.interval_s,
         retry_s_max=15.0,
-        parallel=32,
+        parallel=LINKS_MAX,
     )
     return QueueWorker(SiteWork(sites, settings, Pace), worker, sites.store.now_us)

@@ -312,15 +312,17 @@ async def test_every_byte_passes_the_limit(here, peer):
 
 
 async def test_lifecycle_rules_wait_for_the_copy(here, peer):
-    """An expired object is deleted only after it was replicated."""
+    """An expired object is deleted only after it was replicated, also during a pause."""
     await linked(here, peer, versions=False)
     rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
     await here.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": [rule]})
     await here.put("k", b"1")
+    await here.link(peer, enabled=False)
     later_us = int(in_days(5).timestamp() * 1e6)
     for expected in ([b"1"], []):
         await Expiration(here.store).expire_page(*here.place, b"", later_us, trio.lowlevel.checkpoint)
         assert await here.history("k") == expected
+        await here.link(peer)
         await here.synced()
     assert await peer.history("k") == [b"1"]
 
@@ -340,3 +342,45 @@ async def test_a_deleted_bucket_leaves_nothing(here, peer):
         [],
     )
     assert await peer.history("k") == [b"1"]
+
+
+async def test_versioning_can_be_enabled_later(here, there):
+    """The copies become null versions, and still follow their originals."""
+    await linked(here, there, versions=False, deletions=True)
+    await here.put("k", b"1")
+    await here.synced()
+    for side in (there, here):
+        await side.keep_versions()
+    await here.set_tags("k", {"a": "b"})
+    await here.put("k", b"2")
+    await here.synced(compare=True)
+    assert (await there.history("k"), await here.differences()) == ([b"1", b"2"], [])
+    await here.delete_object(Key="k", VersionId="null")
+    await here.synced()
+    assert await there.history("k") == [b"2"]
+
+
+async def test_what_the_target_may_lack_is_not_completed(here, peer):
+    """An object that lost to a later write there, and any copy after the remote was replaced."""
+    await linked(here, peer, versions=False)
+    await here.put("copied")
+    await here.put("k", b"ours")
+    await peer.put("k", b"theirs")
+    await here.synced()
+    assert [await here.status_header(key) for key in ("copied", "k")] == ["COMPLETED", "PENDING"]
+    await here.sites.add_remote(peer.name, peer.server, exists_ok=True)
+    assert await here.status_header("copied") == "PENDING"
+
+
+@pytest.mark.slow
+async def test_a_refused_version_does_not_keep_locks_from_a_later_one(here, plain):
+    """MinIO has no key for the first version."""
+    await here.store.keys.create("ours")
+    await linked(here, plain, locks=True)
+    await here.put("k", b"1", ServerSideEncryption="aws:kms", SSEKMSKeyId="ours")
+    await here.put("k", b"2")
+    await here.replicate()
+    await here.put_object_legal_hold(Key="k", LegalHold={"Status": "ON"})
+    await here.replicate()
+    assert ((await here.status()).state, await plain.history("k")) == ("failing", [b"2"])
+    assert (await plain.head_object(Key="k"))["ObjectLockLegalHoldStatus"] == "ON"

@@ -1,5 +1,8 @@
 """PutBucketReplication, and who may use which remote."""
 
+import json
+from dataclasses import replace
+
 import pytest
 from botocore.exceptions import ClientError
 
@@ -84,6 +87,7 @@ async def test_a_closed_remote_takes_nothing_more(pair):
     """Its rules stop, can't be changed, and keep the remote from being removed."""
     here, there = pair
     await here.put_bucket_replication(ReplicationConfiguration=configuration(there.name))
+    await here.sites.put_link(*here.place, replace((await here.status()).link, bytes_per_s=10**6), admin=True)
     await here.sites.set_access("b", "main", allowed=False)
     await here.put("k")
     assert "remote allow" in await here.replicate()
@@ -111,3 +115,16 @@ async def test_a_guest_with_write_access_cannot_date_a_version(pair):
     replica = {"x-amz-ringstead-replica": f"version {provenance} {provenance}"}
     statuses = [(await there.world.other("PUT", f"/{there.name}/k", b"", sent)).status for sent in ({}, replica)]
     assert statuses == [200, 403]
+
+
+async def test_a_rule_cannot_send_what_a_policy_hides(pair):
+    """A Deny for some keys or tags refuses each prefix that reaches them."""
+    here, there = pair
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject"}
+    tagged = {"Condition": {"StringEquals": {"s3:ExistingObjectTag/secret": "yes"}}}
+    arn = f"arn:aws:s3:::{here.name}"
+    statements = [{**deny, "Resource": f"{arn}/a/secret/*"}, {**deny, **tagged, "Resource": f"{arn}/b/*"}]
+    await here.put_bucket_policy(Policy=json.dumps({"Version": "2012-10-17", "Statement": statements}))
+    for prefix in ("", "a/", "b/"):
+        assert "narrow the prefix" in await refusal(here, configuration(there.name, Filter={"Prefix": prefix}))
+    await here.put_bucket_replication(ReplicationConfiguration=configuration(there.name, Filter={"Prefix": "a/open/"}))
