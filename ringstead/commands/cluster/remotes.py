@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
-from urllib.parse import urlsplit
 
 import click
 
@@ -25,8 +23,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 ACCESS_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_ACCESS_KEY"
 SECRET_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_SECRET_KEY"
-_AWS_HOST: Final = re.compile(r"s3[.-](?:dualstack\.)?([a-z]{2}(?:-[a-z]+)+-\d)\.amazonaws\.com(?:\.cn)?")
-_SERVER: Final = re.compile(r"(?:[\w-]{1,63}(?:\.[\w-]{1,63}){0,20}\.?|\[[0-9a-f:.]+\])(?::\d{1,5})?", re.ASCII)
 
 
 @click.group()
@@ -63,13 +59,15 @@ def add(
     stored encrypted. Without --project, only administrators can use the remote.
     """
     from proxy.migration.sources import SourceBucket
+    from proxy.sites.remote_fields import FieldInvalid, parse_certificates, parse_keys, parse_region, parse_url
 
-    url, ca = _server_url(url), _certificates(ca_file)
-    aws = _AWS_HOST.fullmatch(urlsplit(url).hostname or "")
-    region = (region or (aws[1] if aws else "us-east-1")).strip()
-    if not re.fullmatch(r"[\w-]{1,64}", region, re.ASCII):
-        raise UsageError(f"{region[:64]!r} is not a region; write it like eu-central-1")
-    access_key, secret_key = _keys()
+    try:
+        url = parse_url(url)
+        region = parse_region(region or "", url)
+        ca = parse_certificates(file_text(ca_file), ca_file.name) if ca_file else ""
+        access_key, secret_key = parse_keys(*_keys())
+    except FieldInvalid as error:
+        raise UsageError(str(error)) from None
     server = SourceBucket(url, "", access_key, secret_key, region=region, host_style=host_style, ca=ca)
 
     async def run(sites: Sites) -> None:
@@ -168,36 +166,10 @@ def with_sites(data: Path, config: Path | None, work: Callable[[Sites], Awaitabl
     return access.run_command(run)
 
 
-def _server_url(text: str) -> str:
-    scheme, _, server = text.strip().lower().rstrip("/").partition("://")
-    try:
-        valid = scheme in ("http", "https") and _SERVER.fullmatch(server) and urlsplit(f"//{server}").port != 0
-    except ValueError:
-        valid = False
-    if not valid:  # the text is not repeated: it may hold a key
-        raise UsageError("write the remote's address as https://HOST or https://HOST:PORT, without bucket or keys")
-    return f"{scheme}://{server.removesuffix(':443' if scheme == 'https' else ':80')}"
-
-
-def _certificates(file: BinaryIO | None) -> str:
-    import ssl
-
-    if file is None:
-        return ""
-    text = "\n".join(line.strip() for line in file_text(file).splitlines() if line.strip() and line.isascii())
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
-    except (ssl.SSLError, ValueError):
-        raise UsageError(f"{file.name} has no certificate in PEM format; give the CA's certificate") from None
-    return text
-
-
 def _keys() -> tuple[str, str]:
     access, secret = (os.environ.get(name, "").strip() for name in (ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE))
     if not (access and secret) and not sys.stdin.isatty():
         raise UsageError(f"no keys for the remote: set {ACCESS_KEY_VARIABLE} and {SECRET_KEY_VARIABLE}")
-    access = access or click.prompt("Access key of the remote", err=True).strip()
-    secret = secret or click.prompt("Secret key", hide_input=True, err=True).strip()
-    if not all(key.isprintable() and 0 < len(key) <= 1024 for key in (access, secret)):
-        raise UsageError("a key must be one line of 1,024 printable characters at most; copy it again")
+    access = access or click.prompt("Access key of the remote", err=True)
+    secret = secret or click.prompt("Secret key", hide_input=True, err=True)
     return access, secret
