@@ -31,6 +31,7 @@ from proxy.store.grants import ACL, EVERYBODY, FULL_CONTROL, OBJECT_OWNER, USERS
 from proxy.store.lifecycle import DAY_US, Candidate, ending
 from proxy.store.model import (
     AccountDeleted,
+    DeleteMarker,
     ListedObject,
     ListQuery,
     NoSuchContainer,
@@ -45,6 +46,8 @@ from proxy.store.object_lock import LEGAL_HOLD, retention_of
 from proxy.store.policies.policy import STANDARD
 from proxy.store.row_table import RowTable
 from proxy.store.settings import ContainerSettings
+from proxy.store.sites.ledger import replication_status
+from proxy.store.sites.marks import REPLICA
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.store.version_listing import ListedVersion, list_versions
@@ -58,6 +61,8 @@ _OF_METADATA: Final = frozenset(
     field for field in FIELDS if field.startswith(("Encryption", "Object", "BucketKey", "Lifecycle"))
 )
 """Columns that cost a read of each object."""
+_STATUS: Final = "ReplicationStatus"
+"""Costs that read for delete markers too, and one of each target's ledger."""
 _ENCRYPTED: Final = {Mode.S3: "SSE-S3", Mode.KMS: "SSE-KMS", Mode.CUSTOMER: "SSE-C"}
 _GROUPS: Final = {EVERYBODY: f"{GROUPS}AllUsers", USERS: f"{GROUPS}AuthenticatedUsers", LOG_DELIVERY: LOG_DELIVERY}
 _YEAR_10000_US: Final = 253_402_300_800_000_000
@@ -190,22 +195,31 @@ class _Report:
         return items, (page.next_marker, "") if page.truncated else None
 
     async def _line(self, item: ListedVersion) -> str:
-        info = None
-        if not item.delete_marker and not _OF_METADATA.isdisjoint(self._columns):
+        info, wants_status = None, _STATUS in self._columns
+        if wants_status or not (item.delete_marker or _OF_METADATA.isdisjoint(self._columns)):
             try:
                 info = await self._store.head_object(
                     *self._source, item.name, raw_manifest=True, version=item.version or None
                 )
-            except NoSuchObject:
-                return ""
+            except NoSuchObject as missing:
+                if not (item.delete_marker and isinstance(missing, DeleteMarker)):
+                    return ""
+                info = missing.info
         cells = cells_of(self._source[1], item, info)
-        if info is not None:
+        if info is not None and not item.delete_marker:
             cells |= _access_cells(self._settings, info)
             candidate = Candidate(item.name, info.size_bytes, info.modified_us, tags_of(info.metadata))
             end = ending(self._settings.lifecycle, candidate, self._day_us) if item.latest else None
             if end is not None and end.at_us < _YEAR_10000_US:
                 cells["LifecycleExpirationDate"] = iso_date(end.at_us)
+        if wants_status and info is not None:
+            cells[_STATUS] = await self._replication_status(item.name, info)
         return ",".join(f'"{cells.get(column, "")}"' for column in self._columns) + "\n"
+
+    async def _replication_status(self, key: bytes, info: ObjectInfo) -> str:
+        if REPLICA in info.metadata:
+            return "REPLICA"
+        return await replication_status(self._store.containers, self._settings.links, key, info)
 
 
 def cells_of(bucket: bytes, item: ListedVersion, info: ObjectInfo | None) -> dict[str, object]:

@@ -13,6 +13,7 @@ from proxy.store.model import PutObjectRequest
 from proxy.store.policies.policy import Storage
 from proxy.store.streams import BytesBody
 from tests.proxy.s3.steps import contents, keep_versions, unpaced
+from tests.support.sites import running_site
 
 NAME = "/AUTH_main/bucket/all"
 
@@ -68,6 +69,29 @@ async def test_all_versions(world):
     await configure(world.main, "All")
     rows = [(len(row["VersionId"]), row["IsLatest"], row["IsDeleteMarker"], row["Size"]) for row in await report(world)]
     assert rows == [(16, "true", "true", ""), (16, "false", "false", "2"), (0, "false", "false", "1")]
+
+
+async def test_the_replication_status_is_reported():
+    """Versions and delete markers have their status, objects outside the rule have none, and copies are replicas."""
+
+    async def statuses(site):
+        await site.world.main("PUT", "/reports")
+        await configure(site.world.main, "All", field="ReplicationStatus")
+        return [(row["Key"], row["ReplicationStatus"]) for row in await report(site.world)]
+
+    async with running_site() as here, running_site() as there:
+        here.name = there.name = "bucket"
+        here.place = "AUTH_main", b"bucket"
+        await here.keep_versions()
+        await there.keep_versions()
+        await here.link(there, prefix="a", delete_markers=True)
+        await here.put("a")
+        await here.delete_object(Key="a")
+        await here.synced()
+        await here.put("a")
+        await here.put("b")
+        assert await statuses(here) == [("a", "PENDING"), ("a", "COMPLETED"), ("a", "COMPLETED"), ("b", "")]
+        assert await statuses(there) == [("a", "REPLICA")] * 2
 
 
 async def test_the_schedule(world):
