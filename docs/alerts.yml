@@ -76,12 +76,33 @@ groups:
           summary: "{{ $labels.instance }} reaches too few machines to know the time"
           description: It deletes nothing by age. Start the machines that are down, or take them out of the ring.
       - alert: RingsteadDaemonBehind
-        expr: ringstead_daemon_oldest_seconds > 3600
+        expr: ringstead_daemon_oldest_seconds{daemon!="mirror"} > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.daemon }} of {{ $labels.instance }} is more than an hour behind"
           description: A device is down, full or fenced, the daemon is paused, or an event target or an inventory's destination fails.
+      - alert: RingsteadReplicationBlocked
+        expr: sum by (remote) (ringstead_remote_blocked_links) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some buckets can't be replicated to {{ $labels.remote }}"
+          description: Their changes are queued, and exist only at this site. `ringstead bucket replicate` says why.
+      - alert: RingsteadReplicationFails
+        expr: sum by (remote) (ringstead_remote_failed_keys) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some objects can't be copied to {{ $labels.remote }}"
+          description: They are retried. `ringstead bucket replicate` shows their keys and the reasons.
+      - alert: RingsteadReplicationBehind
+        expr: max by (remote) (ringstead_remote_oldest_seconds) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replication to {{ $labels.remote }} is {{ $value | humanizeDuration }} behind"
+          description: Unless a first copy is running, check `ringstead bucket replicate`, the bandwidth, and that the daemon mirror is not paused.
       - alert: RingsteadFullWithinAWeek
         expr: >-
           predict_linear(ringstead_cluster_room_bytes[1d], 7 * 86400) < 0

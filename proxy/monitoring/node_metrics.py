@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -26,7 +26,7 @@ import orjson
 
 SUFFIX: Final = ".figures.json"
 SERVERS_SUFFIX: Final = ".servers.json"
-"""Of files with the figures of projects' servers, which fewer clients may read."""
+"""Of files with the figures of projects' servers and replication links, which fewer clients may read."""
 STALE_S: Final = 30.0
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 GAUGE: Final = "gauge"
@@ -66,6 +66,13 @@ def leave(folder: Path, service: str, families: Sequence[Family], now_s: float, 
 def take_away(folder: Path, service: str) -> None:
     """The service ends: what it left is no longer so. Raises OSError."""
     (folder / f"{service}{SUFFIX}").unlink(missing_ok=True)
+
+
+def take_away_restricted(folder: Path, service: str, but: Container[str] = ()) -> None:
+    """Remove a service's numbered files with SERVERS_SUFFIX, except those of these names. Raises OSError."""
+    for path in folder.glob(f"*{SERVERS_SUFFIX}"):
+        if path.name.startswith(f"{service}-") and path.name not in but:
+            path.unlink(missing_ok=True)
 
 
 def left_here(folder: Path, now_s: float, *, suffix: str = SUFFIX) -> list[Family]:

@@ -133,7 +133,8 @@ class ProxyConfig(ServiceConfig):
     )
     server_metrics_networks: tuple[str, ...] = setting(
         THIS_MACHINE,
-        "Those of metrics_networks that also get the series of servers, which name all projects. Add your Prometheus.",
+        "Those of metrics_networks that also get the series of servers and of replication links, which name all "
+        "projects. Add your Prometheus.",
         check=parse_networks,
     )
     s3_domains: tuple[str, ...] = setting(
@@ -240,7 +241,9 @@ class DaemonsConfig(ServiceConfig):
         "IP:PORT to show this node's metrics at, for a machine without a proxy. Empty: its proxies show them at /metrics.",
     )
     server_metrics_networks: tuple[str, ...] = setting(
-        THIS_MACHINE, "Addresses and networks that get the series of servers at metrics_listen.", check=parse_networks
+        THIS_MACHINE,
+        "Addresses and networks that get the series of servers and of replication links at metrics_listen.",
+        check=parse_networks,
     )
     replicator_interval_s: float = setting(
         10.0, "How often all replicas are compared. Seconds.", minimum=0.1, maximum=86400.0

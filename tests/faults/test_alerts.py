@@ -96,6 +96,22 @@ def test_the_alerts_on_policies_fire_for_missing_fragments(tmp_path: Path) -> No
     check_alerts(tmp_path, OF_POLICIES, series, expected)
 
 
+def test_the_alerts_on_replication_fire_once_for_each_remote(tmp_path: Path) -> None:
+    """A short outage and a small lag don't fire, and `mirror` is not also reported as a daemon that is behind."""
+    series = {
+        **{f'ringstead_remote_blocked_links{{remote="down", instance="{node}"}}': "1x20" for node in "ab"},
+        'ringstead_remote_blocked_links{remote="well"}': "1x5 0x15",
+        'ringstead_remote_failed_keys{remote="full"}': "3x20",
+        'ringstead_remote_failed_keys{remote="well"}': "0x20",
+        'ringstead_remote_oldest_seconds{remote="slow"}': "4000x20",
+        'ringstead_remote_oldest_seconds{remote="well"}': "600x20",
+        'ringstead_daemon_oldest_seconds{daemon="mirror"}': "4000x20",
+    }
+    remotes = {"ReplicationBlocked": "down", "ReplicationFails": "full", "ReplicationBehind": "slow"}
+    firing = 'ALERTS{{alertname="Ringstead{}", alertstate="firing", severity="warning", remote="{}"}}'
+    check_alerts(tmp_path, {*remotes, "DaemonBehind"}, series, [firing.format(*pair) for pair in remotes.items()])
+
+
 def check_alerts(tmp_path: Path, names: set[str], series: dict[str, str], expected: list[str]) -> None:
     check = {
         "expr": f'ALERTS{{alertname=~"Ringstead({"|".join(names)})"}}',
@@ -181,6 +197,7 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
         assert ask("PUT", "c").ok
         with watching(cluster, tmp_path) as prometheus:
             until(lambda: not prometheus.firing(), prometheus.firing)
+            faults_of_replication(cluster, prometheus, ask)
             faults_of_files(cluster, prometheus, ask)
             for panel in json.loads(DASHBOARD.read_text())["panels"]:
                 for target in panel["targets"]:
@@ -193,6 +210,27 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
         )
     finally:
         cluster.kill_all()
+
+
+def faults_of_replication(cluster: TestCluster, prometheus: Prometheus, ask: Callable[..., requests.Response]) -> None:
+    """The cluster is its own remote. The link stays, paused, so that the dashboard has data."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("RINGSTEAD_REMOTE_ACCESS_KEY", cluster.credentials["AWS_ACCESS_KEY_ID"])
+        patch.setenv("RINGSTEAD_REMOTE_SECRET_KEY", cluster.credentials["AWS_SECRET_ACCESS_KEY"])
+        cluster.ringstead("remote", "add", "self", cluster.endpoint)
+    account, token = cluster.log_in()
+    assert ask("PUT", "source").ok
+    assert requests.put(f"{account}/copy", headers={"X-Auth-Token": token, "X-Container-Meta-Quota-Bytes": "1"}).ok
+    replicate = "bucket", "replicate", "source", "--project", account.rpartition("AUTH_")[2]
+    with prometheus.causes("ReplicationFails", "ReplicationBehind"):
+        assert ask("PUT", "source/o", b"above the quota").ok
+        cluster.ringstead(*replicate, "--to", "self/copy")
+    assert lint(requests.get(f"{cluster.endpoint}/metrics", {"legacy": "false"}).text) == ""
+    with prometheus.causes("ReplicationBlocked"):
+        assert ask("DELETE", "copy").ok
+        assert ask("PUT", "source/next").ok
+    cluster.ringstead(*replicate, "--pause")
+    until(lambda: not any(name.startswith("Replication") for name in prometheus.firing()), prometheus.firing)
 
 
 def faults_of_files(cluster: TestCluster, prometheus: Prometheus, ask: Callable[..., requests.Response]) -> None:

@@ -42,6 +42,7 @@ from storage_node.cluster_time import ClockReport
 if TYPE_CHECKING:
     from proxy.monitoring.health.capacity import Room
     from proxy.monitoring.health.verdict import Verdict
+    from proxy.sites.watch import LinkReport
     from proxy.store.replicas.cluster import Cluster
     from ringstead.commands.cluster.status_findings import Finding
     from ringstead.node.pending import Pending
@@ -89,6 +90,10 @@ class ClusterStatus:
     """Requests fail for want of devices. Then daemons wait, and the room that is left means nothing."""
     bodies: Mapping[str, int] = field(default_factory=dict)
     """The `BodyCounts` of the nodes that answer, by name."""
+    replication: LinkReport | None = None
+    """The links to other sites; None while requests fail for want of devices."""
+    now_us: int = 0
+    """The cluster's time, by which the age of their backlogs is judged."""
 
     @property
     def healthy(self) -> bool:
@@ -102,11 +107,14 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     Scripts wait for a cluster with this command, and one device may be down then: that is no failure unless `strict`.
     """
     from proxy.monitoring.health.clocks import wrong_clocks
+    from ringstead.commands.cluster.status_replication import links_json
 
     settings = Target(data, config).settings()
     found = run_command(lambda: _gather(settings))
     if as_json:
         shown = {**asdict(found), "rebalance": found.rebalance.as_json(), "verdict": _verdict_json(found.verdict)}
+        shown["replication"] = links_json(found.replication, found.now_us) if found.replication else None
+        del shown["now_us"]
         click.echo(json.dumps({**shown, "findings": list(map(str, found.findings)), "healthy": found.healthy}))
     else:
         _print(found)
@@ -137,6 +145,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         of_silent,
         with_findings,
     )
+    from ringstead.commands.cluster.status_replication import link_findings, read_links
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
@@ -156,6 +165,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         census = await CensusTaker(store).take(up_in(states), sizes=True)
         forecast = await RoomHistory(store).soonest(room_of(rings[0], states), layout_health(census, rings[0], states))
         pending, elsewhere, counted = await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [])
+        can_read = EXIT_CODES[judge(rings, states).level] != EXIT_FAILING
+        links, now_us = await read_links(settings, store) if can_read else None, store.now_us()
 
     def ask_process(name: str, operation: str) -> dict[str, Any]:
         return {} if any(service.name == name for service in here) else _ask_process(settings, name, operation)
@@ -175,6 +186,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         findings.append(of_pools_down(controller["pools_down"], controller.get("pool_problems", {})))
     if controller.get("held"):
         findings.append(of_held_tasks(controller["held"]))
+    if links is not None:
+        findings += link_findings(links)
     verdict, findings = with_findings(verdict, findings)
     host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
     scheme = "https" if on_node and settings.tls_certificate_file else "http"
@@ -196,6 +209,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         clocks,
         devices_failing,
         census.counts._asdict(),
+        links,
+        now_us,
     )
 
 
@@ -270,6 +285,7 @@ def _ask_process(settings: ProxyConfig, name: str, operation: str) -> dict[str, 
 def _print(found: ClusterStatus) -> None:
     from rich.console import Console
 
+    from ringstead.commands.cluster.status_replication import link_lines
     from ringstead.rings.progress_text import progress_text
 
     console = Console(soft_wrap=True, highlight=False)
@@ -277,7 +293,7 @@ def _print(found: ClusterStatus) -> None:
 
     def say(sentence: str, style: str = "") -> None:
         """Wrapped at words on a terminal; one line for programs that read it."""
-        console.print(sentence, style=style, markup=False, soft_wrap=not console.is_terminal)
+        console.print(sentence, style=style, markup=False, emoji=False, soft_wrap=not console.is_terminal)
 
     say(str(verdict), _COLOURS[verdict.level])
     if verdict.detail:
@@ -310,6 +326,8 @@ def _print(found: ClusterStatus) -> None:
         say(f"rings      {ring_problem}", "red")
     elif found.rebalance.under_way:
         console.print(f"rebalance  {progress_text(found.rebalance)} (`ringstead rebalance`)")
+    for line, style in link_lines(found.replication, found.now_us) if found.replication else ():
+        say(line, style)
     if found.daemons:
         console.print(daemon_table(found.daemons, impeded=found.devices_failing))
     else:

@@ -18,7 +18,7 @@ import structlog
 import trio
 from sqlalchemy.exc import DBAPIError
 
-from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family, leave, take_away
+from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family, leave, take_away, take_away_restricted
 from ringstead.services.controller.control_api import OPERATOR
 from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.metrics.history import Totals
@@ -83,16 +83,11 @@ class _Files:
             families = server_families(measured[first : first + SERVERS_PER_FILE], self._controller)
             leave(self._folder, f"{self._name}-{first}", families, time.time(), suffix=SERVERS_SUFFIX)
             written.add(f"{self._name}-{first}{SERVERS_SUFFIX}")
-        self._remove_servers(but=written)
+        take_away_restricted(self._folder, self._name, but=written)
 
     def remove(self) -> None:
         take_away(self._folder, self._name)
-        self._remove_servers(but=set())
-
-    def _remove_servers(self, but: set[str]) -> None:
-        for path in self._folder.glob(f"*{SERVERS_SUFFIX}"):
-            if path.name.startswith(f"{self._name}-") and path.name not in but:
-                path.unlink(missing_ok=True)
+        take_away_restricted(self._folder, self._name)
 
 
 def host_families(hosts: Sequence[HostStats], controller: str) -> list[Family]:

@@ -58,6 +58,7 @@ from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.services.daemons.assembly import DaemonSettings, make_mirror, make_store_daemons
 from ringstead.services.daemons.control import DaemonControl
+from ringstead.services.daemons.link_figures import leave_link_figures
 from ringstead.services.daemons.node_figures import leave_figures
 from ringstead.services.daemons.state import DaemonState
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
@@ -113,6 +114,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         nursery.start_soon(health.run)
         nursery.start_soon(RoomHistory(store).run)
         nursery.start_soon(leave_figures, config.socket_dir, config.title, control, peers, health.families)
+        nursery.start_soon(leave_link_figures, config.socket_dir, config.title, _sites(config, store))
         if config.metrics_listen:
             await serve_metrics(nursery, config)
         operations = {**control.operations(), "rings": rings}
@@ -230,12 +232,15 @@ def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon
     return [notifier.daemon(), inventory.daemon()]
 
 
+def _sites(config: DaemonsConfig, store: ObjectStore) -> Sites:
+    return Sites(store, Sealer(load_cluster_key(config.cluster_key_file), SEALING_PURPOSE))
+
+
 def _site_daemon(config: DaemonsConfig, store: ObjectStore) -> Daemon:
-    sites = Sites(store, Sealer(load_cluster_key(config.cluster_key_file), SEALING_PURPOSE))
     settings = SiteSettings(
         config.mirror_interval_s, config.mirror_comparison_interval_s, transfers=config.mirror_transfers
     )
-    return make_mirror(sites, settings, config.mirror_keys_per_s).daemon()
+    return make_mirror(_sites(config, store), settings, config.mirror_keys_per_s).daemon()
 
 
 def _end_move(generations: Generations, epoch: int) -> None:

@@ -28,6 +28,7 @@ NAMES = [
     "converter",
     "notifier",
     "inventory",
+    "mirror",
 ]
 
 

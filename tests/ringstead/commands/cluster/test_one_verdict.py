@@ -19,7 +19,7 @@ from tests.support.cluster import TestCluster
 pytestmark = pytest.mark.cluster
 DOCS = Path(__file__).resolve().parents[4] / "docs"
 ALERTS = DOCS / "alerts.yml"
-COMPARISON = re.compile(r"(ringstead_\w+)\)? (==|>) ([0-9]+)")
+COMPARISON = re.compile(r"(ringstead_\w+)(?:\{.*?\})?\)? (==|>) ([0-9]+)")
 OPERATORS = {"==": operator.eq, ">": operator.gt}
 WITH_A_CERTIFICATE = {"ringstead_proxy_certificate_expiry_time_seconds"}
 """Shown only by proxies that serve HTTPS."""
@@ -27,6 +27,7 @@ WITH_A_POLICY = {
     f"ringstead_layout_{name}"
     for name in ("fragments", "fragments_wanted", "spare_fragments", "lost", "diverted", "room_bytes")
 }
+WITH_A_LINK = {f"ringstead_remote_{name}" for name in ("blocked_links", "failed_keys", "oldest_seconds")}
 WITH_A_CONTROLLER = {
     "ringstead_controller_active",
     "ringstead_controller_replication_lag_seconds",
@@ -76,7 +77,7 @@ def firing(cluster: TestCluster) -> set[str]:
     for alert, expression in alerts().items():
         assert (
             set(re.findall(r"ringstead_\w+", expression))
-            <= names | WITH_A_CERTIFICATE | WITH_A_CONTROLLER | WITH_A_POLICY
+            <= names | WITH_A_CERTIFICATE | WITH_A_CONTROLLER | WITH_A_POLICY | WITH_A_LINK
         ), alert
         for name, sign, limit in COMPARISON.findall(expression):
             if any(OPERATORS[sign](value, float(limit)) for known, value in samples if known == name):
@@ -99,6 +100,7 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
         if f"\n# TYPE {name}" not in shown
         and name not in WITH_A_CERTIFICATE | WITH_A_CONTROLLER | WITH_A_POLICY
         and not name.startswith(("ringstead_server_", "ringstead_storage_"))  # these need a controller, too
+        and not name.startswith(("ringstead_link_", "ringstead_remote_"))  # and these a replicated bucket
     ] == []
     lost = cluster.ringstead("zone", "lose", "z1").stdout
     assert "2 of 3 copies: do not stop z2 or z3" in lost
