@@ -7,7 +7,17 @@ from typing import Final
 from starlette.responses import RedirectResponse
 from starlette.routing import BaseRoute, Route
 
-from ringstead.api.console.admin import access_keys, audit_log, event_targets, policies, projects, roles, usage, users
+from ringstead.api.console.admin import (
+    access_keys,
+    audit_log,
+    event_targets,
+    policies,
+    projects,
+    remotes,
+    roles,
+    usage,
+    users,
+)
 from ringstead.api.console.buckets import pages as buckets
 from ringstead.api.console.cloud import pages as cloud
 from ringstead.api.console.cloud.screens import screen_routes
@@ -53,6 +63,7 @@ ROUTES: Final = (
     *policies.routes,
     *audit_log.routes,
     *event_targets.routes,
+    *remotes.routes,
     *buckets.routes,
     *cloud.routes,
 )

@@ -13,6 +13,7 @@ import trio
 from proxy.reports.notifier import Notifier
 from proxy.reports.senders import Endpoint, NotDelivered, send_test_event
 from proxy.store.events.targets import NAME, TARGETS_MAX, Target
+from ringstead.api.console.admin.projects import require_projects
 from ringstead.api.console.frame.routes import ADMIN, Routes
 from ringstead.api.console.frame.view import Button, Code, Done, Field, Form, Link, Page, Refused, Table, Time
 from ringstead.api.console.frame.visit import Visit
@@ -91,9 +92,7 @@ async def save(visit: Visit) -> Done:
         raise Refused(f"The secret and the certificates have at most {_TEXT_CHARS_MAX:,} characters each.")
     if problem := endpoint.problem("the field Secret", "the field CA certificates"):
         raise Refused(problem)
-    for project in set(projects).difference((await visit.backend.identity.registry(fresh=True)).projects):
-        if not await visit.backend.identity.users.has_project(project):
-            raise Refused(f"There is no project {project}.", field="projects")
+    await require_projects(visit, projects, "projects")
     known = await notifier.targets.all()
     if name in known and visit.path.endswith("/add"):
         raise Refused(f"There is a target {name} already.", 409, field="name")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -184,3 +185,10 @@ async def set_quota(visit: Visit) -> Done:
         await visit.backend.store.create_account(f"AUTH_{name}", of_store)
     changes = ", ".join(f"{one.label} {visit.text(one.name, 'unlimited')}" for one in edited)
     return Done(f"Quotas of {name}: {changes or 'unchanged'}")
+
+
+async def require_projects(visit: Visit, projects: Iterable[str], field: str) -> None:
+    """Raises Refused unless all the projects that a form's field names exist."""
+    for project in set(projects).difference((await visit.backend.identity.registry(fresh=True)).projects):
+        if not await visit.backend.identity.users.has_project(project):
+            raise Refused(f"There is no project {project}.", field=field)

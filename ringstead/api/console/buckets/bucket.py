@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote
 
-from proxy.access.authorization import Action, RequestFacts, Resource, Who, may
+from proxy.access import authorization
+from proxy.access.authorization import Action, Resource, may
 from proxy.http.message import Request
 from proxy.identity.sessions import Origin, Session, TemporaryCredentials
 from proxy.reports.activity import Activity
 from proxy.s3.app import S3App
 from proxy.s3.errors import S3Error
-from proxy.s3.facts import RELAYED
 from proxy.s3.request.names import check_bucket
 from proxy.s3.settings import S3Settings
 from proxy.store.bucket_names import BucketNames
@@ -38,6 +38,7 @@ _TABS: Final = (
     ("Lifecycle", "/buckets/lifecycle", Action.GET_LIFECYCLE_CONFIGURATION),
     ("CORS", "/buckets/cors", Action.GET_BUCKET_CORS),
     ("Events", "/buckets/events", Action.GET_BUCKET_NOTIFICATION),
+    ("Replication", "/buckets/replication", Action.GET_REPLICATION_CONFIGURATION),
     ("Unfinished uploads", "/buckets/uploads", Action.LIST_BUCKET_MULTIPART_UPLOADS),
     ("Settings", "/buckets/settings", Action.LIST_BUCKET),
 )
@@ -97,17 +98,13 @@ class Bucket:
 
     def may(self, action: Action, key: str = "") -> bool:
         """Whether the visitor may do this here."""
-        facts = RequestFacts(
-            self.visit.client, self.visit.request.url.is_secure, {}, {}, self.visit.tls_version, RELAYED
-        )
-        who = Who(self.visit.user, facts=facts)
-        return may(who, action, Resource(self.settings, key.encode()), self.visit.backend.clock()).allowed
+        return may(self.visit.who, action, Resource(self.settings, key.encode()), self.visit.backend.clock()).allowed
 
     def require(self, *actions: Action) -> Bucket:
         """Itself, if the visitor may do all of these. Raises Refused."""
         for action in actions:
             if not self.may(action):
-                raise Refused(f"You lack the permission s3:{action.value} for this bucket.", 403)
+                raise _lacking(action)
         return self
 
     def button(self, action: Action, path: str, label: str = "", *, primary: bool = False) -> list[Button]:
@@ -148,12 +145,27 @@ class Bucket:
             raise Refused(response.body.decode(errors="replace").strip(), response.status)
 
 
-async def bucket_of(visit: Visit) -> Bucket:
-    """Found as S3 finds it: in the visitor's project first. Raises S3Error."""
-    store, name = visit.backend.store, check_bucket(visit.exact("bucket").encode())
+async def bucket_of(visit: Visit, other: str = "") -> Bucket:
+    """The visit's bucket or another, found as S3 finds it: in the visitor's project first. Raises S3Error."""
+    store, name = visit.backend.store, check_bucket((other or visit.exact("bucket")).encode())
     with suppress(NoSuchContainer, NoSuchAccount):
         return Bucket(visit, await store.settings(visit.user.account, name))
     with suppress(NoSuchContainer, NoSuchAccount):
         if owner := await BucketNames(store, store.now_us).owner(name):
             return Bucket(visit, await store.settings(owner, name))
     raise S3Error("NoSuchBucket")
+
+
+async def admitted_bucket(visit: Visit, action: Action) -> Bucket:
+    """The visit's bucket, after S3's own check, for a page that sends no S3 request. Raises Refused, S3Error."""
+    bucket = await bucket_of(visit)
+    place = bucket.settings.account, bucket.settings.container
+    try:
+        await authorization.authorize(visit.backend.store, visit.who, action, *place)
+    except authorization.Refused:
+        raise _lacking(action) from None
+    return bucket
+
+
+def _lacking(action: Action) -> Refused:
+    return Refused(f"You lack the permission s3:{action.value} for this bucket.", 403)

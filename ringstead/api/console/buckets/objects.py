@@ -45,6 +45,7 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.site_links import state_badge
 from ringstead.api.console.text_lists import pairs, pairs_field
 
 routes = Routes()
@@ -157,6 +158,8 @@ async def _cards(bucket: Bucket, entry: Entry, head: Mapping[str, str]) -> list[
         "ETag": Code(head["etag"].strip('"')),
         "Encryption": head.get("x-amz-server-side-encryption", "none"),
     }
+    if status := head.get("x-amz-replication-status"):
+        details["Replication"] = state_badge(status)
     if LINK in head:
         details["Link to"] = Code(head[LINK])
     if "x-amz-expiration" in head:

@@ -1,6 +1,6 @@
 """All routes of buckets and objects."""
 
-from ringstead.api.console.buckets import access, browser, objects, rules, settings, uploads, website
+from ringstead.api.console.buckets import access, browser, objects, replication, rules, settings, uploads, website
 
 routes = (
     *browser.routes,
@@ -8,6 +8,7 @@ routes = (
     *uploads.routes,
     *access.routes,
     *rules.routes,
+    *replication.routes,
     *settings.routes,
     *website.routes,
 )

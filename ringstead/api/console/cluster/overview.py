@@ -17,6 +17,7 @@ import trio
 from proxy.monitoring.health.forecast import rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import Level
+from proxy.sites.watch import trouble_text
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
 from ringstead.api.console.cloud.things import link
@@ -42,6 +43,7 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.site_links import visible_links
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.holds import is_held
@@ -92,6 +94,8 @@ async def overview(visit: Visit) -> Page:
         await _add("Failures", _failures, visit, parts)
         await _add("Tasks", _tasks, visit, parts)
         await _add("Backups", _backups, visit, parts)
+    if parts.survey.verdict.level != Level.FAILING:
+        await _add("Replication", _replication, visit, parts)
     rows: list[Block] = [Beside(row) for row in (parts.tiles, parts.charts, [*parts.rest, _endpoints(visit)]) if row]
     rows[1:1] = layout_tables(parts.survey) if visit.admin else []
     return Page("Overview", [*_statements(visit, parts), *rows], styles=["cluster.css"])
@@ -254,6 +258,22 @@ async def _backups(visit: Visit, parts: _Parts) -> None:
         note = f"{len(found.ages_s):,} of {found.count:,} backed up" if found.count else "Nothing to back up"
         age = f"≤ {age_text(max(found.ages_s))}" if found.ages_s else "None"
         parts.tiles.append(Tile("Backup age", Link(age, "/backups"), note))
+
+
+async def _replication(visit: Visit, parts: _Parts) -> None:
+    """A remote's trouble is a concern. It leaves the headline alone, which is about the data here."""
+    report, now_us = await visible_links(visit), visit.backend.store.now_us()
+    for status in report.troubled:
+        text = sentence(trouble_text(status))
+        of_bucket = Link(text, "/buckets/replication", {"bucket": status.container.decode()})
+        parts.concerns.append(Link(text, "/replication/link", {"id": status.link.id}) if visit.admin else of_bucket)
+    if not report.complete:
+        parts.concerns.append("Replication can't be shown in full: no answer in time.")
+    if report.statuses:
+        in_sync = sum(one.state == "in sync" for one in report.statuses)
+        oldest_s = report.oldest_s(now_us)
+        note = f"Oldest item: {age_text(oldest_s)}" if oldest_s else f"{in_sync:,} of {len(report.statuses):,} in sync"
+        parts.tiles.append(Tile("Replication backlog", Link(f"{report.backlog:,}", "/replication"), note))
 
 
 async def _tasks(visit: Visit, parts: _Parts) -> None:

@@ -27,6 +27,8 @@ from starlette.types import Receive, Scope, Send
 from proxy.iam.protocol import IamError
 from proxy.identity.users import IdentityError
 from proxy.s3.errors import S3Error
+from proxy.sites.errors import NotPermitted, SiteError
+from proxy.sites.remote_fields import FieldInvalid
 from proxy.store.model import StoreError
 from ringstead.api.console.frame import assets
 from ringstead.api.console.frame.inputs import cookie_value, decode
@@ -162,6 +164,9 @@ def explained(error: Exception) -> Refused:
         return Refused(str(known), known.status)
     if isinstance(error, IamError | S3Error):
         return Refused(error.message, error.status)
+    if isinstance(error, SiteError):
+        field = error.field if isinstance(error, FieldInvalid) else ""
+        return Refused(f"Not done: {error}.", 403 if isinstance(error, NotPermitted) else 400, field=field)
     if isinstance(error, RingsteadError | IdentityError | StoreError | ClientDisconnect):
         return Refused(str(error) or type(error).__name__, 503 if isinstance(error, ClusterDown) else 409)
     log.error("a page failed", exc_info=error)

@@ -7,7 +7,9 @@ from typing import Any, TypeVar, cast
 
 from starlette.requests import Request
 
+from proxy.access.authorization import RequestFacts, Who
 from proxy.identity.users import User
+from proxy.s3.facts import RELAYED
 from ringstead.api.console.frame.inputs import Inputs
 from ringstead.api.console.frame.sessions import Session, Sessions
 from ringstead.api.console.frame.view import ROOT, Refused
@@ -75,6 +77,12 @@ class Visit(Inputs):
     def tls_version(self) -> str:
         """Of their connection, such as "1.3"; empty if it is not known."""
         return str(self.request.scope.get("tls_version", ""))
+
+    @property
+    def who(self) -> Who:
+        """The visitor, as `proxy.access` sees them."""
+        facts = RequestFacts(self.client, self.request.url.is_secure, {}, {}, self.tls_version, RELAYED)
+        return Who(self.user, facts=facts)
 
     @property
     def csrf_token(self) -> str:
