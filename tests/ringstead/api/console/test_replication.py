@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
+from proxy.s3.settings import S3Settings
 from proxy.sites import work
 from proxy.sites.link_run import SiteSettings
 from proxy.sites.registry import SEALING_PURPOSE
@@ -14,6 +16,7 @@ from proxy.sites.service import Sites
 from proxy.store.sites.rules import Link, Rule
 from replicator.pace import Pace
 from ringstead.api.console import site_links
+from ringstead.api.console.buckets import bucket
 from ringstead.api.console.cluster import overview
 from tests.ringstead.api.console.test_bucket_rights import alices_client
 from tests.ringstead.api.console.visitor import new_visitor
@@ -62,6 +65,7 @@ def denial(action, resource):
 
 @pytest.fixture
 async def scene(tmp_path, monkeypatch):
+    monkeypatch.setattr(bucket, "S3Settings", partial(S3Settings, settle_s=0))
     monkeypatch.setattr(work, "CACHE_S", 0)
     monkeypatch.setattr(site_links, "POLL_TIMEOUT_S", 60)
     monkeypatch.setattr(overview, "PART_S_MAX", 60)
@@ -118,7 +122,7 @@ async def test_a_change_needs_the_rights_that_s3_asks_for(scene):
     async def refusal():
         form = {"bucket": "photos", "remote": "b", "target_bucket": scene.there.name, "create": "on"}
         answer = await scene.alice.post("/buckets/replication/add", **form)
-        assert answer.status_code == 403, (await scene.sites.store.settings(*PLACE)).policy
+        assert answer.status_code == 403
         return answer.json()["error"]
 
     await scene.admin.press("/replication", "Close to a project", "b")
