@@ -163,7 +163,7 @@ def watching(cluster: TestCluster, folder: Path) -> Iterator[Prometheus]:
         .replace("room_bytes[1d]", "room_bytes[15s]")
         .replace("[5m]", "[15s]")
     )
-    (folder / "rules.yml").write_text(re.sub(r"_seconds > \d+", "_seconds > 8", rules))
+    (folder / "rules.yml").write_text(re.sub(r"> (60|3600)\n", "> 8\n", rules))
     job = {"job_name": "ringstead", "static_configs": [{"targets": [f"127.0.0.1:{cluster.port}"]}]}
     settings = {
         "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
