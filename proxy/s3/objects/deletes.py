@@ -39,7 +39,15 @@ from proxy.s3.xml import (
     parse_async,
     read_body,
 )
-from proxy.store.model import NO_CONDITIONS, Conditions, NoSuchObject, ObjectInfo, StoreError
+from proxy.store.model import (
+    NO_CONDITIONS,
+    Conditions,
+    DeleteMarker,
+    NoSuchObject,
+    ObjectInfo,
+    PreconditionFailed,
+    StoreError,
+)
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, parse_id
 
@@ -119,7 +127,7 @@ class Deletes:
             conditions = with_size_and_time(conditions, size, time)
             version = deletion.version_id
             bypass = version is not None and await may_bypass(self._store, call, key)
-            return await self._store.delete_object(call.account, call.bucket, key, conditions, version, bypass=bypass)
+            return await delete_key(self._store, call, key, conditions, version, bypass=bypass)
         except NoSuchObject:
             return None
         except Refused as refused:
@@ -128,6 +136,25 @@ class Deletes:
             return from_store_error(error, call.bucket_text, deletion.key)
         except S3Error as error:
             return error
+
+
+async def delete_key(
+    store: ObjectStore, call: Call, key: bytes, conditions: Conditions, version: str | None, *, bypass: bool
+) -> ObjectInfo:
+    """Delete as the store does, but a condition that meets a delete marker raises PreconditionFailed.
+
+    Source: "How to perform conditional deletes" in the S3 User Guide. AWS has conditions on size and time only in buckets
+    without versions; here they behave like If-Match.
+    """
+    try:
+        return await store.delete_object(call.account, call.bucket, key, conditions, version, bypass=bypass)
+    except NoSuchObject:
+        if conditions and version is None and call.settings.versioning:
+            try:
+                await store.head_object(call.account, call.bucket, key, raw_manifest=True)
+            except DeleteMarker:
+                raise PreconditionFailed("the current version is a delete marker", "If-Match") from None
+        raise
 
 
 def parse_delete(root: Element) -> tuple[bool, list[Deletion]]:

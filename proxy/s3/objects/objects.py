@@ -28,6 +28,7 @@ from proxy.s3.access import check_segments, may_bypass
 from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
+from proxy.s3.objects.deletes import delete_key
 from proxy.s3.objects.guarded_headers import GUARDED_ITEMS, permitted, without_guarded
 from proxy.s3.objects.replicas import status_header
 from proxy.s3.objects.symlinks import describe_target, link_headers, open_target
@@ -265,9 +266,7 @@ class Objects:
         answer: HeaderList = []
         try:
             bypass = version is not None and await may_bypass(self._store, call, call.key)
-            info = await self._store.delete_object(
-                call.account, call.bucket, call.key, conditions, version, bypass=bypass
-            )
+            info = await delete_key(self._store, call, call.key, conditions, version, bypass=bypass)
         except NoSuchObject:
             if version is not None and call.settings.versioning:
                 answer.append((VERSION_ID, version.encode("utf-8", "replace")))
