@@ -125,7 +125,7 @@ class S3App:
             **AclOperations(store).operations(),
             **self._cors.operations(),
             **DefaultEncryption(store, settings.settle_s).operations(),
-            **Lifecycle(store).operations(),
+            **Lifecycle(store, settings.lifecycle_archives_small_objects).operations(),
             **AccessLogging(store).operations(),
             **InventorySettings(store).operations(),
             **Notifications(store, settings.settle_s).operations(),

@@ -73,6 +73,8 @@ class S3Settings:
     """After this every proxy knows what has become of a bucket's settings."""
     customer_key_http_networks: tuple[str, ...] = THIS_MACHINE
     """Clients that may send keys for SSE-C without TLS."""
+    lifecycle_archives_small_objects: bool = False
+    """Whether `varies_by_storage_class` is the default minimum size for transitions."""
 
     def __post_init__(self) -> None:
         for suffix in self.host_suffixes:

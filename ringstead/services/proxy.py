@@ -123,6 +123,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         region=config.s3_region,
         host_suffixes=config.s3_domains,
         lifecycle_day_s=config.lifecycle_day_s,
+        lifecycle_archives_small_objects=config.lifecycle_archives_small_objects,
         customer_key_http_networks=config.customer_key_http_networks,
     )
     activity = Activity(store, s3_settings)

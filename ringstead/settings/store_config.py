@@ -206,6 +206,11 @@ class ProxyConfig(ServiceConfig):
         maximum=86400.0,
     )
     lifecycle_day_s: float = _lifecycle_day()
+    lifecycle_archives_small_objects: bool = setting(
+        False,
+        "New lifecycle rules also move objects below 128 KiB to `GLACIER` and `DEEP_ARCHIVE`, as in Ceph, unless the "
+        "client names another minimum size.",
+    )
     master_key_file: Path | None = _master_key_file()
     access_log: bool = setting(False, "Log every request. Rejected ones are always logged.")
     tracing_endpoint: str = setting(

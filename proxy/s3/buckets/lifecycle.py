@@ -62,8 +62,9 @@ _ACTIONS: Final = ("Expiration", "NoncurrentVersionExpiration", "AbortIncomplete
 class Lifecycle:
     """The operations on a bucket's lifecycle configuration."""
 
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: ObjectStore, archives_small_objects: bool = False) -> None:
         self._store = store
+        self._default_minimum = _VARIES if archives_small_objects else _ALL_CLASSES
 
     def operations(self) -> dict[str, Operation]:
         """All of them, by name."""
@@ -86,7 +87,7 @@ class Lifecycle:
         await self._store.head_container(call.account, call.bucket)
         rules = read_rules(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         await self._check_classes(rules)
-        if call.headers.get(_MINIMUM_SIZE) == _VARIES:
+        if call.headers.get(_MINIMUM_SIZE, self._default_minimum) == _VARIES:
             rules = tuple(replace(rule, archives_small_objects=True) for rule in rules)
         if not has_format_3(self._store.cluster):
             rules = tuple(map(_for_earlier_releases, rules))
