@@ -31,6 +31,7 @@ help:
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
 	@echo "make interop         Tempest's OpenStack Powered lists, on simulated pools and on libvirt hosts; for root"
+	@echo "make s3-tests        ceph/s3-tests for S3, IAM and STS, compared with the manual"
 	@echo "make kubernetes      Cluster API, the cloud provider and Cinder CSI against real guests; for root, needs Go"
 	@echo "make packer          Packer builds an image from a real guest; for root, needs Go and micromamba"
 	@echo "make long            client and fault tests and crash points at full size"
@@ -169,6 +170,20 @@ swift: build/swift/installed
 interop: $(DEV_STAMP) libvirt ping build/demo.qcow2 build/tempest/installed
 	$(BIN)/python -m tests.interop simulator $(ARGS)
 	$(BIN)/python -m tests.interop libvirt $(ARGS)
+
+S3_TESTS_REPOSITORY ?= https://github.com/ceph/s3-tests.git
+S3_TESTS_COMMIT := 8f0ae7b404a3a2fcf7038bf1e6bf29544fe9b6a3
+build/s3-tests/$(S3_TESTS_COMMIT): tests/conformance/requirements.txt
+	rm -rf $(@D)
+	git clone --quiet --no-checkout $(S3_TESTS_REPOSITORY) $(@D)/suite
+	git -C $(@D)/suite checkout --quiet --detach $(S3_TESTS_COMMIT)
+	$(PYTHON) -m venv $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check --no-deps -r $<
+	@touch $@
+
+.PHONY: s3-tests
+s3-tests: $(DEV_STAMP) build/s3-tests/$(S3_TESTS_COMMIT)
+	$(BIN)/python -m tests.conformance --jobs $(JOBS) $(ARGS)
 
 # Only `make long` tests with Ceph, IPMI, iperf3 and Tempest, so `.ci/install` leaves them out.
 .PHONY: ceph ipmitool iperf3 ping

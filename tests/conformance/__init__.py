@@ -1,0 +1,1 @@
+"""Runs ceph/s3-tests for `make s3-tests`."""
