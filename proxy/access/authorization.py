@@ -219,6 +219,8 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
     user, signed = who.user, who.signed
     settings = resource.settings
     if user is not None and user.limits is not None:
+        if user.parent and not (decision := may(who._replace(user=user.parent), action, resource, now_s)).allowed:
+            return decision
         if user.reader and action not in _CHANGES_NOTHING:
             return Decision(False, f"{who} may not {action.value} with the role reader")
         withheld = _withheld(user.limits, who.part_of or action, resource)

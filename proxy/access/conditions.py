@@ -365,6 +365,8 @@ def _of_user(kind: str, read: Callable[[User], Value]) -> Key:
 
 def _principal_arn(user: User) -> Value:
     """A user's or role's ARN. An owner has two: the project's root, and one with the name."""
+    if user.is_federated:
+        return user.names[-1]
     return user.names[1] if user.iam else (f"arn:aws:iam::{user.project}:root", user.names[1])
 
 
@@ -372,6 +374,8 @@ def _principal_type(context: Context) -> Value:
     user = context.user
     if user is None:
         return "Anonymous"
+    if user.is_federated:
+        return "FederatedUser"
     return "Account" if user.iam is None else "AssumedRole" if user.iam.is_role else "User"
 
 
@@ -436,7 +440,9 @@ _KEYS: Final[Mapping[str, Key]] = {
         )
         for service in ("aws", "s3")
     },
-    **{name: _given(name) for name in ("sts:ExternalId", "sts:RoleSessionName")},
+    **{
+        name: _given(name) for name in ("sts:ExternalId", "sts:RoleSessionName", "sts:TransitiveTagKeys", "aws:TagKeys")
+    },
     **{name: _given(name, "ARN") for name in ("iam:PermissionsBoundary", "iam:PolicyARN")},
     # Only AWS's services send these two, so no request has them.
     "aws:SourceAccount": Key("text", lambda _: None),
@@ -449,7 +455,9 @@ _KEYS: Final[Mapping[str, Key]] = {
     "aws:SourceIp": Key("address", lambda context: host_of(context.facts.client) or None, per_connection=True),
     "aws:UserAgent": Key("text", _header(b"user-agent")),
     "aws:userid": _of_user("text", lambda user: user.unique_id),
-    "aws:username": _of_user("text", lambda user: None if user.iam and user.iam.is_role else user.name),
+    "aws:username": _of_user(
+        "text", lambda user: None if user.iam and (user.iam.is_role or user.is_federated) else user.name
+    ),
     "s3:authType": Key("text", lambda context: context.facts.signature.auth_type),
     "s3:signatureAge": Key("number", _signature_age),
     "s3:signatureversion": Key("text", lambda context: context.facts.signature.version),
@@ -483,6 +491,8 @@ def _key(name: str) -> tuple[str, Key]:
     if name.lower().startswith(_PRINCIPAL_TAG):
         tag = name.lower().removeprefix(_PRINCIPAL_TAG)
         return name, _of_user("text", lambda user: user.iam.tags.get(tag) if user.iam else None)
+    if name.lower().startswith(("aws:requesttag/", "aws:resourcetag/", "iam:resourcetag/")):
+        return name, _given(name)
     if _CLAIM.fullmatch(name):
         return name, _claim(name.lower())
     known_names = ", ".join(

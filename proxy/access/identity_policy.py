@@ -64,6 +64,8 @@ def verdict_of(user: User, context: Context, arn: str) -> Verdict:
     below = True
     for ceiling in user.iam.ceilings:
         label, allowed = combined(ceiling).decide(context, arn)
+        if not allowed and ceiling in user.iam.restrictions:
+            label = label or "the limits"
         denial, below = denial or label, below and allowed
     return Verdict(denial, granted and below and not denial, below)
 

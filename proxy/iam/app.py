@@ -151,12 +151,12 @@ class IamApp:
 
     async def _run(self, operation: Operation, user: User, parameters: Parameters, context: Context) -> Result | None:
         """Run an operation of IAM; again if another process changed the directory first."""
-        if user.limits is not None or user.key_expires_us:
+        if user.is_confined or user.key_expires_us:
             raise IamError(
                 "AccessDenied", "An access key that is restricted or expires can't call IAM, nor can its sessions."
             )
         if user.session is not None and (user.session.is_narrowed or not user.session.role_id):
-            raise IamError("AccessDenied", "Credentials of GetSessionToken or with a session policy can't call IAM.")
+            raise IamError("AccessDenied", "A session without a role or with a session policy can't call IAM.")
         named = [parameter_of(operation.about)] if operation.about and not operation.creates else []
         parameters.check_known([*named, *operation.parameters.split()])
         async with self._turns[user.project]:
@@ -197,6 +197,8 @@ def _authorized(operation: Operation, call: Call) -> Call:
     given = {
         "iam:permissionsboundary": boundary or None,
         "iam:policyarn": call.parameters.text("PolicyArn", "") or None,
+        **tags.request_keys(tags.requested_tags(call.parameters), call.parameters.members("TagKeys")),
+        **tags.resource_keys(entity),
     }
     call = replace(call, context=call.context._replace(given=given))
     call.require(arn)

@@ -2,28 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from proxy.access.variables import Value
 from proxy.iam.call import NOUNS, Call, E, Operation
-from proxy.iam.protocol import PAGING, IamError, Result, check_limit
+from proxy.iam.protocol import PAGING, IamError, Parameters, Result, check_limit
 from proxy.identity.directory import Entity, IamUser, ManagedPolicy, Provider, Role
 
 TAGS_MAX: Final = 50
 
 
+def requested_tags(parameters: Parameters) -> list[tuple[str, str]]:
+    """The parameter Tags."""
+    names = parameters.members("Tags", ".Key", chars_max=128)
+    return list(zip(names, parameters.members("Tags", ".Value", "", 256), strict=True))
+
+
+def request_keys(added: Sequence[tuple[str, str]], removed: Sequence[str] = ()) -> dict[str, Value]:
+    """The condition keys aws:RequestTag and aws:TagKeys."""
+    values = {f"aws:requesttag/{name.lower()}": value for name, value in added}
+    return {**values, "aws:tagkeys": (*dict(added), *removed) or None}
+
+
+def resource_keys(entity: Entity | None) -> dict[str, Value]:
+    """The condition keys aws:ResourceTag and iam:ResourceTag."""
+    tags = entity.tags if entity else {}
+    return {f"{service}:resourcetag/{name.lower()}": tags[name] for name in tags for service in ("aws", "iam")}
+
+
 def with_tags(call: Call, entity: E) -> E:
     """The entity with the request's tags added. Tags can give rights, so they need one, also at creation."""
-    names = call.parameters.members("Tags", ".Key", chars_max=128)
+    added = requested_tags(call.parameters)
+    names = [name for name, _ in added]
     if not names:
         return entity
     call.require(call.directory.arn(entity), f"iam:Tag{NOUNS[type(entity)]}")
     if len({name.lower() for name in names}) < len(names):
         raise IamError("InvalidInput", "Two tags have the same key; case does not count.")
-    values = call.parameters.members("Tags", ".Value", "", 256)
-    tags = _without(entity.tags, names) | dict(zip(names, values, strict=True))
+    tags = _without(entity.tags, names) | dict(added)
     check_limit(len(tags), TAGS_MAX, "tags")
     return replace(entity, tags=tags)
 

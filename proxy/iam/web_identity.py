@@ -15,11 +15,11 @@ from typing import Any, Final, NamedTuple
 
 from proxy.iam.issuers import Issuers
 from proxy.iam.protocol import IamError
+from proxy.iam.session_tags import SessionTags, tags_of_claims
 from proxy.identity.directory import Directory, Provider
 
 CLOCK_SKEW_S: Final = 60
 _ALGORITHMS: Final = (*(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)), "EdDSA")
-_SESSION_TAGS: Final = "https://aws.amazon.com/tags"
 
 
 class WebIdentity(NamedTuple):
@@ -30,6 +30,7 @@ class WebIdentity(NamedTuple):
     audience: str
     claims: Mapping[str, tuple[str, ...]]
     """By condition key in lower case: PROVIDER:CLAIM."""
+    tags: SessionTags = SessionTags()
 
 
 async def verify_token(token: str, directory: Directory, issuers: Issuers, now_s: float) -> WebIdentity:
@@ -73,11 +74,11 @@ def _identity(provider: Provider, claims: Mapping[str, Any], now_s: float) -> We
     audience = next((client for client in clients if client in provider.client_ids), None)
     if audience is None:
         raise _invalid("Incorrect token audience: neither aud nor azp is one of the provider's client ids.")
-    if any(name.startswith(_SESSION_TAGS) for name in claims):
-        raise IamError("NotImplemented", "Session tags are not implemented; use the token's claims in policies.")
     keys = {f"{provider.name}:{name}".lower(): _texts(value) for name, value in claims.items() if ":" not in name}
     keys |= {f"{provider.name.lower()}:{name}": (value,) for name, value in (("sub", subject), ("aud", audience))}
-    return WebIdentity(provider, subject, audience, {name: values for name, values in keys.items() if values})
+    return WebIdentity(
+        provider, subject, audience, {name: values for name, values in keys.items() if values}, tags_of_claims(claims)
+    )
 
 
 def _texts(claim: object) -> tuple[str, ...]:

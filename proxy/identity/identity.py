@@ -44,7 +44,7 @@ from proxy.identity.directory import Directory, IamUser
 from proxy.identity.directory_store import read_directory
 from proxy.identity.owned_ids import owner_of
 from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passwords
-from proxy.identity.principals import role_session
+from proxy.identity.principals import narrowed_session, role_session
 from proxy.identity.profiles import LDAP_DOMAIN, Assignment, ProjectRole
 from proxy.identity.registry import EMPTY, Registry
 from proxy.identity.scopes import Login, assignments_of, in_role, login_of, needs_registry, scoped
@@ -271,8 +271,8 @@ class Identity:
             user, origin_secret = await self.by_access_key(origin.access_key)
             if origin_of(user, origin.access_key, origin_secret).fingerprint != origin.fingerprint:
                 raise UnknownAccessKey("the session's access key was removed")
-            if (user.reader or user.guest) and session.role_id:
-                raise UnknownAccessKey(f"a {user.role} can't assume a role")
+            if user.is_confined and session.role_id:
+                raise UnknownAccessKey(f"a {user.role or 'restricted key'} can't assume a role")
             ends_s.append(self._keys[origin.access_key][0])
         elif origin.login:
             user = await self.by_token(origin.login)
@@ -289,6 +289,12 @@ class Identity:
             ends_s.append(self._registry.fresh_until_s(""))
         if user is None:
             raise BadCredentials("the session token is not valid")
+        if session.narrows_user:
+            directory = Directory(user.project)
+            if session.policy_arns:
+                directory = await self._directories.reload(user.project, self._read_directory)
+                ends_s.append(self._directories.fresh_until_s(user.project))
+            user = narrowed_session(directory, user, session)
         return min(ends_s), replace(user, session=session, key_expires_us=key_expires_us), secret
 
     async def _directory_with(self, project: str, entity_id: str) -> Directory:

@@ -9,7 +9,7 @@ Invariant: pure. A session policy that was deleted denies everything: leaving it
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from proxy.identity.directory import BUILT_IN, Directory, Holder, IamUser, ManagedPolicy, Role
@@ -18,6 +18,7 @@ from proxy.identity.sessions import Session
 from proxy.identity.users import STAMP_BYTES, IamPrincipal, User, UserRecord
 
 _DENY_ALL = BUILT_IN["arn:aws:iam::aws:policy/AWSDenyAll"]
+_ALL_OF_S3 = BUILT_IN["arn:aws:iam::aws:policy/AmazonS3FullAccess"]
 
 
 def record_of(directory: Directory, user: IamUser) -> UserRecord:
@@ -56,15 +57,43 @@ def role_session(directory: Directory, session: Session) -> User | None:
     return User(directory.project, f"{role.name}/{session.name}", directory.project, iam=principal, session=session)
 
 
+def narrowed_session(directory: Directory, user: User, session: Session) -> User:
+    """Who signs with a user's session that has policies and no role.
+
+    An owner's session becomes an IAM principal, so that every check that applies policies sees it.
+    """
+    principal = user.iam or IamPrincipal(user.names[-1], user.id, policies=(_ALL_OF_S3.document,))
+    principal = replace(principal, federated_name=session.name, tags={**principal.tags, **_lower(session.tags)})
+    return replace(
+        user,
+        admin=False,
+        reseller=False,
+        service=False,
+        iam=restricted(principal, _session_policies(directory, session)),
+        parent=user if user.iam is None or session.name else None,
+    )
+
+
+def restricted(principal: IamPrincipal, *restrictions: tuple[str, ...]) -> IamPrincipal:
+    """The principal, unable to do anything that one of these sets of policies does not allow."""
+    return replace(
+        principal, ceilings=principal.ceilings + restrictions, restrictions=principal.restrictions + restrictions
+    )
+
+
 def with_current_policies(directory: Directory, user: User) -> User:
     """The same caller with the policies of this directory. One who is no longer in it is denied everything."""
     if user.iam is None:
         return user
+    if user.parent is not None and user.session is not None:
+        parent = with_current_policies(directory, user.parent)
+        return replace(narrowed_session(directory, parent, user.session), session=user.session)
     holder = directory.entities.get(user.iam.id)
     if not isinstance(holder, Holder):
         return replace(user, iam=replace(user.iam, policies=(_DENY_ALL.document,)))
     name = user.name if user.iam.is_role else holder.name
-    return replace(user, name=name, iam=_principal(directory, holder, user.session))
+    principal = _principal(directory, holder, user.session if user.iam.is_role else None)
+    return replace(user, name=name, iam=restricted(principal, *user.iam.restrictions))
 
 
 def _principal(directory: Directory, holder: Holder, session: Session | None = None) -> IamPrincipal:
@@ -72,15 +101,23 @@ def _principal(directory: Directory, holder: Holder, session: Session | None = N
     policies = [text for one in holders for text in (*one.inline.values(), *_documents(directory, one.attached))]
     ceilings = [_documents(directory, [holder.boundary])] if holder.boundary else []
     if session is not None and session.is_narrowed:
-        ceilings.append((*filter(None, [session.policy]), *_documents(directory, session.policy_arns)))
+        ceilings.append(_session_policies(directory, session))
     return IamPrincipal(
         directory.arn(holder),
         holder.id,
         isinstance(holder, Role),
         tuple(dict.fromkeys(policies)),
         tuple(ceilings),
-        {name.lower(): value for name, value in holder.tags.items()},
+        _lower(holder.tags) | _lower(session.tags if session else {}),
     )
+
+
+def _session_policies(directory: Directory, session: Session) -> tuple[str, ...]:
+    return (*filter(None, [session.policy]), *_documents(directory, session.policy_arns))
+
+
+def _lower(tags: Mapping[str, str]) -> dict[str, str]:
+    return {name.lower(): value for name, value in tags.items()}
 
 
 def _documents(directory: Directory, arns: Iterable[str]) -> tuple[str, ...]:

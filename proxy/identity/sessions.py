@@ -29,6 +29,8 @@ TOKEN_BYTES_MAX: Final = 6 * 1024
 """It must fit into a header or a presigned URL, and reverse proxies commonly allow 8 KiB for either."""
 _NONCE: Final = bytes(12)
 """Each token has a key of its own, so there is no limit to how many a cluster may issue."""
+_LATER_FIELDS: Final = ("tags", "transitive_keys", "narrows_user")
+"""Left out while empty, so that version 0.2 accepts the sessions that it understands."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -46,7 +48,7 @@ class Origin:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Session:
-    """A user's session (GetSessionToken) or, with `role_id`, a role's. Times are seconds since 1970."""
+    """A user's session or, with `role_id`, a role's. Times are seconds since 1970."""
 
     origin: Origin
     issued_s: int
@@ -60,11 +62,17 @@ class Session:
     """Of a web identity, by condition key in lower case."""
     page_origin: str = ""
     """The web console's, for CORS (`proxy.s3.console_origin`)."""
+    tags: Mapping[str, str] = field(default_factory=dict)
+    transitive_keys: Sequence[str] = ()
+    """Of the tags that pass to the next role's session."""
+    narrows_user: bool = False
+    """It has no role, and may do only what both its user and its session policies allow. With a `name` it is a federated
+    user's. Version 0.2 would ignore such policies, so this field makes it refuse the token."""
 
     @property
     def is_narrowed(self) -> bool:
         """Whether it has session policies."""
-        return bool(self.policy or self.policy_arns)
+        return bool(self.policy or self.policy_arns or self.narrows_user)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +96,8 @@ class SessionTokens:
         access_key = TEMPORARY_KEY_PREFIX + base64.b32encode(self._random_bytes(10)).decode()
         salt = self._random_bytes(16)
         cipher, secret = self._derive(access_key, salt)
-        sealed = cipher.encrypt(_NONCE, zlib.compress(json.dumps(asdict(session)).encode()), None)
+        fields = {name: value for name, value in asdict(session).items() if value or name not in _LATER_FIELDS}
+        sealed = cipher.encrypt(_NONCE, zlib.compress(json.dumps(fields).encode()), None)
         return TemporaryCredentials(access_key, secret, base64.urlsafe_b64encode(salt + sealed).rstrip(b"=").decode())
 
     def open(self, access_key: str, token: bytes) -> tuple[Session, str] | None:

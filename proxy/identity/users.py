@@ -120,6 +120,10 @@ class IamPrincipal:
     """The permissions boundary and the session's policies. Each must allow a request, too."""
     tags: Mapping[str, str] = field(default_factory=dict, hash=False)
     """By name in lower case."""
+    restrictions: tuple[tuple[str, ...], ...] = ()
+    """Those of the ceilings that no bucket policy or ACL lifts: of an access key, and of a session without a role."""
+    federated_name: str = ""
+    """In a session of GetFederationToken."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +163,9 @@ class User:
     """The request came with a service's token too, which opens the project's service account."""
     custom_roles: Mapping[str, str] | None = field(default=None, hash=False)
     """The names of their custom roles in `project`, by ID."""
+    parent: User | None = field(default=None, repr=False)
+    """Who obtained this session, where policies can tell the two apart. They must be allowed each request, too. `limits`
+    are then never None."""
     names: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)
@@ -171,7 +178,7 @@ class User:
         object.__setattr__(self, "home", self.home or self.project)
         if self.reader:
             object.__setattr__(self, "limits", replace(self.limits or KeyLimits(), read_only=True))
-        elif self.guest:
+        elif self.guest or self.parent is not None:
             object.__setattr__(self, "limits", self.limits or KeyLimits())
         object.__setattr__(self, "account", f"AUTH_{self.project}")
         digest = hashlib.sha256(b"ringstead user\x00" + self.full_name.encode()).hexdigest()
@@ -179,6 +186,8 @@ class User:
         arns = [f"arn:aws:iam::{self.home}:user/{self.name}" if self.iam is None else self.iam.arn]
         if self.iam is not None and self.iam.is_role:
             arns.append(f"arn:aws:sts::{self.project}:assumed-role/{self.name}")
+        elif self.iam is not None and self.iam.federated_name:
+            arns.append(f"arn:aws:sts::{self.project}:federated-user/{self.iam.federated_name}")
         object.__setattr__(self, "names", (self.project, *arns))
 
     @property
@@ -207,7 +216,19 @@ class User:
         """What policies call aws:userid."""
         if self.iam is None:
             return self.id
+        if self.iam.federated_name:
+            return f"{self.project}:{self.iam.federated_name}"
         return f"{self.iam.id}:{self.name.partition('/')[2]}" if self.iam.is_role else self.iam.id
+
+    @property
+    def is_federated(self) -> bool:
+        """Whether they sign with credentials of GetFederationToken."""
+        return self.iam is not None and bool(self.iam.federated_name)
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether these credentials have limits that they could escape by creating other credentials."""
+        return self.limits is not None or (self.iam is not None and bool(self.iam.restrictions))
 
     @property
     def is_restricted(self) -> bool:
