@@ -183,7 +183,7 @@ build/s3-tests/$(S3_TESTS_COMMIT): tests/conformance/requirements.txt
 
 .PHONY: s3-tests
 s3-tests: $(DEV_STAMP) build/s3-tests/$(S3_TESTS_COMMIT)
-	$(BIN)/python -m tests.conformance --jobs $(JOBS) $(ARGS)
+	$(BIN)/python -m tests.conformance $(ARGS)
 
 # Only `make long` tests with Ceph, IPMI, iperf3 and Tempest, so `.ci/install` leaves them out.
 .PHONY: ceph ipmitool iperf3 ping

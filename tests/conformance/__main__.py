@@ -44,7 +44,7 @@ PARTS = {
 DEFAULT_PARTS = ("s3", "iam", "sts")
 TIMED = "(lifecycle_expiration or transition) and not (expiration_header or cloud or restore or NOTSET)"
 """Tests that need short days or storage classes. NOTSET stands for a test without any parameters, which is skipped."""
-TIMED_JOBS = 8
+TIMED_JOBS = 12
 PROGRESS_S = 10
 _OUTCOME = re.compile(r"^(\S+::\S+) (PASSED|FAILED|ERROR|SKIPPED)", re.MULTILINE)
 Outcomes = dict[str, str]
@@ -54,7 +54,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.conformance", description=__doc__)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=DEFAULT_PARTS, help="[s3 iam sts]")
     parser.add_argument("--only", default="", metavar="TEXT", help="only tests whose names contain this")
-    parser.add_argument("--jobs", type=int, default=2, help="processes for the S3 tests that don't sleep [2]")
+    parser.add_argument("--jobs", type=int, default=4, help="processes for the S3 tests in real days [4]")
     options = parser.parse_args()
     if not built("s3-tests/bin/pytest").exists():
         parser.error("the suite is missing: run `make s3-tests`")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from proxy.s3.app import S3App
+from proxy.s3.settings import S3Settings
 from proxy.store.policies.policy import StoragePolicy
 from ring.layouts import Layout
 from storage_node.wire.operations import META_BYTES_MAX
@@ -76,6 +78,17 @@ async def test_transitions_are_shown_as_they_were_set(world: S3World) -> None:
     shown = await world.main("GET", "/bucket", query="lifecycle")
     assert "".join(f"<Rule>{rule}</Rule>" for rule in rules) in shown.body.decode()
     assert minimum.items() <= shown.headers.items()
+
+
+async def test_small_objects_can_be_archived_by_default(world: S3World) -> None:
+    """The setting chooses the minimum size only for clients that name none."""
+    await world.store.policies.create(StoragePolicy("cold", Layout(1, 0), zone_safe=False), "GLACIER")
+    world.main.app = S3App(world.store, world.identity, S3Settings(lifecycle_archives_small_objects=True))
+    name, rules = "x-amz-transition-default-minimum-object-size", configuration(ALL + STATUS + transition("GLACIER"))
+    for headers in ({}, {name: "all_storage_classes_128K"}):
+        await world.main("PUT", "/bucket", rules, query="lifecycle", headers=headers)
+        shown = await world.main("GET", "/bucket", query="lifecycle")
+        assert shown.headers[name] == headers.get(name, "varies_by_storage_class")
 
 
 @pytest.mark.parametrize(
