@@ -181,7 +181,7 @@ class Sts:
     def _credentials(self, session: Session) -> Result:
         issued = self._tokens.issue(session)
         if len(issued.token) > TOKEN_BYTES_MAX:
-            message = f"The session's policy, tags and claims don't fit into a token of {TOKEN_BYTES_MAX} bytes; shorten them."
+            message = f"The session's policy, tags and claims exceed a token of {TOKEN_BYTES_MAX} bytes; shorten them."
             raise IamError("PackedPolicyTooLarge", message)
         return {
             "Credentials": {

@@ -38,6 +38,7 @@ _LIMITED_FIELDS = frozenset(
         "buckets",
         "prefixes",
         "project",
+        "policy",
     )
 )
 
@@ -78,6 +79,8 @@ class AccessKey:
     """None: all that the user may do."""
     project: str = ""
     """The project that it acts in; empty: its user's home project."""
+    policy: str = ""
+    """A policy document that must allow each request, too. Only for IAM users, and only in data format 3."""
 
     def __post_init__(self) -> None:
         if len(self.note.encode()) > NOTE_BYTES_MAX or any(character < " " for character in self.note):
@@ -86,7 +89,7 @@ class AccessKey:
     @property
     def plain(self) -> bool:
         """Whether the key may always do all that its user may."""
-        return self.limits is None and not self.disabled and not self.expires_us and not self.project
+        return self.limits is None and not (self.disabled or self.expires_us or self.project or self.policy)
 
     def works(self, now_us: float) -> bool:
         """Whether the key lets anybody in."""
@@ -105,6 +108,8 @@ def encode_key(key: AccessKey, secret: bytes) -> dict[str, Any]:
     limits = key.limits or KeyLimits()
     if key.project:
         stored["project"] = key.project
+    if key.policy:
+        stored["policy"] = key.policy
     return stored | {
         "disabled": key.disabled,
         "expires_us": key.expires_us,
@@ -140,5 +145,6 @@ def decode_limited(stored: Any) -> tuple[AccessKey, bytes] | None:
         int(stored["expires_us"]),
         None if limits == KeyLimits() else limits,
         str(stored.get("project", "")),
+        str(stored.get("policy", "")),
     )
     return key, bytes.fromhex(stored["secret"])

@@ -80,6 +80,11 @@ async def all_directories(store: ObjectStore) -> list[Directory]:
     return [await read_directory(store, name) for name in await store.records.etags(RESERVED_ACCOUNT, DIRECTORIES)]
 
 
+def check_room(directory: Directory) -> None:
+    """Raises DirectoryFull where `write_directory` would."""
+    _encode(directory, revokes=False)
+
+
 def _name(project: str) -> ObjectName:
     return ObjectName(RESERVED_ACCOUNT, DIRECTORIES, project.encode())
 

@@ -32,7 +32,7 @@ import hashlib
 import hmac
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -44,7 +44,7 @@ from proxy.identity.directory import Directory, IamUser
 from proxy.identity.directory_store import read_directory
 from proxy.identity.owned_ids import owner_of
 from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passwords
-from proxy.identity.principals import narrowed_session, role_session
+from proxy.identity.principals import narrowed_session, restricted, role_session
 from proxy.identity.profiles import LDAP_DOMAIN, Assignment, ProjectRole
 from proxy.identity.registry import EMPTY, Registry
 from proxy.identity.scopes import Login, assignments_of, in_role, login_of, needs_registry, scoped
@@ -236,6 +236,10 @@ class Identity:
             raise UnknownAccessKey("no user has this access key")
         secret = self.secret_of(record, access_key)
         user = replace(user, limits=key.limits, key_expires_us=key.expires_us)
+        if key.policy:
+            if user.iam is None:
+                raise CorruptRecord(f"the access key {access_key} has a policy, but is not an IAM user's")
+            user = replace(user, iam=restricted(user.iam, (key.policy,)))
         until_s = self._fresh_until_s(record, project)
         if key.expires_us:
             until_s = min(until_s, self._monotonic() + key.expires_us / 1_000_000 - now_s)
@@ -588,6 +592,13 @@ class Identity:
 
     def _encrypt(self, access_key: str, secret: str) -> bytes:
         return self._secrets.seal(secret.encode(), access_key.encode())
+
+    def sealed_secret(self, stored: Mapping[str, bytes], access_key: str, secret: str) -> bytes:
+        """A secret as it is stored. If `stored` has the same one for this access key, it keeps those bytes."""
+        with contextlib.suppress(KeyError, SecretUnreadable):
+            if self._secrets.open(stored[access_key], access_key.encode()) == secret.encode():
+                return stored[access_key]
+        return self._encrypt(access_key, secret)
 
     def secret_of(self, record: UserRecord, access_key: str) -> str:
         """The secret of one of a record's access keys. Raises CorruptRecord."""

@@ -55,7 +55,12 @@ _IN_DIRECTORY = "/iam"
 
 def key_holder(user: User) -> str:
     """What the object of a user's access key says."""
-    return user.full_name if user.iam is None else user.project + _IN_DIRECTORY
+    return user.full_name if user.iam is None else directory_key_holder(user.project)
+
+
+def directory_key_holder(project: str) -> str:
+    """The `key_holder` of all IAM users of a project."""
+    return project + _IN_DIRECTORY
 
 
 class UserStore:

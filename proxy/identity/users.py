@@ -33,6 +33,8 @@ PASSWORD_SCHEME = "scrypt-14-8-1"
 
 _NAME = re.compile(r"[^\x00-\x20\x7f:/,\\\"'<>%&?#]+")
 _ACCESS_KEY = re.compile(r"[A-Za-z0-9._~+=-]{3,120}")
+_IMPORTED_KEY = re.compile(r"(?!/)[!-+\--~]{3,120}")
+"""MinIO's keys are users' names. This is all that a signature's Credential can carry."""
 _SECRET_KEY_LENGTH_MIN = 8
 _TEXT_BYTES_MAX = 1024
 _LABEL_CHARS_MAX = 255
@@ -288,7 +290,7 @@ def is_name(name: str) -> bool:
 
 def is_access_key(access_key: str) -> bool:
     """Whether an access key may look so."""
-    return _ACCESS_KEY.fullmatch(access_key) is not None
+    return _IMPORTED_KEY.fullmatch(access_key) is not None
 
 
 def check_new_user(project: str, name: str, display_name: str, email: str) -> None:
@@ -343,9 +345,11 @@ def check_stamp(record: UserRecord, stamp: bytes | None) -> None:
         raise BadCredentials("the login has ended; log in again")
 
 
-def check_key_pair(access_key: str, secret_key: str) -> None:
-    """Raises InvalidUser."""
-    if not is_access_key(access_key):
+def check_key_pair(access_key: str, secret_key: str, *, imported: bool = False) -> None:
+    """Raises InvalidUser. An `imported` key may have characters that version 0.2 does not accept."""
+    if imported and not is_access_key(access_key):
+        raise InvalidUser("an access key must be 3 to 120 ASCII characters, without spaces, commas or a leading slash")
+    if not imported and not _ACCESS_KEY.fullmatch(access_key):
         raise InvalidUser(f"the access key {access_key!r} must be 3 to 120 letters, digits or . _ ~ + = -")
     if not _encodable(secret_key) or not _SECRET_KEY_LENGTH_MIN <= len(secret_key) <= _TEXT_BYTES_MAX:
         raise InvalidUser(f"the secret key must have {_SECRET_KEY_LENGTH_MIN} to {_TEXT_BYTES_MAX} characters")

@@ -217,12 +217,15 @@ def describe_key(full_name: str, one: AccessKey, now_s: float) -> dict[str, Any]
         "read_only": limits is not None and limits.read_only,
         "buckets": [bucket.decode() for bucket in limits.buckets] if limits else [],
         "prefixes": [prefix.decode() for prefix in limits.prefixes] if limits else [],
+        **({"policy": json.loads(one.policy)} if one.policy else {}),
     }
 
 
 def limits_text(shown: dict[str, Any]) -> str:
     """The restrictions of a described key in words."""
     parts = ["read-only"] if shown["read_only"] else []
+    if "policy" in shown:
+        parts.append("own policy")
     if not shown["user"].startswith(f"{shown['project']}:"):
         parts.append(f"project {shown['project']}")
     if shown["buckets"]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ringstead.commands.figures import parse_rate
+from ringstead.commands.imports.iam.command import iam
 from ringstead.commands.imports.options import (
     ca_option,
     delete_option,
@@ -45,6 +46,7 @@ def import_() -> None:
 
 
 import_.add_command(swift)
+import_.add_command(iam)
 
 
 @import_.command(name="s3")

@@ -53,7 +53,7 @@ def key_table(visit: Visit, record: UserRecord) -> Table[AccessKey]:
             "State": state,
             "Note": lambda key: key.note,
             "Project": lambda key: record.project_of(key.access_key),
-            "Limits": lambda key: _limits_text(key.limits),
+            "Limits": lambda key: "own policy" if key.policy else _limits_text(key.limits),
             "Expires": lambda key: Time(key.expires_us / 1e6),
         },
         empty="No access keys yet.",

@@ -1,0 +1,1 @@
+"""`ringstead import iam`: the users, groups, service accounts and policies of a MinIO."""
