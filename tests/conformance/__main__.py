@@ -111,6 +111,7 @@ def _run(folder: Path, tests: dict[str, list[str]], jobs: int) -> None:
             process = _pytest(configuration, configuration.with_suffix(".log"), "-v", "--tb=short", *names)
             stack.callback(stack.enter_context(process).kill)
             running.append(process)
+            print(f"[{time.monotonic() - began_s:.0f} s] started {configuration.stem}: {len(names)} tests", flush=True)
         while running:
             try:
                 running[-1].wait(PROGRESS_S)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from configparser import RawConfigParser
 from pathlib import Path
 
 import boto3
 
+from proxy.identity.identity import Identity
+from ringstead.commands.identities import with_identity
 from tests.support.cluster import TestCluster
 
 DAY_S = 10
@@ -46,19 +47,22 @@ def prepare(cluster: TestCluster, *, short_days: bool) -> None:
 
 def add_users(cluster: TestCluster, suffix: str) -> Users:
     """A new project with an owner for each section."""
-    users = {}
-    for section in SECTIONS:
-        name = f"{section.replace(' ', '-')}-{suffix}"
-        email = f"{name}@example.com"
-        made = json.loads(cluster.ringstead("user", "add", f"{name}:{name}", "--email", email, "--json").stdout)
-        users[section] = {
-            "access_key": made["access_key"],
-            "secret_key": made["secret_key"],
-            "display_name": name,
-            "email": email,
-            "user_id": name if section.endswith("root") else made["id"],  # for a root user, the account's id
-        }
-    return users
+
+    async def add(identity: Identity) -> Users:
+        users = {}
+        for section in SECTIONS:
+            name = f"{section.replace(' ', '-')}-{suffix}"
+            made = await identity.add_user(name, name, email=f"{name}@example.com")
+            users[section] = {
+                "access_key": made.access_key,
+                "secret_key": made.secret_key,
+                "display_name": name,
+                "email": made.user.email,
+                "user_id": name if section.endswith("root") else made.user.id,  # for a root user, the account's id
+            }
+        return users
+
+    return with_identity(cluster.data, None, add)
 
 
 def with_iam_user(cluster: TestCluster, users: Users) -> Users:

@@ -36,6 +36,7 @@ _STRICTER_HERE: Final = (
         "ListBuckets is refused, where MinIO showed some buckets",
     ),
     ({"PutObject"}, "PutObjectTagging", "uploads with tags are refused"),
+    ({"PutObject", "DeleteObject"}, "GetObject", "requests with an ETag in If-Match are refused"),
     ({"GetObject"}, "GetObjectTagging", "copying an object with its tags is refused"),
 )
 """Requests that MinIO allows with one of the first actions, and that need the second here. Granting it would give more."""
