@@ -33,6 +33,8 @@ PASSWORD_SCHEME = "scrypt-14-8-1"
 
 _NAME = re.compile(r"[^\x00-\x20\x7f:/,\\\"'<>%&?#]+")
 _ACCESS_KEY = re.compile(r"[A-Za-z0-9._~+=-]{3,120}")
+_IMPORTED_KEY = re.compile(r"(?!/)[!-+\--~]{3,120}")
+"""MinIO's keys are users' names. This is all that a signature's Credential can carry."""
 _SECRET_KEY_LENGTH_MIN = 8
 _TEXT_BYTES_MAX = 1024
 _LABEL_CHARS_MAX = 255
@@ -120,6 +122,10 @@ class IamPrincipal:
     """The permissions boundary and the session's policies. Each must allow a request, too."""
     tags: Mapping[str, str] = field(default_factory=dict, hash=False)
     """By name in lower case."""
+    restrictions: tuple[tuple[str, ...], ...] = ()
+    """Those of the ceilings that no bucket policy or ACL lifts: of an access key, and of a session without a role."""
+    federated_name: str = ""
+    """In a session of GetFederationToken."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +165,9 @@ class User:
     """The request came with a service's token too, which opens the project's service account."""
     custom_roles: Mapping[str, str] | None = field(default=None, hash=False)
     """The names of their custom roles in `project`, by ID."""
+    parent: User | None = field(default=None, repr=False)
+    """Who obtained this session, where policies can tell the two apart. They must be allowed each request, too. `limits`
+    are then never None."""
     names: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)
@@ -171,7 +180,7 @@ class User:
         object.__setattr__(self, "home", self.home or self.project)
         if self.reader:
             object.__setattr__(self, "limits", replace(self.limits or KeyLimits(), read_only=True))
-        elif self.guest:
+        elif self.guest or self.parent is not None:
             object.__setattr__(self, "limits", self.limits or KeyLimits())
         object.__setattr__(self, "account", f"AUTH_{self.project}")
         digest = hashlib.sha256(b"ringstead user\x00" + self.full_name.encode()).hexdigest()
@@ -179,6 +188,8 @@ class User:
         arns = [f"arn:aws:iam::{self.home}:user/{self.name}" if self.iam is None else self.iam.arn]
         if self.iam is not None and self.iam.is_role:
             arns.append(f"arn:aws:sts::{self.project}:assumed-role/{self.name}")
+        elif self.iam is not None and self.iam.federated_name:
+            arns.append(f"arn:aws:sts::{self.project}:federated-user/{self.iam.federated_name}")
         object.__setattr__(self, "names", (self.project, *arns))
 
     @property
@@ -207,7 +218,19 @@ class User:
         """What policies call aws:userid."""
         if self.iam is None:
             return self.id
+        if self.iam.federated_name:
+            return f"{self.project}:{self.iam.federated_name}"
         return f"{self.iam.id}:{self.name.partition('/')[2]}" if self.iam.is_role else self.iam.id
+
+    @property
+    def is_federated(self) -> bool:
+        """Whether they sign with credentials of GetFederationToken."""
+        return self.iam is not None and bool(self.iam.federated_name)
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether these credentials have limits that they could escape by creating other credentials."""
+        return self.limits is not None or (self.iam is not None and bool(self.iam.restrictions))
 
     @property
     def is_restricted(self) -> bool:
@@ -267,7 +290,7 @@ def is_name(name: str) -> bool:
 
 def is_access_key(access_key: str) -> bool:
     """Whether an access key may look so."""
-    return _ACCESS_KEY.fullmatch(access_key) is not None
+    return _IMPORTED_KEY.fullmatch(access_key) is not None
 
 
 def check_new_user(project: str, name: str, display_name: str, email: str) -> None:
@@ -322,9 +345,11 @@ def check_stamp(record: UserRecord, stamp: bytes | None) -> None:
         raise BadCredentials("the login has ended; log in again")
 
 
-def check_key_pair(access_key: str, secret_key: str) -> None:
-    """Raises InvalidUser."""
-    if not is_access_key(access_key):
+def check_key_pair(access_key: str, secret_key: str, *, imported: bool = False) -> None:
+    """Raises InvalidUser. An `imported` key may have characters that version 0.2 does not accept."""
+    if imported and not is_access_key(access_key):
+        raise InvalidUser("an access key must be 3 to 120 ASCII characters, without spaces, commas or a leading slash")
+    if not imported and not _ACCESS_KEY.fullmatch(access_key):
         raise InvalidUser(f"the access key {access_key!r} must be 3 to 120 letters, digits or . _ ~ + = -")
     if not _encodable(secret_key) or not _SECRET_KEY_LENGTH_MIN <= len(secret_key) <= _TEXT_BYTES_MAX:
         raise InvalidUser(f"the secret key must have {_SECRET_KEY_LENGTH_MIN} to {_TEXT_BYTES_MAX} characters")
