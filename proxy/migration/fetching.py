@@ -12,13 +12,15 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 import structlog
 import trio
 
+from proxy.migration.client import SourceResponse
 from proxy.migration.source_objects import SourceObject
 from proxy.s3.errors import S3Error
 from proxy.s3.objects.upload_store import Fence, Upload, UploadStore
@@ -28,6 +30,7 @@ from proxy.store.envelope import Mode
 from proxy.store.model import (
     OBJECT_SIZE_BYTES_MAX,
     BadDigest,
+    BodySource,
     Conditions,
     Manifest,
     PreconditionFailed,
@@ -39,6 +42,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
+from proxy.store.streams import BytesBody
 from proxy.store.upload_names import etag_of_parts, parts_container
 from storage_node.timestamp import microseconds
 
@@ -120,7 +124,7 @@ class Fetcher:
         etag = _ETAG.fullmatch(info.etag)
         if info.delete_marker:
             await self._store.delete_object(*found.target, conditions)
-        elif etag and etag[2] and info.size_bytes and int(etag[2]) <= PART_NUMBER_MAX:
+        elif etag and etag[2] and int(etag[2]) <= PART_NUMBER_MAX:
             await self._copy_parts(found, request, int(etag[2]))
         elif info.size_bytes > OBJECT_SIZE_BYTES_MAX:
             raise SourceUnavailable("only the import copies an object this large that has no parts")
@@ -142,7 +146,8 @@ class Fetcher:
         fence: Fence | None = None
         try:
             await self._uploads.ensure_parts(upload)
-            parts = [await self._copy_part(found, upload, number, request) for number in range(1, count + 1)]
+            reader = _PartReader(found, count)
+            parts = [await self._copy_part(reader, upload, number, request) for number in range(1, count + 1)]
             verified = found.encryption is not None or etag_of_parts([part.etag for part in parts]) == info.etag
             if not verified or sum(part.size_bytes for part in parts) != info.size_bytes:
                 raise BadDigest("the parts do not add up to the object's ETag and size")
@@ -156,13 +161,45 @@ class Fetcher:
         with suppress(StoreError):
             await self._uploads.end(fence.claimed)
 
-    async def _copy_part(self, found: SourceObject, upload: Upload, number: int, whole: PutObjectRequest) -> Segment:
+    async def _copy_part(self, reader: _PartReader, upload: Upload, number: int, whole: PutObjectRequest) -> Segment:
         name = ObjectName(upload.account, parts_container(upload.bucket), self._uploads.new_part_name(upload, number))
-        async with aclosing(await found.get(part=number)) as body:
-            if number > 1 and body.length == found.info.size_bytes:
-                raise SourceUnavailable("the old server ignores part numbers")
+        async with reader.open(number) as body:
             request = PutObjectRequest(encryption=whole.encryption, storage=upload.part_storage)
             part = await self._store.put_object(*name, body, request)
         if not await self._uploads.settle_part(upload, name.name):
             raise SourceUnavailable("a client has aborted the upload")
         return Segment(*name, part.size_bytes, part.etag)
+
+
+class _PartReader:
+    """Reads an object's parts in order: by number, and by range once the source refuses a number (see parts)."""
+
+    def __init__(self, found: SourceObject, count: int) -> None:
+        self._found = found
+        self._count = count
+        self._spans: list[tuple[int, int]] = []
+        self._offset = 0
+
+    @asynccontextmanager
+    async def open(self, number: int) -> AsyncIterator[BodySource]:
+        """The next part. Raises SourceUnavailable, NoSuchObject."""
+        body = await self._get(number)
+        if body is None:
+            yield BytesBody(b"")
+            return
+        async with aclosing(body):
+            if number > 1 and body.length == self._found.info.size_bytes:
+                raise SourceUnavailable("the old server ignores part numbers")
+            self._offset += body.length or 0
+            yield body
+
+    async def _get(self, number: int) -> SourceResponse | None:
+        """None for an empty part, which no range can name."""
+        if not self._spans:
+            with suppress(SourceUnavailable):
+                return await self._found.get(part=number)
+            self._spans = await self._found.spans(self._count)
+        start, stop = self._spans[number - 1]
+        if start != self._offset:
+            raise SourceUnavailable("the old server does not tell the object's parts; only the import copies it")
+        return await self._found.get(span=(start, stop)) if stop > start else None

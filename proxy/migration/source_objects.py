@@ -6,16 +6,19 @@ Invariant: its bytes are asked for with If-Match, so they belong to the headers 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
 from proxy.http.dates import parse_http_date_us
-from proxy.migration.client import SourceClient, SourceResponse
+from proxy.migration.client import DOCUMENT_BYTES_MAX, SourceClient, SourceResponse
 from proxy.migration.history import SourceRow
+from proxy.migration.parts import ASK_FOR_PARTS, part_spans, told_sizes
 from proxy.migration.sources import key_name
 from proxy.s3.errors import S3Error
 from proxy.s3.request.headers import TAGGING, object_metadata
 from proxy.s3.request.locks import HOLD, MODE, UNTIL, moment
 from proxy.s3.request.tags import pack_tags, parse_tag_document
+from proxy.s3.xml import MalformedDocument
 from proxy.store.envelope import Encryption, Mode
 from proxy.store.model import MARKER_TYPE, ObjectInfo, ObjectStream, SourceUnavailable
 from proxy.store.names import ObjectName
@@ -52,6 +55,21 @@ class SourceObject:
             await response.aclose()
             raise SourceUnavailable("the old server sends another number of bytes than was asked for")
         return response
+
+    async def spans(self, count: int) -> list[tuple[int, int]]:
+        """Where its parts lie, for reading them as ranges. Raises SourceUnavailable, NoSuchObject."""
+        name, told = self.target.name, []
+        with suppress(SourceUnavailable, MalformedDocument):  # not every server has GetObjectAttributes
+            answer = await self.client.request("GET", name, {**self.query, "attributes": ""}, ASK_FOR_PARTS)
+            async with aclosing(answer):
+                document = b""
+                while len(document) < DOCUMENT_BYTES_MAX and (piece := await answer.read()):
+                    document += piece
+            told = told_sizes(document)
+        first = await self.client.request("HEAD", name, {**self.query, "partNumber": "1"})
+        if spans := part_spans(self.info.size_bytes, count, told, first.length or 0):
+            return spans
+        raise SourceUnavailable("the old server does not tell the object's parts; only the import copies it")
 
 
 async def describe(client: SourceClient, target: ObjectName, row: SourceRow | None = None) -> SourceObject:
