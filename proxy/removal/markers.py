@@ -20,7 +20,7 @@ from __future__ import annotations
 from proxy.store.current_rows import listed_row, version_payload
 from proxy.store.entry import listed_objects, object_info, pack_meta
 from proxy.store.events.publisher import expiring
-from proxy.store.model import IMPORTED, MARKER_TYPE, Conditions, Unavailable
+from proxy.store.model import IMPORTED, MARKER_TYPE, Conditions, Metadata, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.newest_version import name_of
@@ -31,11 +31,13 @@ from proxy.store.version_names import is_version, null_row, position, version_id
 from storage_node.wire.operations import Entry, PutObject
 
 
-async def cover_version(store: ObjectStore, target: ObjectName, expired: Version, confirm: Confirm) -> None:
+async def cover_version(
+    store: ObjectStore, target: ObjectName, expired: Version, confirm: Confirm, labels: Metadata | None = None
+) -> None:
     """Put a delete marker directly above `expired`, the current version of `target`.
 
     `confirm` runs while the object is locked, and raises to keep it. Raises PreconditionFailed if the object has changed,
-    and other StoreErrors.
+    and other StoreErrors. `labels` go into the marker's metadata.
     """
     entry = expired.entry
     assert entry is not None
@@ -51,7 +53,7 @@ async def cover_version(store: ObjectStore, target: ObjectName, expired: Version
     except BaseException:
         await hold.release()
         raise
-    meta = pack_meta("", MARKER_TYPE, 0, {IMPORTED: str(hold.timestamp)}, home)
+    meta = pack_meta("", MARKER_TYPE, 0, {**(labels or {}), IMPORTED: str(hold.timestamp)}, home)
     placement = store.cluster.place(stored.key)
     result = await hold.commit(PutObject(placement.hash, stored.key, timestamp, meta, b"", False, hold.timestamp))
     marker = object_info(Entry(timestamp, timestamp, False, 0, meta), version_id=version_id(stored))

@@ -46,6 +46,7 @@ from proxy.s3.objects.attributes import Attributes
 from proxy.s3.objects.completion import Completion
 from proxy.s3.objects.copying import Copying
 from proxy.s3.objects.deletes import Deletes
+from proxy.s3.objects.import_queries import answer_query
 from proxy.s3.objects.importing import admit_import
 from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
@@ -55,7 +56,7 @@ from proxy.s3.objects.upload_admission import UploadAdmission
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.encryption import ENCRYPTION_HEADERS, check_encryption
 from proxy.s3.request.headers import object_headers
-from proxy.s3.request.imports import IMPORT
+from proxy.s3.request.imports import IMPORT, QUERY
 from proxy.s3.request.known_headers import check_known
 from proxy.s3.request.names import split_target
 from proxy.s3.request.query_headers import split_query
@@ -217,6 +218,8 @@ class S3App:
         else:
             call.settings = settings
         if IMPORT in headers:
+            if QUERY in headers:
+                return await answer_query(self._store, self._access, call)
             await admit_import(self._store, self._access, call)
         request.account = call.account
         if REPLICA_HEADER in headers:

@@ -26,7 +26,7 @@ from proxy.store.entry import object_info
 from proxy.store.late_rows import list_again
 from proxy.store.model import IMPORTED, PreconditionFailed, Superseded, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.replicas.newest import find_certainly, find_version
+from proxy.store.replicas.newest import Version, find_certainly, find_version
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.version_names import id_of, version_id, version_name
 
@@ -47,10 +47,14 @@ def whiteout_name(target: ObjectName, version: str = "") -> ObjectName:
 
 async def is_stored(containers: Containers, name: ObjectName) -> bool:
     """Whether a live entry has exactly this name. Raises Unavailable unless a majority can deny it."""
+    return (await _find(containers, name)).live
+
+
+async def _find(containers: Containers, name: ObjectName) -> Version:
     found = await find_version(containers.cluster, name.key, data=False)
     if not found.live and found.degraded:
         raise Unavailable("too few devices that should have this object answer; retry")
-    return found.live
+    return found
 
 
 async def check_import(containers: Containers, target: ObjectName, timestamp: int) -> None:
@@ -62,9 +66,14 @@ async def check_import(containers: Containers, target: ObjectName, timestamp: in
     version = id_of(timestamp) if timestamp else ""
     if settings.migrated:
         raise Superseded("the migration of this bucket was finished")
-    if timestamp and await is_stored(containers, stored := version_name(target, timestamp)):
-        await list_again(containers, stored.key)  # the first attempt may have died before its rows
-        raise PreconditionFailed("this version was imported already", "If-None-Match")
+    if timestamp:
+        stored = version_name(target, timestamp)
+        found = await _find(containers, stored)
+        if found.live:
+            await list_again(containers, stored.key)  # the first attempt may have died before its rows
+            raise PreconditionFailed("this version was imported already", "If-None-Match")
+        if found.entry is not None:  # a restored version must be stamped later than its tombstone
+            containers.cluster.observe(target.key, found.entry.timestamp)
     if settings.source and await is_stored(containers, whiteout_name(target, version)):
         raise Superseded(DELETED_BY_CLIENT)
     if not timestamp:

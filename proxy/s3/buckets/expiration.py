@@ -14,6 +14,8 @@ have ended (proxy.store.lifecycle_versions).
 Rules are read from a majority, again after `RULES_S`, and are checked once more while the object is locked. So a rule that
 was removed or narrowed starts no deletion after so many seconds. One that has started ends with the lock's lease.
 
+What a rule does to an imported copy is recorded, so that the next import can undo it (proxy.store.expired_copies).
+
 Rejected: entries in the queue of expiry for each object (a changed rule would mean writing all of them anew).
 
 Invariants:
@@ -44,6 +46,7 @@ from proxy.s3.settings import S3Settings
 from proxy.store.cache import remember
 from proxy.store.catalogs import is_live, items_of
 from proxy.store.entry import CorruptEntry, object_info
+from proxy.store.expired_copies import COVERS_COPY, covers_copy, may_be_copy, store_receipt
 from proxy.store.expiry_queue import lead_of
 from proxy.store.leftover_segments import Take
 from proxy.store.lifecycle import (
@@ -74,12 +77,12 @@ from proxy.store.model import (
 from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.replicas.newest import Version, find_certainly, find_version
 from proxy.store.replicas.newest_version import name_of
-from proxy.store.settings import SOURCE
+from proxy.store.settings import ENABLED, LAST_IMPORT, SOURCE
 from proxy.store.sites.ledger import FAILED, PENDING, replication_status
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import initiated_us, split_marker
 from proxy.store.version_listing import ListedVersion, list_versions
-from proxy.store.version_names import stored_name, version_id
+from proxy.store.version_names import is_version, stored_name, version_id
 from storage_node.timestamp import microseconds, wall_clock_us
 
 PAGE: Final = 1_000
@@ -125,6 +128,8 @@ class Expiration:
         self._uploads = UploadStore(store, S3Settings(), now_us, random_bytes)
         self._rules: dict[tuple[str, bytes], tuple[float, Rules]] = {}
         """When they were read, and what they were."""
+        self._last_imports_us: dict[tuple[str, bytes], int] = {}
+        """Of buckets that have one. It is read with the rules, so it is never older than they are."""
 
     def rank(self, account: str, bucket: bytes) -> int | None:
         """How many of the bucket's devices come before this machine's, none of them reachable; None: one is."""
@@ -175,6 +180,10 @@ class Expiration:
     async def _packed_rules(self, account: str, bucket: bytes) -> str:
         catalog = await self._store.certain_catalog(CONTAINER, container_key(account, bucket))
         items = items_of(catalog) if catalog is not None and is_live(catalog) else {}
+        if LAST_IMPORT in items:
+            self._last_imports_us[account, bucket] = int(items[LAST_IMPORT])
+        else:
+            self._last_imports_us.pop((account, bucket), None)
         # Rules wait for the end of a migration: they see only part of the bucket, and what they delete would come back.
         return "" if SOURCE in items else items.get(LIFECYCLE, "")
 
@@ -189,10 +198,18 @@ class Expiration:
         remember(self._rules, place, (began_s, rules))
         return rules
 
-    async def _confirm(self, target: ObjectName, rules: Rules, kept: bool) -> None:
-        """Raise PreconditionFailed if the rules have changed since a decision, or whether the bucket keeps versions."""
+    async def _confirm(self, target: ObjectName, rules: Rules, kept: bool, copy: Version | None = None) -> None:
+        """Raise PreconditionFailed if the rules have changed since a decision, or whether the bucket keeps versions.
+
+        Otherwise store the receipt for `copy`, which is about to be deleted.
+        """
         if await self._keeps_versions(target) != kept or await self.current_rules(*target[:2]) != rules:
             raise PreconditionFailed("the bucket's settings have changed", "", racing=True)
+        if copy is not None:
+            await store_receipt(self._store, copy)
+
+    def _may_be_copy(self, target: ObjectName, version: Version) -> bool:
+        return may_be_copy(version, self._last_imports_us.get((target.account, target.container), 0))
 
     # ----------------------------------------------------------------------------------------------------------- objects
 
@@ -269,9 +286,12 @@ class Expiration:
         rule_id = self._ended_by(rules, target, version, until_us)
         if rule_id is None:
             return None
-        confirm = partial(self._confirm, target, rules, kept)
+        is_copy = self._may_be_copy(target, version)
+        # While versioning is suspended, the marker replaces a null version.
+        is_lost = not is_version(name_of(version)) and store.containers.last_settings(target).versioning != ENABLED
+        confirm = partial(self._confirm, target, rules, kept, version if is_copy and is_lost else None)
         if kept:
-            await cover_version(store, target, version, confirm)
+            await cover_version(store, target, version, confirm, {COVERS_COPY: "1"} if is_copy else None)
         elif await self._awaits_replication(target, object_info(entry)):
             return None
         else:
@@ -387,7 +407,11 @@ class Expiration:
             return None
         if await self._awaits_replication(target, object_info(version.entry, version_id=due.version)):
             return None
-        await self._expiry.delete_version(version, version.entry, take, partial(self._confirm, target, rules, True))
+        # Nothing is imported below a null version, so one that covers a copy is a client's.
+        untouched = covers_copy(newest) or (is_version(name_of(newest)) and self._may_be_copy(target, newest))
+        copy = version if untouched and self._may_be_copy(target, version) else None
+        confirm = partial(self._confirm, target, rules, True, copy)
+        await self._expiry.delete_version(version, version.entry, take, confirm)
         return found.rule.id
 
     # ----------------------------------------------------------------------------------------------------------- uploads

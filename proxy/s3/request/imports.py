@@ -18,6 +18,9 @@ from proxy.store.settings import MIGRATED, SOURCE
 from proxy.store.version_names import parse_id
 
 IMPORT: Final = b"x-amz-ringstead-import"
+QUERY: Final = b"x-amz-ringstead-import-query"
+"""See proxy.s3.objects.import_queries."""
+YES: Final = "yes"
 OBJECT: Final = b"object"
 READY: Final = "ready"
 READ_THROUGH: Final = "read-through"

@@ -28,7 +28,7 @@ _HONOURED = (
     "metadata-directive", "mp-object-size", "object-attributes", "object-lock-legal-hold", "object-lock-mode",
     "object-lock-retain-until-date", "object-ownership", "part-number-marker", "sdk-checksum-algorithm",
     "source-expected-bucket-owner", "storage-class", "tagging", "tagging-directive", "trailer",
-    "website-redirect-location", "ringstead-import", "ringstead-replica",
+    "website-redirect-location", "ringstead-import", "ringstead-replica", "ringstead-import-query",
 )  # fmt: skip
 _WITHOUT_EFFECT = (
     # About the client, or the way that the request took.

@@ -6,6 +6,7 @@ Invariants:
 - No rule deletes or hides a lasting write.
 - No short-lived write or noncurrent version ends before a rule that was in force says so.
 - After healing every short-lived write is gone, and so is every delete marker that covers nothing.
+- In a bucket that an import has stamped, a rule deletes no object without a receipt, and nothing that lasts has one.
 
 Besides the usual faults, the network is cut around single keys: a writer loses the key's majority, and the daemon loses the
 devices that then take the writes. Such a cut takes most of a run. So in other runs only single writes miss their primaries,
@@ -14,6 +15,7 @@ and the daemons miss the keys' handoffs throughout.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -28,6 +30,7 @@ import trio
 
 from proxy.removal.expiry import Expiry
 from proxy.s3.buckets.expiration import RULES_S
+from proxy.s3.request.imports import IMPORT, QUERY
 from proxy.store.late_rows import LateRows
 from proxy.store.lifecycle import end_of_age
 from proxy.store.model import Conditions
@@ -106,6 +109,7 @@ class Expiring(WebClients):
         self._cuts = self._world.choice("cuts", random.random() < 0.5)
         self._stalls_rows = self._world.choice("stalls before rows", random.random() < 0.3)
         """Daemons stall between a deletion and its rows, instead of between a listing and its deletions."""
+        self._imported = self._world.choice("imported", self._world.stream("imported").random() < 0.5)
         self._cut_until_s = 0.0
         self._walking = trio.Event()
 
@@ -114,6 +118,8 @@ class Expiring(WebClients):
         await super().prepare()
         random, proxy = self._world.stream("prepare"), self.first_proxy
         must(await self.s3(proxy, "PUT", f"/{BUCKET}"))
+        if self._imported:
+            await self._query(proxy, "PUT", "stamp")
         for key in self._keys:
             must(await self._send(proxy, key, self._body(lasting=False)))
         marked = self._world.choice("lone markers", random.choice((0, 0, 2, 5)))
@@ -292,6 +298,22 @@ class Expiring(WebClients):
         listed = must(await self.s3(proxy, "GET", f"/{BUCKET}")).texts("Contents/Key")
         if listed != sorted(current):
             raise Unsettled(f"{listed} are listed, and {current} are there")
+        for key in self._keys if self._imported and not self._modes else ():
+            await self._check_receipts(proxy, key, key.name not in current)
+
+    async def _query(self, proxy: Proxy, method: str, text: str) -> str:
+        headers = {IMPORT.decode(): "object", QUERY.decode(): f"ask={text}"}
+        return must(await self.s3(proxy, method, f"/{BUCKET}", b"", headers)).headers[QUERY.decode()][1:]
+
+    async def _check_receipts(self, proxy: Proxy, key: Key, gone: bool) -> None:
+        found = []
+        for write in key.writes:
+            etag = hashlib.md5(write.body or b"", usedforsecurity=False).hexdigest()
+            found += [write] * bool(await self._query(proxy, "HEAD", f"receipt&key={key.name}&etag={etag}"))
+        if any(write.lasting for write in found):
+            raise Violation(f"{key.name}: a lasting write has a receipt")
+        if gone and not any(write.body is None or write in found for write in key.candidates()):
+            raise Violation(f"{key.name}: a rule has deleted it without a receipt")
 
     async def _check_key(self, proxy: Proxy, key: Key) -> bool:
         """Whether the key has a current object. Raises Violation, Unsettled."""
@@ -326,7 +348,7 @@ def _end_s(since_s: float, days: int) -> float:
 
 
 async def _marker_of_the_present(
-    store: ObjectStore, target: ObjectName, expired: Version, confirm: Callable[[], Awaitable[None]]
+    store: ObjectStore, target: ObjectName, expired: Version, confirm: Callable[[], Awaitable[None]], labels: object
 ) -> None:
     assert expired.entry is not None
     await store.delete_object(*target, Conditions(if_state=expired.entry[:2]))
@@ -359,7 +381,7 @@ def _shape(shape: Shape, random: Random) -> Shape:
     )
 
 
-_ON_HANDOFFS = {"cuts": False, "rules change": False, "machines": 5}
+_ON_HANDOFFS = {"cuts": False, "rules change": False, "machines": 5, "imported": False}
 
 AREA = Area(
     Expiring,
@@ -367,6 +389,13 @@ AREA = Area(
     fault_intervals_s=(8.0, 30.0),
     shape=_shape,
     canaries=(
+        Canary(
+            "a rule deletes a copy without a receipt",
+            (1,),
+            replaced=partial(patch, "proxy.s3.buckets.expiration.store_receipt", AsyncMock()),
+            kinds=MILD,
+            focus=_ON_HANDOFFS | {"versioning": (), "imported": True},
+        ),
         Canary(
             "a rule's marker has the present time",
             (1,),

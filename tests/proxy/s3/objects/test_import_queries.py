@@ -1,0 +1,55 @@
+"""Receipts of lifecycle rules, and who may ask the import's queries."""
+
+from __future__ import annotations
+
+import pytest
+
+from proxy.s3.buckets.expiration import Expiration
+from proxy.store.lifecycle import DAY_US
+from tests.proxy.removal.test_expiry import take
+from tests.proxy.s3.buckets.test_versioning import ENABLED
+from tests.proxy.s3.client import S3World
+from tests.proxy.s3.objects.test_importing import HEADER, IDS
+
+QUERY = "x-amz-ringstead-import-query"
+EMPTY = "d41d8cd98f00b204e9800998ecf8427e"
+RULES = b"""<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Expiration><Days>1</Days></Expiration>
+<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>"""
+
+
+def asking(text: str) -> dict[str, str]:
+    return {HEADER: "object", QUERY: f"ask={text}"}
+
+
+@pytest.mark.parametrize("stamped", [True, False])
+async def test_only_a_rule_leaves_a_receipt(world: S3World, stamped: bool) -> None:
+    """There is none for a version that a client deleted or covered, nor in a bucket that no import has stamped."""
+    main, store, keys = world.main, world.store, ("untouched", "deleted", "hidden", "overwritten")
+    await main("PUT", "/bucket", ENABLED, query="versioning")
+    if stamped:
+        await main("PUT", "/bucket", headers=asking("stamp"))
+    for key in keys:
+        await main("PUT", f"/bucket/{key}", b"", {HEADER: IDS[0]})
+    await main("DELETE", "/bucket/deleted", query=f"versionId={IDS[0]}")
+    await main("DELETE", "/bucket/hidden")
+    await main("PUT", "/bucket/overwritten", b"")
+    await main("PUT", "/bucket", RULES, query="lifecycle")
+    for _ in range(2):
+        marker: bytes | None = b""
+        while marker is not None:
+            marker, *_ = await Expiration(store).expire_page(
+                main.user.account, b"bucket", marker, store.now_us() + 9 * DAY_US, take
+            )
+    assert (await main("GET", "/bucket", query="versions")).texts("Version/Key") == []
+    for key in keys:
+        answer = await main("HEAD", "/bucket", headers=asking(f"receipt&key={key}&version={IDS[0]}&etag={EMPTY}"))
+        assert (answer.headers[QUERY] != "=") == (stamped and key == "untouched"), key
+
+
+async def test_queries_need_rights_and_sense(world: S3World) -> None:
+    """Who may only read and write objects can neither stamp a bucket nor touch its quota; nonsense gets 400."""
+    await world.main("PUT", "/bucket", headers={"x-amz-acl": "public-read-write"}, query="acl")
+    for method, text in (("PUT", "stamp"), ("PUT", "set-quota&bytes=1"), ("HEAD", "quota")):
+        assert (await world.other(method, "/bucket", headers=asking(text))).status == 403
+    for method, text in (("HEAD", "stamp"), ("PUT", "set-quota&bytes=-1"), ("HEAD", "receipt&key=a&version=x")):
+        assert (await world.main(method, "/bucket", headers=asking(text))).status == 400
