@@ -38,7 +38,7 @@ class Line:
                 line.requests.append((self.command, self.path))
                 self.send_response_only((harmed or 503) if body is None else answer.status)
                 for name, value in answer.getheaders() if body is not None else ():
-                    if name.lower() not in ("content-length", "connection"):
+                    if name.lower() not in ("content-length", "connection", "transfer-encoding"):
                         self.send_header(name, value)
                 length = answer.getheader("content-length") if self.command == "HEAD" else None
                 if isinstance(body, Cut):

@@ -59,6 +59,7 @@ class Verdict(Enum):
     CONFLICT = "differs from the source, and the import did not write it"
     GONE = "deleted at the source"
     OTHER = "only in Ringstead"
+    OBSOLETE = "to remove before its key is copied (see `undo`)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +86,13 @@ class Step:
     here_id: str = ""
     """The id of the version in Ringstead."""
     note: Copied | CopiedVersion | None = None
+    receipt: str = ""
+    """If a lifecycle rule has deleted the copy: what identifies that deletion."""
+
+    @property
+    def undoes_rule(self) -> bool:
+        """It restores what a lifecycle rule deleted, or removes a rule's delete marker."""
+        return bool(self.receipt) or (self.verdict is Verdict.OBSOLETE and self.here is not None and not self.here.etag)
 
 
 Row = TypeVar("Row", Listed, SourceRow)
@@ -96,10 +104,12 @@ def decide_versions(
     """What to do with the versions of one key: first the source's, newest first, then those that only Ringstead has."""
     noted = {note.identity: note for note in notes}
     stored = {row.version_id: row for row in here}
+    plain = {row.version_id for row in source}
+    plain = {NULL} & plain or plain  # which of them an import without versions may have copied
     steps = []
     for row in stamped(source, {note.identity: parse_id(note.version_id) for note in notes}):
         note, copy = noted.pop(row.identity, None), stored.pop(row.new_id, None)
-        if copy is None and NULL in stored and stored[NULL].etag == row.etag:
+        if copy is None and NULL in stored and row.version_id in plain and _holds(stored[NULL], row, note):
             copy = stored.pop(NULL)  # copied before the bucket had versions
         if copy is None:
             steps.append(
@@ -117,6 +127,21 @@ def decide_versions(
     return steps + [
         Step(Verdict.GONE if name in gone else Verdict.OTHER, None, _listed(copy), None, name)
         for name, copy in stored.items()
+    ]
+
+
+def _holds(null: SourceRow, row: SourceRow, note: CopiedVersion | None) -> bool:
+    return not null.delete_marker and null.etag in (row.etag, note and note.etag)
+
+
+def plain_notes(source: Sequence[SourceRow], copied: Copied | None) -> list[CopiedVersion]:
+    """The note from before the bucket had versions, as a note on the source's null version."""
+    if copied is None or not copied.complete:
+        return []
+    return [
+        CopiedVersion(row.identity, row.new_id, copied.etag or "")
+        for row in stamped(source)
+        if row.version_id == NULL and _is_version(_listed(row), copied)
     ]
 
 

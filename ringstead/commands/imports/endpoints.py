@@ -24,10 +24,10 @@ import random
 import shlex
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlencode, urlsplit
 
 from ring.text import NotText, text_of
 from ringstead.errors import RingsteadError, UsageError
@@ -80,6 +80,8 @@ class Failure(Exception):
         """No connection could be made."""
         self.throttled_s: float | None = None
         """If the server limits the rate of requests: for how long it asks to be left alone, or 0."""
+        self.headers: Mapping[str, str] = {}
+        """Of the server's answer, with names in lower case."""
 
     @property
     def ends_all(self) -> bool:
@@ -204,6 +206,8 @@ class Endpoint:
         self.keys = keys
         self.retries = retries
         self._client = _client(url, keys, region, style, ca, connections)
+        self._region = region
+        self._ca = ca
 
     def once(self, operation: str, headers: Mapping[str, str] | None = None, **parameters: Any) -> Any:
         """Ask once; `headers` are sent beside those that botocore makes of the parameters. Raises S3Failure."""
@@ -223,6 +227,45 @@ class Endpoint:
         """Ask until there is an answer. Not for bodies that can be read only once. Raises S3Failure, Stopped."""
         return self.retries.call(lambda: self.once(operation, headers, **parameters))
 
+    def send(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str] | None = None,
+        *,
+        headers: Mapping[str, str] | None = None,
+        signed: bool = True,
+    ) -> Any:
+        """A request that is no S3 operation. Returns urllib3's response, for the caller to close. Raises S3Failure."""
+        from botocore.auth import S3SigV4Auth
+        from botocore.awsrequest import AWSRequest
+        from botocore.credentials import Credentials
+        from botocore.exceptions import BotoCoreError
+        from botocore.httpsession import URLLib3Session
+        from botocore.utils import get_environ_proxies
+
+        url = self.url + path + (f"?{urlencode(query, quote_via=quote)}" if query else "")
+        session = URLLib3Session(self._ca or True, get_environ_proxies(url), (CONNECT_TIMEOUT_S, READ_TIMEOUT_S))
+
+        def once() -> Any:
+            request = AWSRequest(method, url, headers, stream_output=True)
+            if signed:
+                S3SigV4Auth(Credentials(*astuple(self.keys)), "s3", self._region).add_auth(request)
+            try:
+                return session.send(request.prepare()).raw
+            except BotoCoreError as error:
+                raise self.broken(error) from error
+
+        return self.retries.call(once)
+
+    def body_of(self, operation: str, **parameters: Any) -> bytes:
+        """The document that a request would have."""
+        from botocore.serialize import create_serializer
+
+        meta = self._client.meta
+        model = meta.service_model.operation_model(meta.method_to_api_mapping[operation])
+        return bytes(create_serializer("rest-xml", False).serialize_to_request(parameters, model)["body"])
+
     def broken(self, error: Exception) -> S3Failure:
         """The failure of a connection."""
         text, kind = " ".join(str(error).split()), type(error).__name__
@@ -233,7 +276,9 @@ class Endpoint:
         message = " ".join(str(response.get("Error", {}).get("Message") or "no reason given").split())
         status = int(response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
         again = code in _TRY_AGAIN or status == 429 or (status >= 500 and status != 501)
-        return S3Failure(self.name, code, message.rstrip("."), status=status, again=again)
+        failure = S3Failure(self.name, code, message.rstrip("."), status=status, again=again)
+        failure.headers = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+        return failure
 
 
 _RAW: Final = "RingsteadHeaders"

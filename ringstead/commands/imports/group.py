@@ -25,6 +25,7 @@ from ringstead.commands.imports.options import (
     state_file,
     state_option,
 )
+from ringstead.commands.imports.remarks import Level, Topic
 from ringstead.commands.imports.swift.command import swift
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
@@ -74,7 +75,27 @@ import_.add_command(swift)
 @click.option("--rename", multiple=True, metavar="OLD=NEW", help="Another name for a bucket in Ringstead; repeatable.")
 @dry_run_option
 @click.option(
-    "--inspect", is_flag=True, help="Ask for each object's headers first, to count those that cannot be read."
+    "--inspect",
+    is_flag=True,
+    help="Ask for each object's headers first, to find those that would fail. A dry run does so.",
+)
+@click.option("--quick", is_flag=True, help="In a dry run, look only at listings and settings.")
+@click.option(
+    "--from-drive",
+    "drives",
+    multiple=True,
+    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    metavar="DIR",
+    help="A drive of MinIO, to search for keys that its listings hide; one of each erasure set.",
+)
+@click.option(
+    "--key-list",
+    type=click.Path(path_type=Path, dir_okay=False, exists=True),
+    metavar="FILE",
+    help="Keys to copy even if they are not listed: one BUCKET/KEY on each line.",
+)
+@click.option(
+    "--accept", multiple=True, metavar="NAME", help=f"A warning that you have seen to: {', '.join(Topic)}; repeatable."
 )
 @latest_only_option
 @click.option("--without-settings", is_flag=True, help="Copy no settings of buckets but their tags, and no locks.")
@@ -94,7 +115,7 @@ import_.add_command(swift)
 )
 @click.option("--merge", is_flag=True, help="Copy into buckets that hold other objects; these stay as they are.")
 @overwrite_option
-@click.option("--tags", is_flag=True, help="Compare the tags of objects that are there already, two requests for each.")
+@click.option("--tags", is_flag=True, help="Compare the tags and ACLs of objects that are there already.")
 @delete_option
 @parallel_option
 @limit_option
@@ -118,8 +139,9 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     from ringstead.commands.imports.memory import Memory
     from ringstead.commands.imports.report import (
         check_losses,
-        describe_plan,
+        describe_plans,
         describe_result,
+        print_levels,
         print_plans,
         print_result,
     )
@@ -129,6 +151,7 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
 
     limit = None if options["limit"] is None else parse_rate(options["limit"])
     choices = _choices(options)
+    accepted = _names("--accept", options["accept"], list(Topic))
     stop = threading.Event()
     source, target = _endpoints(source_url, data, stop, options)
     start_read_through = _read_through(source, target, data, options) if choices.read_through else None
@@ -141,11 +164,16 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
             names = [row["Name"] for row in source.ask("list_buckets")["Buckets"]]
             pairs = choose_buckets(names, options["wanted"], options["excluded"], choices.renamed)
             check_bucket_names(pairs)
+            if unknown := sorted(choices.key_list.keys() - names):
+                raise UsageError(f"{options['key_list']}: the source has no bucket {unknown[0]!r}; write BUCKET/KEY")
             target.ask("list_buckets")  # a HEAD of a bucket would not say that the keys are wrong
             job = S3Import(source, target, memory, workers, choices)
             plans = list(job.plan(pairs))
             if not as_json:
                 print_plans(plans)
+                print_levels(plans, accepted, Level.NOTE, Level.FAILS)
+                if choices.read_through and not (options["dry_run"] or options["no_copy"]):
+                    print_levels(plans, accepted, Level.WARNING)  # clients switch long before the end
             todo = [plan for plan in plans if not plan.finished]
             if not options["dry_run"]:
                 check_losses(plans, options, choices.skipped)
@@ -154,7 +182,9 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
                     start_read_through(todo)
             if options["dry_run"] or options["no_copy"]:
                 if as_json:
-                    click.echo(json.dumps({"buckets": [describe_plan(plan) for plan in plans]}))
+                    click.echo(json.dumps(describe_plans(plans, accepted)))
+                else:
+                    print_levels(plans, accepted, Level.WARNING)
                 return 0
             result = job.run(todo, limit, options["delete"], options["tags"])
     except S3Failure as error:
@@ -165,9 +195,12 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     finally:
         memory.close()
     if as_json:
-        click.echo(json.dumps({"buckets": [describe_plan(plan) for plan in plans], **describe_result(result)}))
+        click.echo(
+            json.dumps({**describe_plans(plans, accepted), **describe_result(result), "restored": result.restored})
+        )
     else:
         print_result(result, time.monotonic() - started_s, state.with_suffix(".failed"))
+        print_levels(plans, accepted, Level.WARNING)
     return 0 if result.good(options["skip_unreadable"]) else 1
 
 
@@ -224,16 +257,32 @@ def finish(buckets: Sequence[str], force: bool, data: Path, config: Path | None)
 
 def _choices(options: dict[str, Any]) -> Choices:
     """Raises UsageError."""
-    from ringstead.commands.imports.settings import SETTINGS
+    from ringstead.commands.imports.hidden import read_key_list
+    from ringstead.commands.imports.minio.drives import check_drives
+    from ringstead.commands.imports.object_acls import OBJECT_ACLS
+    from ringstead.commands.imports.settings import QUOTA, SETTINGS
     from ringstead.commands.imports.survey import Choices
 
-    skipped = {name.strip().lower() for names in options["skip_setting"] for name in names.split(",")}
-    if unknown := sorted(skipped - SETTINGS.keys()):
-        raise UsageError(f"--skip-setting {unknown[0]}: choose from {', '.join(SETTINGS)}")
+    settings = [*SETTINGS, QUOTA, OBJECT_ACLS]
+    skipped = _names("--skip-setting", options["skip_setting"], settings)
     if options["without_settings"]:
-        skipped |= SETTINGS.keys() - {"tags"}
-    flags = {name: options[name] for name in ("overwrite", "latest_only", "read_through", "inspect", "tags")}
-    return Choices(**flags, skipped=frozenset(skipped), renamed=_renamed(options["rename"]))
+        skipped |= set(settings) - {"tags"}
+    check_drives(options["drives"])
+    return Choices(
+        **{name: options[name] for name in ("overwrite", "latest_only", "read_through", "tags", "drives")},
+        inspect=options["inspect"] or (options["dry_run"] and not options["quick"]),
+        skipped=frozenset(skipped),
+        renamed=_renamed(options["rename"]),
+        key_list=read_key_list(options["key_list"]) if options["key_list"] else {},
+    )
+
+
+def _names(option: str, given: Sequence[str], known: Sequence[str]) -> set[str]:
+    """The values of a repeatable option, which may also be separated by commas. Raises UsageError."""
+    names = {name.strip().lower() for text in given for name in text.split(",")}
+    if unknown := sorted(names.difference(known)):
+        raise UsageError(f"{option} {unknown[0]}: choose from {', '.join(known)}")
+    return names
 
 
 def _read_through(

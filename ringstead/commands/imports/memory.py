@@ -21,6 +21,7 @@ from dataclasses import astuple
 from pathlib import Path
 from typing import Any, Final
 
+from proxy.store.version_names import NULL
 from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed
 from ringstead.errors import ClusterBusy, RingsteadError, UsageError
 
@@ -38,6 +39,10 @@ CREATE TABLE IF NOT EXISTS versions (
 ) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS settings (
     bucket TEXT, name TEXT, source TEXT, here TEXT, PRIMARY KEY (bucket, name)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS receipts (bucket TEXT, key TEXT, receipt TEXT, PRIMARY KEY (bucket, key, receipt)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS acls (
+    bucket TEXT, key TEXT, version_id TEXT, grants TEXT, lost TEXT, PRIMARY KEY (bucket, key, version_id)
 ) WITHOUT ROWID;
 """
 
@@ -78,7 +83,7 @@ class Memory:
     def begin_bucket(self, bucket: str, source: str, empty: bool) -> None:
         """From now on the import writes to this bucket. What it knew of one that was deleted since is forgotten."""
         if empty:
-            for table in ("objects", "versions", "settings"):
+            for table in ("objects", "versions", "settings", "receipts", "acls"):
                 self._run(f"DELETE FROM {table} WHERE bucket = ?", bucket)
         self._run("INSERT OR REPLACE INTO buckets VALUES (?, ?)", bucket, source)
 
@@ -136,6 +141,47 @@ class Memory:
     def forget_version(self, bucket: str, key: str, identity: str) -> None:
         """The copy of a version was deleted, like its source."""
         self._run("DELETE FROM versions WHERE bucket = ? AND key = ? AND identity = ?", bucket, key, identity)
+
+    def keys(self, bucket: str) -> Iterator[str]:
+        """All keys with a note, in order."""
+        statement = (
+            "SELECT key FROM objects WHERE bucket = :bucket AND key > :last"
+            " UNION SELECT key FROM versions WHERE bucket = :bucket AND key > :last ORDER BY key LIMIT :count"
+        )
+        rows = [("",)]
+        while rows:
+            with self._lock:
+                rows = self._database.execute(
+                    statement, {"bucket": bucket, "last": rows[-1][0], "count": _PAGE}
+                ).fetchall()
+            yield from (key for (key,) in rows)
+
+    def has_used(self, bucket: str, key: str, receipt: str) -> bool:
+        """Whether this deletion by a lifecycle rule was undone before."""
+        statement = "SELECT 1 FROM receipts WHERE bucket = ? AND key = ? AND receipt = ?"
+        return self._one(statement, bucket, key, receipt) is not None
+
+    def reopen(self, bucket: str, key: str, identity: str, receipt: str) -> None:
+        """An object, or the version of this identity, counts as not copied yet. Then its receipt, if any, is used up."""
+        if not identity or identity.startswith(NULL):
+            self._run("UPDATE objects SET complete = 0 WHERE bucket = ? AND key = ?", bucket, key)
+        self.forget_version(bucket, key, identity)
+        if receipt:
+            self._run("INSERT OR IGNORE INTO receipts VALUES (?, ?, ?)", bucket, key, receipt)
+
+    def acl(self, bucket: str, key: str, version_id: str) -> tuple[str, str] | None:
+        """The grants that a copy got, and what it could not get; None if its source was not asked yet."""
+        statement = "SELECT grants, lost FROM acls WHERE bucket = ? AND key = ? AND version_id = ?"
+        row = self._one(statement, bucket, key, version_id)
+        return None if row is None else (row[0], row[1])
+
+    def note_acl(self, bucket: str, key: str, version_id: str, grants: str, lost: str) -> None:
+        """An object's ACL was copied."""
+        self._run("INSERT OR REPLACE INTO acls VALUES (?, ?, ?, ?, ?)", bucket, key, version_id, grants, lost)
+
+    def forget_acl(self, bucket: str, key: str, version_id: str) -> None:
+        """A new copy, which is private, is about to be written."""
+        self._run("DELETE FROM acls WHERE bucket = ? AND key = ? AND version_id = ?", bucket, key, version_id)
 
     def setting(self, bucket: str, name: str) -> tuple[str, str] | None:
         """A setting at the source and in Ringstead, when it was last copied."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 import click
 
 from ringstead.commands.imports.compare import Verdict
+from ringstead.commands.imports.remarks import Level, Remark
 from ringstead.commands.imports.results import Failed, Result
 from ringstead.commands.imports.survey import BucketPlan
 from ringstead.commands.imports.workers import printable
@@ -29,6 +30,38 @@ def print_plans(plans: Sequence[BucketPlan]) -> None:
     ]
     print_sizes("bucket", names, plans)
     print_remarks(plans)
+    if undone := sum(plan.undone for plan in plans):
+        click.echo(f"\nDeleted or covered by lifecycle rules here, and to be restored: {count_text(undone, 'object')}")
+
+
+def remarks_of(plans: Sequence[BucketPlan], accepted: Collection[str], *levels: Level) -> dict[Remark, list[str]]:
+    """The remarks of these levels that are not accepted, each with its buckets."""
+    found: dict[Remark, list[str]] = {}
+    for level in levels:
+        for plan in plans:
+            for remark in dict.fromkeys(plan.remarks):
+                if remark.level is level and remark.topic not in accepted:
+                    found.setdefault(remark, []).append(plan.pair.source)
+    return found
+
+
+def print_levels(plans: Sequence[BucketPlan], accepted: Collection[str], *levels: Level) -> None:
+    """One line for each remark, however many buckets it is about."""
+    for remark, buckets in remarks_of(plans, accepted, *levels).items():
+        names = "all buckets" if len(buckets) == len(plans) > 1 else ", ".join(buckets)
+        option = f" (--accept {remark.topic})" if remark.topic else ""
+        click.echo(printable(f"{remark.level}: {names}: {remark.text}{option}"))
+
+
+def describe_plans(plans: Sequence[BucketPlan], accepted: Collection[str]) -> dict[str, Any]:
+    """For --json: the buckets, and the remarks by level."""
+    return {"buckets": [describe_plan(plan) for plan in plans]} | {
+        name: [
+            {"buckets": buckets, "what": remark.text, "accept": remark.topic}
+            for remark, buckets in remarks_of(plans, accepted, level).items()
+        ]
+        for name, level in (("notes", Level.NOTE), ("warnings", Level.WARNING), ("will_fail", Level.FAILS))
+    }
 
 
 def print_sizes(noun: str, names: Sequence[str], plans: Sequence[BucketPlan]) -> None:
@@ -92,6 +125,7 @@ def print_result(result: Result, took_s: float, failed_file: Path) -> None:
         f" in {duration_text(took_s)}; {count_text(result.compared[Verdict.SAME], 'object')} the same on both servers"
     )
     for count, text in (
+        (result.restored, "restored, which lifecycle rules had deleted or covered here"),
         (result.deleted, "deleted in Ringstead, as at the source"),
         (result.compared[Verdict.KEPT], "changed or deleted in Ringstead since they were copied, and left so"),
         (result.compared[Verdict.GONE], "deleted at the source, and still in Ringstead (--delete)"),

@@ -39,6 +39,8 @@ class Result:
     compared: Counter[Verdict] = field(default_factory=Counter)
     newer: int = 0
     """Objects that changed at the source since they were copied or listed."""
+    restored: int = 0
+    """Deletions and delete markers of lifecycle rules that were undone."""
 
     def good(self, skip_unreadable: bool) -> bool:
         """Nothing is missing but what changed meanwhile, and what was to be left out."""

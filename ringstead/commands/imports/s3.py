@@ -11,6 +11,7 @@ Invariants:
 - A key's versions are copied newest first, so an interrupted import never shows an old one as current.
 - Lifecycle rules and the policy come after the objects, since they could delete or refuse copies. With read-through clients
   need them at once, and the rules wait by themselves.
+- Rules stay on between runs. Each run undoes what they did to copies that the source still has (`undo`).
 """
 
 from __future__ import annotations
@@ -22,12 +23,23 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
+import click
+
+from proxy.s3.buckets.expiration import RULES_S
+from proxy.store.containers import CACHE_S
+from proxy.store.version_names import NULL
 from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, Step, Verdict
+from ringstead.commands.imports.differences import NO_RECEIPTS
 from ringstead.commands.imports.endpoints import Endpoint, S3Failure
+from ringstead.commands.imports.forecast import NEW_ETAG, Tally
+from ringstead.commands.imports.hidden import head_row
 from ringstead.commands.imports.locks import follow, locks_of
 from ringstead.commands.imports.memory import Memory
+from ringstead.commands.imports.object_acls import follow_grants, read_grants
+from ringstead.commands.imports.queries import query
+from ringstead.commands.imports.remarks import warning
 from ringstead.commands.imports.results import Failed, Result
-from ringstead.commands.imports.settings import Value, copy_setting, current
+from ringstead.commands.imports.settings import QUOTA, Value, conflicts, copy_setting, current, is_new
 from ringstead.commands.imports.survey import SKIP_SETTING, BucketPlan, Choices, Survey
 from ringstead.commands.imports.transfer import Job, Pair, Transfer
 from ringstead.commands.imports.workers import CLEAN_UP_S, Amount, Limit, Progress, Workers, cleaned_up, show
@@ -38,6 +50,12 @@ __all__ = ["CLEAN_UP_S", "Failed", "Result", "S3Import", "cleaned_up"]
 _PROGRESS_OBJECTS: Final = 100
 _FIRST: Final = ("object-lock", "encryption")
 """Settings without which copies would be stored wrongly."""
+_UNEQUAL: Final = {
+    Verdict.COPY: warning("changed meanwhile, and not copied yet; run the import again"),
+    Verdict.OBSOLETE: warning("covered by a lifecycle rule meanwhile; run the import again"),
+    Verdict.KEPT: warning("changed or deleted in Ringstead, so the source's is not served (--overwrite copies it)"),
+    Verdict.GONE: warning("deleted at the source, and still in Ringstead (--delete)"),
+}
 
 
 class _Report:
@@ -96,9 +114,10 @@ class S3Import:
 
     def plan(self, pairs: Sequence[Pair]) -> Iterator[BucketPlan]:
         """What there is to do, bucket by bucket."""
+        planned = {pair.target for pair in pairs}
         for pair in pairs:
             show(f"listing {pair.source}")
-            plan = self._survey.plan(pair)
+            plan = self._survey.plan(pair, planned)
             show("")
             yield plan
 
@@ -115,6 +134,9 @@ class S3Import:
         self._workers.finish()
         if all_settings:
             self._other_settings(plans)
+            for plan in plans:  # read-through serves what rules have deleted, but not what they have covered
+                for steps in self._survey.steps(plan) if plan.read_through and plan.undone else ():
+                    self._clear(plan, steps)
         show("")
         if failed := self._result.failed:
             raise RingsteadError(f"no object was copied: {failed[0].bucket}: {failed[0].reason}")
@@ -128,17 +150,15 @@ class S3Import:
                 self._source, self._target, self._memory, self._report, limit, progress, self._workers.add_parts
             )
             for plan in plans:
-                for steps in self._survey.steps(plan):
-                    if jobs := deque(self._job(plan, step) for step in steps if step.verdict is Verdict.COPY):
-                        newest = jobs[0] if steps[0].verdict is Verdict.COPY else self._job(plan, steps[0])
-                        self._workers.submit(partial(self._copy_next, transfer, jobs, newest))
-                    for step in steps:
-                        if step.verdict is Verdict.GONE and delete:
-                            self._workers.submit(partial(self._delete, self._job(plan, step), step))
-                        elif step.verdict is Verdict.SAME and tags:
-                            self._workers.submit(partial(self._compare_tags, self._job(plan, step), step))
+                self._copy_bucket(plan, transfer, delete, tags)
             self._workers.finish()
         for plan in plans:
+            self._stamp(plan)
+            if plan.exists and plan.has_rules and not plan.read_through:  # rules went on while the copies were updated
+                for steps in self._survey.steps(plan):
+                    if any(step.undoes_rule for step in steps):
+                        self._copy_key(plan, transfer, steps)
+                self._workers.finish()
             self._compare(plan, transfer)
         self._other_settings(plans)
         show("")
@@ -147,6 +167,7 @@ class S3Import:
     # ---------------------------------------------------------------------------------------------------------- settings
 
     def _first_settings(self, plan: BucketPlan) -> None:
+        self._stamp(plan)
         # Also where the source's is suspended: no history can be put below a null version that a client writes.
         if plan.settings.get("versioning") and (
             plan.read_through or not current(self._target, plan.pair.target, "versioning")
@@ -155,6 +176,26 @@ class S3Import:
         for name in _FIRST:
             if name in plan.settings:
                 self._copy_setting(plan, name, plan.settings[name])
+        # The earlier quota could refuse copies, and the earlier rules could delete them after the last comparison.
+        for name in (QUOTA, "lifecycle"):
+            if name in plan.settings and self._is_outdated(plan, name):
+                self._copy_setting(plan, name, {})
+                if plan.settings[name]:
+                    click.echo(f"{plan.pair.target}: its {name} has changed, and is off until this run ends", err=True)
+                self._workers.stop.wait(CACHE_S if name == QUOTA else RULES_S)  # until no cache has it
+
+    def _is_outdated(self, plan: BucketPlan, name: str) -> bool:
+        """Whether Ringstead has the setting from an earlier run, and the source has changed it since."""
+        bucket = plan.pair.target
+        if not is_new(self._memory, bucket, name, plan.settings[name]) or not is_new(self._memory, bucket, name, {}):
+            return False
+        here = current(self._target, bucket, name)
+        return bool(here) and not conflicts(self._memory, bucket, name, {}, here)
+
+    def _stamp(self, plan: BucketPlan) -> None:
+        """Have lifecycle rules record what they do to copies."""
+        if not query(self._target, plan.pair.target, "stamp") and plan.has_rules:
+            plan.remarks.append(NO_RECEIPTS)
 
     def _other_settings(self, plans: Sequence[BucketPlan]) -> None:
         def copy(plan: BucketPlan) -> None:
@@ -185,6 +226,38 @@ class S3Import:
         assert listed is not None
         encryption = "encryption" not in self._choices.skipped
         return Job(plan.pair, listed, step.here, step.version, locks=plan.locked, encryption=encryption)
+
+    def _copy_bucket(self, plan: BucketPlan, transfer: Transfer, delete: bool, tags: bool) -> None:
+        for steps in self._survey.steps(plan):
+            self._copy_key(plan, transfer, steps)
+            for step in steps:
+                if step.verdict is Verdict.GONE and delete:
+                    self._workers.submit(partial(self._delete, self._job(plan, step), step))
+                elif step.verdict is Verdict.SAME and tags:
+                    self._workers.submit(partial(self._compare_tags, self._job(plan, step), step))
+
+    def _copy_key(self, plan: BucketPlan, transfer: Transfer, steps: Sequence[Step]) -> None:
+        self._clear(plan, steps)
+        if jobs := deque(self._job(plan, step) for step in steps if step.verdict is Verdict.COPY):
+            newest = jobs[0] if steps[0].verdict is Verdict.COPY else self._job(plan, steps[0])
+            self._workers.submit(partial(self._copy_next, transfer, jobs, newest))
+
+    def _clear(self, plan: BucketPlan, steps: Sequence[Step]) -> None:
+        """Make way for a key's copies. The notes go first, so that no crash leaves what looks like a client's deletion."""
+        for step in steps:
+            self._result.restored += step.undoes_rule
+            if step.verdict is Verdict.COPY and step.source and step.note and (step.receipt or step.version):
+                identity = step.version.identity if step.version else ""
+                self._memory.reopen(plan.pair.target, step.source.key, identity, step.receipt)
+            elif step.verdict is Verdict.OBSOLETE:
+                job = self._job(plan, step)
+                with self._report.failures(job):
+                    self._remove(job, step)
+
+    def _remove(self, job: Job, step: Step) -> None:
+        """Delete exactly what was listed. A client may have overwritten an object or a null version since."""
+        condition: dict[str, Any] = {"IfMatch": f'"{job.listed.etag}"'} if step.here_id in ("", NULL) else {}
+        self._target.ask("delete_object", **_copy_of(job, step), **condition)
 
     def _copy_next(self, transfer: Transfer, jobs: deque[Job], newest: Job) -> None:
         """Copy an object, or the first of a key's missing versions and then the others."""
@@ -227,19 +300,49 @@ class S3Import:
 
     def _delete(self, job: Job, step: Step) -> None:
         """Delete a copy whose source is gone, unless somebody has changed it."""
-        condition: dict[str, Any] = {} if step.here_id else {"IfMatch": job.listed.etag}
         with self._report.failures(job):
-            self._target.ask("delete_object", **_copy_of(job, step), **condition)
-            self._memory.forget(job.pair.target, job.listed.key)
+            if self._survey.from_minio and not step.here_id and "/" in job.listed.key:
+                row = head_row(self._source, job.pair.source, job.listed.key)
+                if row is not None and not row.delete_marker:
+                    return  # hidden by a key that is not listed either
+            self._remove(job, step)
+            if step.here_id in ("", NULL):
+                self._memory.forget(job.pair.target, job.listed.key)
             self._report.deleted()
 
+    def _compare_acl(self, plan: BucketPlan, job: Job, step: Step, tally: Tally) -> None:
+        """Give a copy the grants of its source: once, and again with --tags."""
+        place = (plan.pair.target, job.listed.key, step.here_id)
+        noted, lost = self._memory.acl(*place) or (None, "")
+        if noted is None or self._choices.tags:
+            with self._report.failures(job):
+                grants, lost = read_grants(self._source, job.at_source)
+                if grants is not None:
+                    note = follow_grants(self._target, _copy_of(job, step), grants if plan.public_acls else [], noted)
+                    self._memory.note_acl(*place, note, lost)
+        if lost:
+            tally.add(warning(lost), job.listed.key)
+
+    def _last_steps(self, plan: BucketPlan, tally: Tally) -> Iterator[Step]:
+        """All steps. Counts the keys whose current version is not the source's, which no single step shows."""
+        for first, *rest in self._survey.steps(plan):
+            others = [step.here_id for step in rest if step.verdict is Verdict.OTHER]
+            is_covered = any(first.here_id == NULL or other > first.here_id for other in others)
+            if is_covered and first.source is not None and not plan.read_through:
+                tally.add(warning("a version or delete marker in Ringstead covers the source's"), first.source.key)
+            yield from (first, *rest)
+
     def _compare(self, plan: BucketPlan, transfer: Transfer) -> None:
-        """Compare both listings once more, and the locks."""
-        result = self._result
+        """Compare both listings once more, and the locks and ACLs."""
+        result, tally = self._result, Tally()
         failed = {failure.key for failure in result.failed if failure.bucket == plan.pair.source}
-        for count, step in enumerate(step for steps in self._survey.steps(plan) for step in steps):
+        for count, step in enumerate(self._last_steps(plan, tally)):
             if not count % _PROGRESS_OBJECTS:
                 show(f"comparing {plan.pair.source}: {count:,} of {plan.objects:,}")
+            listed = step.source or step.here
+            expected = step.verdict is Verdict.KEPT and plan.read_through  # clients have switched
+            if step.verdict in _UNEQUAL and listed is not None and listed.key not in failed and not expected:
+                tally.add(_UNEQUAL[step.verdict], listed.key)
             if step.verdict is Verdict.COPY and step.source is not None:
                 result.newer += step.source.key not in failed
                 continue
@@ -252,9 +355,14 @@ class S3Import:
             elif step.verdict is Verdict.SAME:
                 if step.note is None or (isinstance(step.note, Copied) and not step.note.complete):
                     transfer.note(job, step.source, step.here.etag)
+                if step.source.etag != step.here.etag:
+                    tally.add(NEW_ETAG, step.source.key)
                 if plan.locked and not job.delete_marker:
                     self._workers.submit(partial(self._compare_locks, job, step))
+                if plan.object_acls and not job.delete_marker:
+                    self._workers.submit(partial(self._compare_acl, plan, job, step, tally))
         self._workers.finish()
+        plan.remarks += tally.remarks()
 
 
 def _copy_of(job: Job, step: Step) -> dict[str, Any]:

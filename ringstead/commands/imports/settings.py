@@ -21,6 +21,10 @@ from typing import Any, Final
 from proxy.migration.sources import key_name
 from ringstead.commands.imports.endpoints import DOCUMENT, Endpoint, S3Failure
 from ringstead.commands.imports.memory import Memory
+from ringstead.commands.imports.minio.admin import quota_bytes
+from ringstead.commands.imports.minio.meaning import translate_policy, translate_rules
+from ringstead.commands.imports.queries import query
+from ringstead.commands.imports.remarks import Level, Remark, warning
 
 Value = dict[str, Any]
 """A setting as botocore gives it; empty if it is not set."""
@@ -70,9 +74,12 @@ SETTINGS: Final = {
     "replication": Setting("bucket_replication", ("ReplicationConfiguration",)),
 }
 """In the order in which they are set: a public access block comes before what it blocks."""
+QUOTA: Final = "quota"
+"""One more setting, which S3 has no operations for. Its value is {"Bytes": TEXT}."""
+CONFLICT: Final = "somebody has set it otherwise; --overwrite takes the source's"
 _NEVER: Final = {
     "notifications": "their targets are the old server's",
-    "replication": "Ringstead has no bucket replication",
+    "replication": "its targets are the old server's",
 }
 _UNSUPPORTED: Final = re.compile(
     rb"<(DelMarkerExpiration|ExcludedPrefixes)>(?!</)"
@@ -93,6 +100,8 @@ class SourceSettings:
     obstacles: dict[str, str] = field(default_factory=dict)
     """Why a setting cannot be copied, by name."""
     versioned: bool = False
+    remarks: dict[str, list[Remark]] = field(default_factory=dict)
+    """By the setting's name."""
 
 
 def read_settings(
@@ -122,25 +131,71 @@ def read_settings(
     return found
 
 
+def adapt_minio(found: SourceSettings, source: Endpoint, bucket: str) -> None:
+    """Translate settings that were read from MinIO, and add the quota. Raises S3Failure."""
+    notes: dict[str, list[str]] = {}
+    if policy := found.values.get("policy"):
+        text, notes["policy"] = translate_policy(policy["Policy"], found.versioned)
+        found.values["policy"] = _translated("policy", {"Policy": text}, {}) if text else {}
+    if lifecycle := found.values.get("lifecycle"):
+        lifecycle["Rules"], notes["lifecycle"] = translate_rules(lifecycle["Rules"])
+    found.remarks = {name: [Remark(Level.NOTE, f"{name}: {text}") for text in notes[name]] for name in notes}
+    limit = quota_bytes(source, bucket)
+    if limit is None:
+        found.remarks[QUOTA] = [
+            warning("a quota is not copied: that needs admin:GetBucketQuota (--skip-setting quota)")
+        ]
+    else:
+        found.values[QUOTA] = {"Bytes": str(limit)} if limit else {}
+
+
+def is_new(memory: Memory, bucket: str, name: str, wanted: Value) -> bool:
+    """Whether the source's setting has changed since it was last copied."""
+    return _text(wanted) != _last(memory, bucket, name)[0]
+
+
+def conflicts(memory: Memory, bucket: str, name: str, wanted: Value, here: Value) -> bool:
+    """Whether copying a setting would replace one that somebody made in Ringstead."""
+    return not _fulfils(here, wanted) and _text(here) != _last(memory, bucket, name)[1]
+
+
+def foreign_grants(acl: Value) -> list[Value]:
+    """An ACL's grants without the owner's, and without the grant to nobody that MinIO shows."""
+    own: tuple[Value, ...] = ({}, {"ID": acl.get("Owner", {}).get("ID")})
+    return [grant for grant in acl.get("Grants", ()) if _grantee(grant) not in own]
+
+
+def with_owner(owner: Value, grants: list[Value]) -> Value:
+    """An ACL of these grants and the owner's."""
+    own = {"Grantee": {"Type": "CanonicalUser", "ID": owner["ID"]}, "Permission": "FULL_CONTROL"}
+    return {"Owner": owner, "Grants": [own, *grants]}
+
+
 def current(endpoint: Endpoint, bucket: str, name: str) -> Value:
     """One setting as it is now. Raises S3Failure."""
+    if name == QUOTA:
+        limit = query(endpoint, bucket, "quota")
+        return {"Bytes": limit} if limit else {}
     return _value(name, _get(endpoint, bucket, name))
 
 
 def copy_setting(target: Endpoint, memory: Memory, bucket: str, name: str, wanted: Value, overwrite: bool) -> None:
     """Give a bucket the source's setting, unless only Ringstead's has changed. Raises S3Failure."""
-    last_wanted, last_here = memory.setting(bucket, name) or (_text({}), _text({}))
-    if _text(wanted) == last_wanted and not (overwrite and wanted):
+    if not is_new(memory, bucket, name, wanted) and not (overwrite and wanted):
         return
     here = current(target, bucket, name)
     if not _fulfils(here, wanted):
-        if _text(here) != last_here and not overwrite:
-            raise S3Failure(target.name, "", "somebody has set it otherwise; --overwrite takes the source's")
+        if conflicts(memory, bucket, name, wanted, here) and not overwrite:
+            raise S3Failure(target.name, "", CONFLICT)
         _put(target, bucket, name, wanted, here)
         here = current(target, bucket, name)
         if not _fulfils(here, wanted):
             raise S3Failure(target.name, "", f"it reads back as {_text(here)}")
     memory.note_setting(bucket, name, _text(wanted), _text(here))
+
+
+def _last(memory: Memory, bucket: str, name: str) -> tuple[str, str]:
+    return memory.setting(bucket, name) or (_text({}), _text({}))
 
 
 def _get(endpoint: Endpoint, bucket: str, name: str) -> Value:
@@ -155,6 +210,10 @@ def _get(endpoint: Endpoint, bucket: str, name: str) -> Value:
 
 
 def _put(target: Endpoint, bucket: str, name: str, value: Value, before: Value) -> None:
+    if name == QUOTA:
+        if not query(target, bucket, "set-quota", bytes=value.get("Bytes", "")):
+            raise S3Failure(target.name, "", "this needs upgraded proxies, and keys that may manage the bucket")
+        return
     setting = SETTINGS[name]
     if name == "inventory":
         reports = {report["Id"]: report for report in value.get(setting.fields[0], ())}
@@ -165,9 +224,7 @@ def _put(target: Endpoint, bucket: str, name: str, value: Value, before: Value) 
             target.ask(f"put_{setting.subject}", Bucket=bucket, Id=report["Id"], InventoryConfiguration=report)
         return
     if name == "acl":
-        owner = target.ask("get_bucket_acl", Bucket=bucket)["Owner"]
-        own = {"Grantee": {"Type": "CanonicalUser", "ID": owner["ID"]}, "Permission": "FULL_CONTROL"}
-        value = {"Owner": owner, "Grants": [own, *value.get("Grants", ())]}
+        value = with_owner(target.ask("get_bucket_acl", Bucket=bucket)["Owner"], value.get("Grants", []))
     if not value and setting.delete:
         target.ask(setting.delete, Bucket=bucket)
     elif _MINIMUM_SIZE in value:
@@ -180,9 +237,8 @@ def _put(target: Endpoint, bucket: str, name: str, value: Value, before: Value) 
 
 
 def _value(name: str, answer: Value) -> Value:
-    if name == "acl":  # without the owner's grant, and the grant to nobody that MinIO shows
-        own: tuple[Value, ...] = ({}, {"ID": answer.get("Owner", {}).get("ID")})
-        answer = {"Grants": [grant for grant in answer.get("Grants", ()) if _grantee(grant) not in own]}
+    if name == "acl":
+        answer = {"Grants": foreign_grants(answer)}
     value = {part: answer[part] for part in SETTINGS[name].fields if answer.get(part)}
     if answer.get(_MINIMUM_SIZE) == _VARIES and _transition_classes(value):
         value[_MINIMUM_SIZE] = _VARIES

@@ -6,7 +6,7 @@ Idea: look for everything that Ringstead has no place for, count it by bucket, a
 Without that option nothing is copied.
 
 Most of it shows in the bucket's settings and in listings. Encryption with keys that only clients have shows in a HEAD of
-each object alone, which is done on request.
+each object alone, which is done in a dry run and on request.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ from __future__ import annotations
 import heapq
 import threading
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from functools import partial
-from itertools import groupby
+from functools import cached_property, partial
+from itertools import groupby, islice
+from pathlib import Path
 from typing import Any, Final
 
 from proxy.migration.history import SourceRow, parse_page
@@ -26,11 +27,38 @@ from proxy.s3.errors import S3Error
 from proxy.s3.request.imports import FINISHED, IMPORT, READ_THROUGH
 from proxy.s3.request.names import check_new_bucket
 from proxy.s3.xml import MalformedDocument
-from ringstead.commands.imports.compare import Listed, Step, Verdict, decide, decide_versions, in_order, joined
+from proxy.store.version_names import NULL
+from ringstead.commands.imports import differences
+from ringstead.commands.imports.compare import (
+    Listed,
+    Step,
+    Verdict,
+    decide,
+    decide_versions,
+    in_order,
+    joined,
+    plain_notes,
+)
 from ringstead.commands.imports.endpoints import DOCUMENT, Endpoint, S3Failure
+from ringstead.commands.imports.forecast import Forecast, Tally
+from ringstead.commands.imports.hidden import KeyList, head_history, head_row, noted_times, with_hidden
 from ringstead.commands.imports.memory import Memory
-from ringstead.commands.imports.settings import Value, current, read_settings
+from ringstead.commands.imports.minio.admin import INSPECTED_VERSIONS_MAX, inspect_bucket, is_minio
+from ringstead.commands.imports.minio.drives import Hints, search_drives
+from ringstead.commands.imports.object_acls import OBJECT_ACLS, are_in_force, ignores_groups, read_grants
+from ringstead.commands.imports.remarks import Level, Remark, Topic, warning
+from ringstead.commands.imports.settings import (
+    CONFLICT,
+    QUOTA,
+    Value,
+    adapt_minio,
+    conflicts,
+    current,
+    is_new,
+    read_settings,
+)
 from ringstead.commands.imports.transfer import AS_IMPORT, Job, Pair
+from ringstead.commands.imports.undo import Undo
 from ringstead.commands.imports.workers import Workers
 from ringstead.commands.output import count_text
 from ringstead.errors import UsageError
@@ -54,6 +82,8 @@ class Choices:
     skipped: frozenset[str] = frozenset()
     """Names of settings."""
     renamed: Mapping[str, str] = field(default_factory=dict)
+    drives: Sequence[Path] = ()
+    key_list: KeyList = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -85,6 +115,16 @@ class BucketPlan:
     losses: list[Loss] = field(default_factory=list)
     deleted: list[tuple[str, str]] = field(default_factory=list)
     """Key and version id of copies that were deleted in Ringstead before read-through starts."""
+    remarks: list[Remark] = field(default_factory=list)
+    hints: Hints = field(default_factory=Hints)
+    source_versioned: bool = False
+    object_acls: bool = False
+    public_acls: bool = False
+    """Whether the ACLs of objects are read, and whether their grants to groups have an effect at the source."""
+    has_rules: bool = False
+    """Lifecycle rules, on either server."""
+    undone: int = 0
+    """Deletions and delete markers of lifecycle rules that are to be undone."""
 
     @property
     def locked(self) -> bool:
@@ -163,37 +203,65 @@ class Survey:
         self._memory = memory
         self._workers = workers
         self._choices = choices
+        self._forecast = Forecast(target, self._storage_classes)
+
+    @cached_property
+    def from_minio(self) -> bool:
+        """Whether the source is MinIO. Raises S3Failure."""
+        return bool(self._choices.drives) or is_minio(self._source)
 
     def steps(self, plan: BucketPlan, exists: bool = True) -> Iterator[list[Step]]:
         """For each key of a bucket: what to do with its object, or with each of its versions."""
         return self._version_steps(plan, exists) if plan.versioned else self._object_steps(plan, exists)
 
     def _object_steps(self, plan: BucketPlan, exists: bool) -> Iterator[list[Step]]:
-        there = in_order(_objects(self._source, plan.pair.source), self._source.name)
+        def probe(key: str) -> Iterator[Listed]:
+            row = head_row(self._source, plan.pair.source, key)
+            if row is not None and not row.delete_marker:
+                yield Listed(key, row.etag, row.size_bytes, row.modified_us // 1_000_000)
+
+        listed = in_order(_objects(self._source, plan.pair.source), self._source.name)
+        there = with_hidden(listed, sorted(plan.hints.versions), self._noted_keys(plan), probe)
+        undo = Undo(self._target, self._memory, plan.pair.target)
         here = _objects(self._target, plan.pair.target, AS_IMPORT) if exists else ()
         for source, found, note in joined(there, here, self._memory.objects(plan.pair.target) if exists else ()):
             verdict = decide(source, found, note, self._choices.overwrite)
             if verdict is Verdict.CONFLICT and plan.read_through:
                 verdict = Verdict.KEPT  # clients are meant to write here
-            yield [Step(verdict, source, found, note=note)]
+            yield [undo.object_step(Step(verdict, source, found, note=note))]
 
     def _version_steps(self, plan: BucketPlan, exists: bool) -> Iterator[list[Step]]:
-        there = in_order(_versions(self._source, plan.pair.source), self._source.name)
+        def probe(key: str) -> list[SourceRow]:
+            times = noted_times(self._memory.versions(plan.pair.target, key))
+            times |= {name: at_us or times.get(name, 0) for name, at_us in plan.hints.versions.get(key, {}).items()}
+            return head_history(self._source, plan.pair.source, key, times)
+
+        listed = in_order(_versions(self._source, plan.pair.source), self._source.name)
+        there = with_hidden(listed, sorted(plan.hints.versions), self._noted_keys(plan), probe)
         here = _versions(self._target, plan.pair.target, AS_IMPORT) if exists else ()
         both = heapq.merge(((row, 0) for row in there), ((row, 1) for row in here), key=lambda pair: pair[0].key)
         for key, group in groupby(both, lambda pair: pair[0].key):
             sides: tuple[list[SourceRow], list[SourceRow]] = ([], [])
             for row, side in group:
                 sides[side].append(row)
-            notes = self._memory.versions(plan.pair.target, key) if exists else ()
-            first, *rest = decide_versions(*sides, notes, self._choices.overwrite)
+            first, *rest = self._key_steps(plan, key, *sides) if exists else decide_versions(*sides, ())
             if not self._choices.latest_only:
                 yield [first, *rest]
             elif sides[1] or not (first.version and first.version.delete_marker):
                 yield [first, *(step for step in rest if step.verdict is not Verdict.COPY)]
 
-    def plan(self, pair: Pair) -> BucketPlan:
-        """What would be done with a bucket. Raises S3Failure, UsageError."""
+    def _key_steps(self, plan: BucketPlan, key: str, there: list[SourceRow], here: list[SourceRow]) -> list[Step]:
+        bucket = plan.pair.target
+        plain = self._memory.copied(bucket, key)
+        notes = plain_notes(there, plain) + self._memory.versions(bucket, key)
+        steps = decide_versions(there, here, notes, self._choices.overwrite)
+        return Undo(self._target, self._memory, bucket).version_steps(key, steps, here, plain)
+
+    def _noted_keys(self, plan: BucketPlan) -> Iterable[str]:
+        return self._memory.keys(plan.pair.target) if self.from_minio else ()
+
+    def plan(self, pair: Pair, planned: Collection[str] = ()) -> BucketPlan:
+        """What would be done with a bucket, among the `planned` ones. Raises S3Failure, UsageError."""
         state = self.state(pair)
         plan = BucketPlan(pair, bool(state), self._choices.read_through or state == READ_THROUGH, state == FINISHED)
         if plan.finished:
@@ -201,14 +269,26 @@ class Survey:
         if plan.read_through and (self._choices.overwrite or self._choices.latest_only or self._choices.tags):
             raise UsageError(f"{pair.target}: with read-through, leave out --overwrite, --tags and --latest-only")
         self._plan_settings(plan)
-        heads = _Heads(self._source)
+        self._find_hidden(plan)
+        self._plan_objects(plan, state)
+        plan.remarks += [*self._refused_settings(plan, planned), *self._differences(plan, state)]
+        return plan
+
+    def _plan_objects(self, plan: BucketPlan, state: str) -> None:
+        pair, tally = plan.pair, Tally()
+        heads = _Heads(self._source, self._forecast, tally, plan.object_acls)
         strangers, probe = False, plan.locked
-        for step in (step for steps in self.steps(plan, plan.exists) for step in steps):
+        unseen = set(self._choices.key_list.get(pair.source, ()))
+        for step, refusal in (one for steps in self.steps(plan, plan.exists) for one in _with_refusals(steps)):
+            plan.undone += step.undoes_rule
             source = step.source
             strangers = strangers or (step.here is not None and step.verdict is not Verdict.SAME)
             plan.verdicts[step.verdict] += source is not None or step.here is not None
             if source is None:
                 continue
+            unseen.discard(source.key)
+            if refusal:
+                tally.add(Remark(Level.FAILS, refusal), source.key)
             plan.objects += 1
             plan.size_bytes += source.size_bytes
             if step.verdict is Verdict.KEPT and step.here is None and plan.read_through and state != READ_THROUGH:
@@ -217,7 +297,7 @@ class Survey:
                 continue
             plan.copy_objects += 1
             plan.copy_bytes += source.size_bytes
-            job = Job(pair, source, None, step.version)
+            job = Job(pair, source, None, step.version, encryption="encryption" not in self._choices.skipped)
             if probe and not job.delete_marker:
                 plan.losses += self._hidden_locks(job)
                 probe = False
@@ -227,7 +307,78 @@ class Survey:
         plan.losses += heads.losses()
         if strangers and self._memory.source_of(pair.target) != pair.source:
             plan.losses.append(Loss("Ringstead has a bucket of this name that holds other objects", MERGE))
-        return plan
+        for key in unseen:
+            tally.add(warning("named in --key-list, but not at the source"), key)
+        plan.remarks += tally.remarks()
+
+    def _find_hidden(self, plan: BucketPlan) -> None:
+        bucket = plan.pair.source
+        if self._choices.drives:
+            plan.hints = search_drives(self._choices.drives, bucket)
+        elif self.from_minio:
+            rows: Iterator[SourceRow | Listed]
+            rows = _versions(self._source, bucket) if plan.source_versioned else _objects(self._source, bucket)
+            keys = [row.key for row in islice(rows, INSPECTED_VERSIONS_MAX + 1)]
+            if len(keys) > INSPECTED_VERSIONS_MAX:
+                plan.hints.doubt = f"buckets of more than {INSPECTED_VERSIONS_MAX:,} objects are not searched"
+            elif keys:
+                plan.hints = inspect_bucket(self._source, bucket)
+                if any("\\" in key for key in keys):
+                    plan.hints.doubt = "its own search skips folders with a backslash"
+        if found := plan.hints.versions:
+            text = f"found {count_text(len(found), 'key')} that MinIO does not list, such as {min(found)!r}"
+            plan.remarks.append(Remark(Level.NOTE, text))
+            if plan.read_through:
+                text = "read-through and `import finish` can miss hidden keys until this import has copied them"
+                plan.remarks.append(warning(text, Topic.HIDDEN_KEYS))
+        if plan.hints.doubt:
+            plan.remarks.append(differences.hidden_keys(plan.hints.doubt))
+        for key, ids in self._choices.key_list.get(bucket, {}).items():
+            found[key] = dict.fromkeys(ids, 0) | found.get(key, {})
+
+    def _refused_settings(self, plan: BucketPlan, planned: Collection[str]) -> Iterator[Remark]:
+        bucket = plan.pair.target
+        for name, value in plan.settings.items():
+            if plan.exists and not is_new(self._memory, bucket, name, value):
+                continue
+            reason = self._forecast.setting(bucket, name, plan.settings, planned) if value else ""
+            if plan.exists and not reason and not self._choices.overwrite:
+                here = current(self._target, bucket, name)
+                reason = CONFLICT if conflicts(self._memory, bucket, name, value, here) else ""
+            if reason:
+                yield Remark(Level.FAILS, f"{name}: {reason} ({SKIP_SETTING} {name})")
+
+    def _differences(self, plan: BucketPlan, state: str) -> Iterator[Remark]:
+        bucket = plan.pair.target
+        yield differences.USERS
+        if plan.versioned and plan.objects:
+            yield differences.VERSION_IDS
+        if self.from_minio and "cors" not in self._choices.skipped:
+            has_rules = plan.settings.get("cors") or self._setting_here(plan, "cors")
+            if not has_rules and not differences.allows_any_origin(self._target, bucket):
+                yield differences.CORS
+        here, wanted = self._setting_here(plan, "lifecycle"), plan.settings.get("lifecycle")
+        plan.has_rules = bool(here or wanted)
+        rules = (
+            wanted
+            if wanted is not None and (not plan.exists or is_new(self._memory, bucket, "lifecycle", wanted))
+            else here
+        )
+        old_tags = plan.verdicts[Verdict.SAME] > 0 and not self._choices.tags and state != READ_THROUGH
+        yield from differences.of_rules(rules, versioned=plan.versioned, old_tags=old_tags)
+        if (quota := plan.settings.get(QUOTA)) and plan.size_bytes > int(quota["Bytes"]):
+            yield warning("it holds more than its quota; once that is set, Ringstead refuses writes and further copies")
+        if plan.read_through and plan.object_acls and plan.copy_objects:
+            yield warning(f"objects get their ACLs only at the end of the import ({SKIP_SETTING} {OBJECT_ACLS})")
+
+    def _setting_here(self, plan: BucketPlan, name: str) -> Value:
+        """Empty also if the keys may not read it."""
+        try:
+            return current(self._target, plan.pair.target, name) if plan.exists else {}
+        except S3Failure as error:
+            if not error.forbids:
+                raise
+            return {}
 
     def state(self, pair: Pair) -> str:
         """What Ringstead says of the bucket (proxy.s3.request.imports); empty if it has none. Raises UsageError."""
@@ -250,6 +401,12 @@ class Survey:
     def _plan_settings(self, plan: BucketPlan) -> None:
         pair, skipped = plan.pair, self._choices.skipped
         found = read_settings(self._source, pair.source, self._choices.renamed, self._storage_classes)
+        if self.from_minio:
+            adapt_minio(found, self._source, pair.source)
+        plan.remarks += [one for name, remarks in found.remarks.items() if name not in skipped for one in remarks]
+        plan.source_versioned = found.versioned
+        plan.object_acls = not self.from_minio and OBJECT_ACLS not in skipped and are_in_force(found.values)
+        plan.public_acls = not ignores_groups(found.values)
         plan.settings = {name: value for name, value in found.values.items() if name not in skipped}
         plan.losses += [Loss(f"{name}: {why}", f"{SKIP_SETTING} {name}") for name, why in found.obstacles.items()]
         keeps_versions = bool(
@@ -281,11 +438,28 @@ class Survey:
         return []
 
 
+def _with_refusals(steps: Sequence[Step]) -> Iterator[tuple[Step, str]]:
+    """The steps of one key, each with the reason why it will fail, if any (proxy.store.imported)."""
+    staying = {step.here_id: step.verdict for step in steps if step.here and step.verdict is not Verdict.OBSOLETE}
+    newest = max(staying, default="")
+    for step in steps:
+        reason = step.verdict.value if step.verdict is Verdict.CONFLICT else ""
+        if step.verdict is Verdict.COPY and step.version is not None:
+            if NULL in staying:
+                reason = "the key has a null version in Ringstead; --rename copies into another bucket"
+            elif staying.get(newest) is Verdict.OTHER and newest < step.here_id:
+                reason = "it would cover a version that a client wrote; --rename copies into another bucket"
+        yield step, reason
+
+
 class _Heads:
     """Counts what only a HEAD of each object shows."""
 
-    def __init__(self, source: Endpoint) -> None:
+    def __init__(self, source: Endpoint, forecast: Forecast, tally: Tally, acls: bool) -> None:
         self._source = source
+        self._forecast = forecast
+        self._tally = tally
+        self._acls = acls
         self._lock = threading.Lock()
         self._encrypted = self._archived = self._forbidden = 0
 
@@ -293,6 +467,7 @@ class _Heads:
         """Count one object. Raises S3Failure where no object can be read."""
         try:
             answer = self._source.ask("head_object", **job.at_source)
+            lost = read_grants(self._source, job.at_source)[1] if self._acls else ""
         except S3Failure as error:
             if error.ends_all:
                 raise
@@ -300,6 +475,8 @@ class _Heads:
                 self._encrypted += error.status == 400  # asked without the client's key
                 self._forbidden += error.status == 403
             return
+        for remark in self._forecast.copy(job, answer) + ([warning(lost)] if lost else []):
+            self._tally.add(remark, job.listed.key)
         with self._lock:
             self._archived += answer.get("StorageClass") in _ARCHIVED and 'ongoing-request="false"' not in str(
                 answer.get("Restore")

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import io
 import itertools
 import re
 import threading
@@ -31,6 +32,7 @@ from typing import Any, Final, Protocol
 from urllib.parse import urlencode
 
 from proxy.migration.history import SourceRow
+from proxy.migration.parts import part_spans
 from proxy.migration.sources import key_name
 from proxy.s3.request.imports import IMPORT, OBJECT
 from proxy.store.imported import DELETED_BY_CLIENT
@@ -57,6 +59,7 @@ _KEPT: Final = frozenset(
 )
 _CHECKSUM: Final = re.compile(r"x-amz-checksum-(?!type$|algorithm$)([a-z0-9]+)")
 _UNSTEADY: Final = "the object arrives with other bytes each time"
+_NO_SUCH_PART: Final = (400, 416, 501)
 _MD5: Final = re.compile(r"[0-9a-f]{32}")
 
 
@@ -105,6 +108,8 @@ class Job:
     """Called when it has ended, with whether it failed."""
     trusted: str = ""
     """The digest with which the object arrived before, though it is not the etag."""
+    by_ranges: bool = False
+    """The source does not serve all of its parts by number (proxy.migration.parts)."""
 
     @property
     def delete_marker(self) -> bool:
@@ -138,7 +143,7 @@ class Upload:
     version: Listed
     upload_id: str
     requests: Sequence[Mapping[str, Any]]
-    """What to ask the source for, for each part."""
+    """What to ask the source for, for each part; nothing for an empty one."""
     algorithm: str
     """Of the checksums that the parts have; empty for none."""
     checksum: Mapping[str, str]
@@ -179,7 +184,7 @@ class Transfer:
             if job.delete_marker:
                 self.put_marker(job)
                 self._done(job, job.listed, "")
-            elif not (in_parts and job.listed.size_bytes and self._begin_upload(job)):
+            elif not (in_parts and self._begin_upload(job)):
                 self._copy_whole(job)
 
     # ------------------------------------------------------------------------------------------------------ in one piece
@@ -256,20 +261,22 @@ class Transfer:
         asked = {**job.at_source, "ChecksumMode": "ENABLED"}
         whole = self._source.ask("head_object", **asked)
         version = version_of(job.listed.key, whole)
-        try:
-            first = self._source.ask("head_object", **asked, PartNumber=1, IfMatch=version.etag)
-        except S3Failure as error:
-            if error.status not in (400, 416, 501):
-                raise
-            first = {"ResponseMetadata": {"HTTPHeaders": {}}}  # the source knows no part numbers
+        first = self._head_part(job, version, 1)
         count = first.get("PartsCount") or 0
         requests: list[Mapping[str, Any]] = [{"PartNumber": number} for number in range(1, count + 1)]
+        if count > 1 and (job.by_ranges or not _raw(self._head_part(job, version, count))):
+            job.by_ranges = True
+            spans = part_spans(version.size_bytes, count, self._told_sizes(job), first["ContentLength"])
+            requests = [{"Range": f"bytes={start}-{stop - 1}"} if stop > start else {} for start, stop in spans]
+            count = len(requests)
         if not requests:
             if version.size_bytes <= PUT_BYTES_MAX:
                 return False
             requests = [{"Range": f"bytes={start}-{stop - 1}"} for start, stop in ranges(version.size_bytes)]
         checksum = _checksums(whole)
-        algorithm = next((name for name in _algorithms(whole) if count and name in _algorithms(first)), "")
+        algorithm = next(
+            (name for name in _algorithms(whole) if count and (job.by_ranges or name in _algorithms(first))), ""
+        )
         headers = self._kept(job, whole)
         if algorithm:
             headers["x-amz-checksum-algorithm"] = algorithm.upper()
@@ -283,11 +290,37 @@ class Transfer:
         self._add_parts([partial(self._copy_part, upload, number) for number in range(1, len(requests) + 1)])
         return True
 
+    def _head_part(self, job: Job, version: Listed, number: int) -> Mapping[str, Any]:
+        """An answer without headers if the source does not serve this part by number."""
+        asked = {**job.at_source, "ChecksumMode": "ENABLED", "PartNumber": number, "IfMatch": version.etag}
+        try:
+            return dict(self._source.ask("head_object", **asked))
+        except S3Failure as error:
+            if error.status not in _NO_SUCH_PART:
+                raise
+            return {"ResponseMetadata": {"HTTPHeaders": {}}}
+
+    def _told_sizes(self, job: Job) -> list[int]:
+        asked = {**job.at_source, "ObjectAttributes": ["ObjectParts"], "MaxParts": PARTS_MAX}
+        try:
+            answer = self._source.once("get_object_attributes", **asked)
+        except S3Failure:
+            return []  # not every server has it
+        return [part.get("Size", 0) for part in answer.get("ObjectParts", {}).get("Parts", ())]
+
     def _copy_part(self, upload: Upload, number: int) -> None:
         if upload.ended:
             return
         with _Reported(self, upload.job, upload):
-            part = self._source.retries.call(lambda: self._copy_part_once(upload, number))
+            try:
+                part = self._source.retries.call(lambda: self._copy_part_once(upload, number))
+            except S3Failure as error:
+                if upload.job.by_ranges or error.server != self._source.name or error.status not in _NO_SUCH_PART:
+                    raise
+                if self.abort(upload):
+                    upload.job.by_ranges = True
+                    self._add_parts([partial(self.copy, upload.job)])
+                return
             with upload.lock:
                 upload.parts[number] = part
                 last = len(upload.parts) == len(upload.requests)
@@ -297,18 +330,15 @@ class Transfer:
     def _copy_part_once(self, upload: Upload, number: int) -> dict[str, Any]:
         """What completes the upload of this part."""
         job = upload.job
-        answer = self._source.once(
-            "get_object",
-            **job.at_source,
-            IfMatch=upload.version.etag,
-            ChecksumMode="ENABLED",
-            **upload.requests[number - 1],
-        )
+        answer: Mapping[str, Any] = {"Body": io.BytesIO(), "ContentLength": 0}
+        if request := upload.requests[number - 1]:
+            answer = self._source.once(
+                "get_object", **job.at_source, IfMatch=upload.version.etag, ChecksumMode="ENABLED", **request
+            )
         part: dict[str, Any] = {"PartNumber": number}
-        headers = {}
-        if upload.algorithm:
-            name = f"x-amz-checksum-{upload.algorithm}"
-            headers[name] = part[f"Checksum{upload.algorithm.upper()}"] = _raw(answer).get(name, "")
+        headers, checksum = {}, f"x-amz-checksum-{upload.algorithm}"
+        if upload.algorithm and "PartNumber" in request:  # a range has no checksum; Ringstead computes it
+            headers[checksum] = _raw(answer).get(checksum, "")
         with _Body(answer, self._limit, self._progress, self._source) as body:
             try:
                 stored = self._target.once(
@@ -318,13 +348,15 @@ class Transfer:
                     Key=upload.version.key,
                     UploadId=upload.upload_id,
                     PartNumber=number,
-                    Body=body,
+                    Body=body if answer["ContentLength"] else b"",
                     ContentLength=answer["ContentLength"],
                 )
             except S3Failure:
                 body.raise_failure()
                 raise
             part["ETag"] = _etag(stored)
+            if upload.algorithm:
+                part[f"Checksum{upload.algorithm.upper()}"] = _raw(stored).get(checksum, "")
             if part["ETag"] != body.digest:
                 raise S3Failure(self._target.name, "", f"part {number} arrived damaged", again=True)
             body.sent = True
@@ -398,11 +430,12 @@ class Transfer:
         return headers
 
     def _begin(self, job: Job, version: Listed) -> None:
+        self._memory.forget_acl(job.pair.target, version.key, job.version.new_id if job.version else "")
         if job.version is None:
             self._memory.begin(job.pair.target, version)
 
     def note(self, job: Job, version: Listed, etag: str) -> None:
-        """Remember that it got to Ringstead: if it is missing later, a client has deleted it."""
+        """Remember that it got to Ringstead: if it is missing later, a client or a rule has deleted it."""
         if job.version is None:
             self._memory.complete(job.pair.target, version, etag)
         else:
@@ -493,6 +526,12 @@ def kept_headers(raw: Mapping[str, str]) -> dict[str, str]:
             except UnicodeError:
                 kept[name] = value
     return kept
+
+
+def keeps_etag(answer: Mapping[str, Any]) -> bool:
+    """Whether the copy of the object with this HEAD can have the same ETag."""
+    digest, _, count = _etag(answer).partition("-")
+    return _is_md5(digest, answer) and (bool(count) or answer["ContentLength"] <= PUT_BYTES_MAX)
 
 
 def version_of(key: str, answer: Mapping[str, Any]) -> Listed:

@@ -108,6 +108,7 @@ def test_settings_arrive(move: Move, cluster: TestCluster) -> None:
     body = move.put_parts("parts")
 
     rename = ("--rename", f"{move.bucket}={name}")
+    assert f"ringstead key create {KMS_KEY}" in move.run(*rename, "--dry-run").out
     (failure,) = move.result(*rename, code=1)["failed"]
     assert (failure["key"], KMS_KEY in failure["reason"]) == ("kms", True)
     assert call(cli, ("key", "create", KMS_KEY, "--data", str(cluster.data))).code == 0

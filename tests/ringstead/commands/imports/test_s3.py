@@ -146,6 +146,29 @@ def test_settings_that_minio_lacks_arrive(old: Old) -> None:
         assert there == here
 
 
+def test_object_acls_arrive(old: Old) -> None:
+    """Grants to groups are copied and followed; a client's change stays; what the source ignores is not copied."""
+
+    def public() -> list[str]:
+        return [
+            key for key in list(old.keys()) if "AllUsers" in str(old.client.get_object_acl(Bucket=old.new, Key=key))
+        ]
+
+    for key in "abc":
+        old.put(key, b"1", ACL="public-read")
+    old.put("private", b"1")
+    old.result()
+    assert public() == ["a", "b", "c"]
+    old.client.put_object_acl(Bucket=old.bucket, Key="a", ACL="private")
+    old.client.put_object_acl(Bucket=old.new, Key="b", ACL="private")
+    old.put("c", b"2", ACL="public-read")
+    old.result("--tags")
+    assert public() == ["c"]
+    old.client.put_public_access_block(Bucket=old.bucket, PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    old.result("--tags", "--skip-setting", "public-access-block")
+    assert public() == []
+
+
 def test_a_second_run_copies_what_changed(old: Old) -> None:
     """And neither replaces nor brings back what clients changed in Ringstead."""
     for key in ("changed", "deleted", "ours", "same"):

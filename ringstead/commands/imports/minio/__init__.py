@@ -1,0 +1,1 @@
+"""What is special about MinIO as the old server."""
