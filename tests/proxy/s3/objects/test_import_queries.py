@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from proxy.removal.expiry import Expiry
 from proxy.s3.buckets.expiration import Expiration
+from proxy.store.expired_copies import RECEIPT_S
+from proxy.store.expiry_queue import SHARD_COUNT
 from proxy.store.lifecycle import DAY_US
 from tests.proxy.removal.test_expiry import take
 from tests.proxy.s3.buckets.test_versioning import ENABLED
@@ -53,3 +56,19 @@ async def test_queries_need_rights_and_sense(world: S3World) -> None:
         assert (await world.other(method, "/bucket", headers=asking(text))).status == 403
     for method, text in (("HEAD", "stamp"), ("PUT", "set-quota&bytes=-1"), ("HEAD", "receipt&key=a&version=x")):
         assert (await world.main(method, "/bucket", headers=asking(text))).status == 400
+
+
+async def test_a_receipt_expires(world: S3World) -> None:
+    """The queue of expiry removes it, so receipts do not pile up."""
+    main, store = world.main, world.store
+    await main("PUT", "/bucket", headers=asking("stamp"))
+    await main("PUT", "/bucket/key", b"", {HEADER: "object"})
+    await main("PUT", "/bucket", RULES, query="lifecycle")
+    later_us = store.now_us() + RECEIPT_S * 10**6 + DAY_US
+    await Expiration(store).expire_page(main.user.account, b"bucket", b"", later_us, take)
+    receipt = asking(f"receipt&key=key&etag={EMPTY}")
+    assert (await main("HEAD", "/bucket", headers=receipt)).headers[QUERY] != "="
+    for shard in range(SHARD_COUNT):
+        for row in await store.expiry_queue.due(shard, 0, later_us // 10**6, b"", 10):
+            await Expiry(store, lambda: later_us).settle(row, take)
+    assert (await main("HEAD", "/bucket", headers=receipt)).headers[QUERY] == "="

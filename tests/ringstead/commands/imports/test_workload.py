@@ -7,18 +7,23 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Sequence
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
+import trio
 
+from proxy.s3.buckets.expiration import Expiration
+from proxy.store.lifecycle import DAY_US
+from proxy.store.store import ObjectStore
 from ringstead.cli import cli
+from ringstead.commands.access import Target, open_cluster
 from tests.ringstead.commands.imports.workload import Workload, served
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
 from tests.support.minio import Minio, s3_client
-from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 CHOSEN = os.environ.get("RINGSTEAD_IMPORT_SEEDS", "")
@@ -33,24 +38,27 @@ HISTORIES = (
 """For each bucket: its versioning before each run."""
 
 
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("first_seed", SEEDS[::4])
-def test_both_servers_end_up_the_same(
-    first_seed: int, minio: Minio, make_cluster: Callable[..., TestCluster], tmp_path: Path
-) -> None:
+async def let_days_pass(cluster: TestCluster, buckets: Sequence[str]) -> None:
+    """Walk as the lifecycle daemon would, one to three times: markers come, then versions go, then markers go."""
+    async with open_cluster(Target(cluster.data, None).settings()) as devices:
+        store = ObjectStore(devices)
+        rules, until_us = Expiration(store), store.now_us() + 9 * DAY_US
+        for bucket in buckets:
+            for _ in range(Random(bucket).randint(1, 3)):
+                marker: bytes | None = b""
+                while marker is not None:
+                    marker, *_ = await rules.expire_page(
+                        "AUTH_admin", bucket.encode(), marker, until_us, trio.lowlevel.checkpoint
+                    )
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_servers_end_up_the_same(seed: int, minio: Minio, cluster: TestCluster, tmp_path: Path) -> None:
     """The last run ends without a warning and with everything served; what a client then deletes stays deleted."""
-    cluster = make_cluster("--devices-per-zone", "1")
-    cluster.stop()
-    config = cluster.data / "config" / "daemons.toml"
-    config.write_text(config.read_text() + "lifecycle_day_s = 1.0\nlifecycle_interval_s = 0.3\n")
-    cluster.start()
     old, keys = minio.client, cluster.credentials
     new = s3_client(cluster.endpoint, keys["AWS_ACCESS_KEY_ID"], keys["AWS_SECRET_ACCESS_KEY"])
-    loads = {
-        Workload(old, f"{seed}-bucket-{index}"): history
-        for seed in range(first_seed, min(first_seed + 4, SEEDS.stop))
-        for index, history in enumerate(HISTORIES)
-    }
+    loads = {Workload(old, f"{seed}-bucket-{index}"): history for index, history in enumerate(HISTORIES)}
     witnesses = [{"Bucket": load.bucket, "Key": "witness"} for load in loads]
     words = ["import", "s3", f"--from=http://127.0.0.1:{minio.port}", f"--from-keys={minio.keys_file}", "--json"]
     words += [f"--data={cluster.data}", f"--state={tmp_path / 'state'}", "--accept=users,cors,version-ids"]
@@ -72,7 +80,8 @@ def test_both_servers_end_up_the_same(
         for load in list(loads)[:: 1 + turn % 2]:  # the others' rules stay on during the run
             load.set_rules()
         run(*["--delete"] * (turn % 2))
-        until(lambda: all(served(new, **place) == 404 for place in witnesses), "the rules act", poll_s=0.5)
+        trio.run(let_days_pass, cluster, [load.bucket for load in loads])
+        assert {served(new, **place) for place in witnesses} == {404}
     work(-1)
     for load in loads:
         old.delete_bucket_lifecycle(Bucket=load.bucket)

@@ -62,7 +62,7 @@ class Workload:
             self._versioning = status
 
     def set_rules(self) -> None:
-        """Rules of one day: never due at MinIO, and soon in a cluster with short days. One is about `witness`."""
+        """Rules of one day: never due, unless a test lets days pass. One is about `witness`."""
         scopes = ({"Prefix": ""}, {"Prefix": "a"}, {"Tag": {"Key": "state", "Value": "draft"}})
         rules = [
             {"Filter": self._random.choice(scopes), "Expiration": {"Days": 1}},
