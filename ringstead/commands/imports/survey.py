@@ -20,7 +20,7 @@ from fnmatch import fnmatchcase
 from functools import cached_property, partial
 from itertools import groupby, islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from proxy.migration.history import SourceRow, parse_page
 from proxy.s3.errors import S3Error
@@ -316,8 +316,8 @@ class Survey:
         if self._choices.drives:
             plan.hints = search_drives(self._choices.drives, bucket)
         elif self.from_minio:
-            rows: Iterator[SourceRow | Listed]
-            rows = _versions(self._source, bucket) if plan.source_versioned else _objects(self._source, bucket)
+            lister = _versions if plan.source_versioned else _objects
+            rows = cast("Iterator[SourceRow | Listed]", lister(self._source, bucket))
             keys = [row.key for row in islice(rows, INSPECTED_VERSIONS_MAX + 1)]
             if len(keys) > INSPECTED_VERSIONS_MAX:
                 plan.hints.doubt = f"buckets of more than {INSPECTED_VERSIONS_MAX:,} objects are not searched"
