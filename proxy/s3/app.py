@@ -37,7 +37,6 @@ from proxy.s3.buckets.lifecycle import Lifecycle
 from proxy.s3.buckets.notifications import Notifications
 from proxy.s3.buckets.object_lock import ObjectLocks
 from proxy.s3.buckets.policies import Policies
-from proxy.s3.buckets.replication import ReplicationSettings
 from proxy.s3.buckets.subresources import Subresources
 from proxy.s3.buckets.versioning import Versioning
 from proxy.s3.buckets.website import WebsiteSettings
@@ -68,8 +67,6 @@ from proxy.s3.request.routing import choose_operation
 from proxy.s3.request.unknown_hosts import UnknownHosts
 from proxy.s3.settings import S3Settings
 from proxy.s3.slow import SlowAnswers
-from proxy.sites.registry import SEALING_PURPOSE
-from proxy.sites.service import Sites
 from proxy.store.bucket_names import BucketNames
 from proxy.store.cors import CACHEABLE, vary_by_origin
 from proxy.store.model import NotModified, StoreError
@@ -89,7 +86,7 @@ class S3App:
     """The S3 dialect of one process.
 
     `pool` hashes large bodies (one of its own, if none is given), `now_us` is the wall clock in microseconds,
-    `random_bytes` gives so many random bytes.
+    `random_bytes` gives so many random bytes. `operations` are those of packages above this one (proxy.sites.s3_api).
     """
 
     def __init__(
@@ -101,13 +98,13 @@ class S3App:
         pool: HashPool | None = None,
         now_us: Callable[[], int] = wall_clock_us,
         random_bytes: Callable[[int], bytes] = os.urandom,
+        operations: Mapping[str, Operation] | None = None,
     ) -> None:
         self._settings = settings
         self._store = store
         registry = BucketNames(store, now_us)
         self._access = BucketAccess(store, registry)
         self._replicas = Replicas(store, self._access)
-        self.sites = Sites(store, identity.sealer(SEALING_PURPOSE))
         self._unknown_hosts = UnknownHosts(store, registry, settings)
         self._authenticator = Authenticator(identity, settings, pool or HashPool(), now_us)
         self._customer_key_networks = parse_networks(settings.customer_key_http_networks)
@@ -130,7 +127,6 @@ class S3App:
             **AccessLogging(store).operations(),
             **InventorySettings(store).operations(),
             **Notifications(store, settings.settle_s).operations(),
-            **ReplicationSettings(self.sites).operations(),
             **WebsiteSettings(store).operations(),
             **Policies(store, settings.settle_s).operations(),
             **Versioning(store, settings.settle_s).operations(),
@@ -156,6 +152,7 @@ class S3App:
             "PutObject": objects.put_object,
             "UploadPart": multipart.upload_part,
             "UploadPartCopy": multipart.upload_part_copy,
+            **(operations or {}),
         }
         self._id_2 = (b"x-amz-id-2", settings.host_id.encode())
 

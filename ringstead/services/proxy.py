@@ -35,6 +35,7 @@ from proxy.reports.activity import Activity
 from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
 from proxy.server import ProxyServer
+from proxy.sites.s3_api import replication_operations
 from proxy.store.model import StoreError
 from proxy.store.names import accounts_of
 from proxy.store.replicas.cluster import Cluster
@@ -132,7 +133,9 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         "Lines of buckets' access logs that could not be stored.",
         lambda: activity.logs.dropped,
     )
-    s3 = S3App(store, identity, s3_settings, now_us=store.now_us).handle
+    s3 = S3App(
+        store, identity, s3_settings, now_us=store.now_us, operations=replication_operations(store, identity)
+    ).handle
     swift = SwiftApp(store, identity, _swift_settings(config), clock=now_s)
     websites = Websites(store, s3, config.website_domains)
     issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))

@@ -14,6 +14,8 @@ from proxy.http.server import HttpServer
 from proxy.migration.sources import SourceBucket
 from proxy.sites import differences, upload, work
 from proxy.sites.link_run import SiteSettings
+from proxy.sites.registry import SEALING_PURPOSE
+from proxy.sites.service import Sites
 from proxy.sites.status import status_of
 from proxy.sites.transport import HttpTransport
 from proxy.store.sites.ledger import Ledger
@@ -76,7 +78,8 @@ class Site(Bucket):
 
     def __init__(self, world, url):
         super().__init__(url, world.main.credentials.access_key, world.main.credentials.secret_key)
-        self.world, self.store, self.sites = world, world.store, world.app.sites
+        self.world, self.store = world, world.store
+        self.sites = Sites(world.store, world.identity.sealer(SEALING_PURPOSE))
         self.place = world.main.user.account, self.name.encode()
         self.requests = []
         self.around = lambda send, method, target: send()

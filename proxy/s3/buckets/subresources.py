@@ -38,10 +38,16 @@ _LISTS: dict[str, str] = {
 }
 """With an id, one configuration (there is none); without, a list (it is empty)."""
 
+_ABSENT: dict[str, str] = {
+    "GetBucketReplication": "ReplicationConfigurationNotFoundError",
+}
+"""The error that says that nobody has set it."""
+
 _GONE_ANYWAY = (
     "DeleteBucketAnalyticsConfiguration",
     "DeleteBucketIntelligentTieringConfiguration",
     "DeleteBucketMetricsConfiguration",
+    "DeleteBucketReplication",
 )
 
 _REFUSED = (
@@ -62,6 +68,7 @@ _REFUSED = (
     "PutBucketDefaultStorageClass",
     "PutBucketIntelligentTieringConfiguration",
     "PutBucketMetricsConfiguration",
+    "PutBucketReplication",
     "PutObjectAnnotation",
     "RenameObject",
     "RestoreObject",
@@ -100,6 +107,7 @@ class Subresources:
             if configuration.absent:
                 table[f"Delete{subject}"] = partial(self.delete_configuration, configuration)
         table |= dict.fromkeys(_LISTS, self.get_list)
+        table |= dict.fromkeys(_ABSENT, self.get_absent)
         table |= dict.fromkeys(_GONE_ANYWAY, self.delete_absent)
         table |= dict.fromkeys(_REFUSED, self.refuse)
         return table
@@ -141,7 +149,7 @@ class Subresources:
     async def get_absent(self, call: Call) -> Response:
         """A configuration that nobody has set."""
         await self._bucket(call)
-        raise S3Error("ReplicationConfigurationNotFoundError", fields=(("BucketName", call.bucket_text),))
+        raise S3Error(_ABSENT[call.operation], fields=(("BucketName", call.bucket_text),))
 
     async def delete_absent(self, call: Call) -> Response:
         """Removes what is not there."""

@@ -21,6 +21,7 @@ from proxy.identity.identity import Identity
 from proxy.identity.users import User
 from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
+from proxy.sites.s3_api import replication_operations
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp
@@ -71,7 +72,9 @@ class Proxy:
         self.fetched: list[str] = []
         self.identity = Identity(store, CLUSTER_KEY, lambda: time.time() + self.ahead_s, monotonic=lambda: self.ahead_s)
         self.iam = IamApp(store, self.identity, Issuers([ISSUER], self._fetch, lambda: self.ahead_s))
-        self.s3 = S3App(store, self.identity, S3Settings(settle_s=0))
+        self.s3 = S3App(
+            store, self.identity, S3Settings(settle_s=0), operations=replication_operations(store, self.identity)
+        )
         self._swift = SwiftApp(store, self.identity, SwiftSettings())
 
     async def _fetch(self, url: str) -> bytes:

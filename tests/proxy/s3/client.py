@@ -20,6 +20,7 @@ from proxy.identity.identity import Identity
 from proxy.identity.users import User
 from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
+from proxy.sites.s3_api import replication_operations
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from tests.support.small_cluster import CLUSTER_KEY, SmallCluster, small_cluster
@@ -142,7 +143,12 @@ async def s3_world(settings: S3Settings | None = None, devices: int = 1) -> Asyn
     """A small cluster with the S3 dialect on it, two users, and the bucket `bucket` of the first."""
     async with small_cluster(devices) as small:
         identity = Identity(small.store, CLUSTER_KEY)
-        app = S3App(small.store, identity, settings or S3Settings(settle_s=0))
+        app = S3App(
+            small.store,
+            identity,
+            settings or S3Settings(settle_s=0),
+            operations=replication_operations(small.store, identity),
+        )
         clients = []
         for project in ("main", "other"):
             # S3 needs no password, and hashing one would take most of a test's time.

@@ -1,4 +1,4 @@
-"""Get-, Put- and DeleteBucketReplication. `proxy.sites` acts on what is set here.
+"""Get-, Put- and DeleteBucketReplication.
 
 S3 has no element for a server. So a destination is `arn:aws:s3:::REMOTE/BUCKET`; or it is `arn:aws:s3:::BUCKET`, and the
 role is named like the remote. Terraform and AWS's clients accept both.
@@ -15,6 +15,7 @@ from typing import Final
 import orjson
 
 from proxy.http.message import Response
+from proxy.identity.identity import Identity
 from proxy.s3.buckets.shapes import Document, Shape, read
 from proxy.s3.buckets.stored_documents import shown
 from proxy.s3.call import Call, Operation
@@ -22,11 +23,13 @@ from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.request.tags import check_tags
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.sites.errors import NotPermitted, RemoteError, SiteError
+from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.rights import check_readable, is_administrator, is_owner
 from proxy.sites.service import Sites
 from proxy.store.names import project_of
 from proxy.store.settings import ENABLED
 from proxy.store.sites.rules import REPLICATION, RULES_MAX, Link, Rule, unpack
+from proxy.store.store import ObjectStore
 from storage_node.timestamp import from_microseconds
 
 _ROOT: Final = "ReplicationConfiguration"
@@ -110,6 +113,11 @@ class ReplicationSettings:
         """DeleteBucketReplication."""
         await self._sites.set_links(call.account, call.bucket, (), admin=False)
         return Response(204)
+
+
+def replication_operations(store: ObjectStore, identity: Identity) -> dict[str, Operation]:
+    """For `S3App`."""
+    return ReplicationSettings(Sites(store, identity.sealer(SEALING_PURPOSE))).operations()
 
 
 def links_of(configuration: Document, remotes: Sequence[str], present: Sequence[Link], now: int) -> list[Link]:
