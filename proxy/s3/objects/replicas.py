@@ -25,6 +25,7 @@ from proxy.store.data_format import has_format_3
 from proxy.store.dynamic_large import DLO
 from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.key_service import chosen
+from proxy.store.entry import object_info
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.imported import check_replica
 from proxy.store.model import SYMLINK, Metadata, NoSuchVersion, ObjectInfo, Unavailable
@@ -43,7 +44,7 @@ from proxy.store.sites.marks import (
 )
 from proxy.store.sites.sync_keys import accepts
 from proxy.store.store import ObjectStore
-from proxy.store.version_names import id_of, version_name
+from proxy.store.version_names import NULL, id_of, version_name
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import SMALL_BYTES_MAX
 
@@ -128,6 +129,10 @@ class Replicas:
         version = id_of(written) if call.settings.versioning else None
         stored = version_name(target, written) if version else target
         found = await find_certainly(store.cluster, stored.key)
+        if version and not found.live:  # a null version has an id only at the other site
+            null = await find_certainly(store.cluster, target.key)
+            if null.entry is not None and null.live and data_provenance(object_info(null.entry)).timestamp == written:
+                version, stored, found = NULL, target, null
         if found.live and not found.placement.suffices(found.sources):
             raise Unavailable("too few devices have this version yet; retry")
         seen = await store.head_object(*target, raw_manifest=True, version=version)
@@ -136,7 +141,7 @@ class Replicas:
         describes = write.verb is Verb.UPDATE and not is_outdated(write.description, seen)
 
         def change(info: ObjectInfo, now_us: int) -> Metadata:
-            if not version and data_provenance(info).timestamp != written:
+            if stored == target and data_provenance(info).timestamp != written:
                 raise NoSuchVersion("another object has replaced this one")
             if info.meta_timestamp != seen.meta_timestamp:
                 raise Unavailable("the version is being changed by others; retry")

@@ -130,3 +130,16 @@ async def test_no_repeated_upload_undoes_new_tags(here, peer):
     await mark_outdated(ledger, Compared(b"k", (await here.ids("k"))[0][0], Finding.TAGS))
     await here.synced(compare=True)
     assert await peer.tags("k") == {"n": "1"}
+
+
+async def test_new_tags_go_back_to_a_null_version(here, peer):
+    """Its replica has an id, which the origin does not know."""
+    await here.create(versions=False)
+    await here.put("k", b"1")
+    await here.keep_versions()
+    await here.link(peer)
+    await peer.link(here)
+    await quiet(here, peer)
+    await peer.set_tags("k", {"n": "2"})
+    await quiet(here, peer)
+    assert await here.tags("k") == {"n": "2"}
