@@ -44,10 +44,10 @@ from proxy.store.names import split_object_key
 from proxy.store.object_commits import md5_of
 from proxy.store.object_lock import LEGAL_HOLD, retention_of
 from proxy.store.policies.policy import STANDARD
+from proxy.store.replica_marks import REPLICA
 from proxy.store.row_table import RowTable
 from proxy.store.settings import ContainerSettings
 from proxy.store.sites.ledger import replication_status
-from proxy.store.sites.marks import REPLICA
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.store.version_listing import ListedVersion, list_versions

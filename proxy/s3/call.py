@@ -12,7 +12,7 @@ from proxy.identity.users import User
 from proxy.s3.body.payload import Payload
 from proxy.s3.errors import S3Error
 from proxy.s3.facts import Claim, facts_of, signature_of
-from proxy.s3.request.replica_extras import NO_EXTRAS
+from proxy.s3.replica_extras import NO_EXTRAS
 from proxy.s3.xml import DocumentTooLong, MalformedDocument, parse_async, read_body
 from proxy.store.model import Metadata
 from proxy.store.settings import ContainerSettings

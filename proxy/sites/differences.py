@@ -17,9 +17,9 @@ from proxy.sites.plan import Item, came_from, wanted
 from proxy.sites.target import Target
 from proxy.sites.upload import stored_by
 from proxy.store.model import TAGGING
+from proxy.store.replica_marks import stronger_locks
+from proxy.store.site_rules import Link
 from proxy.store.sites.ledger import Copy, Ledger
-from proxy.store.sites.marks import stronger_locks
-from proxy.store.sites.rules import Link
 from proxy.store.version_names import NULL, parse_id
 
 

@@ -17,10 +17,10 @@ from proxy.sites.plan import History, Item, Plan, came_from, headers_digest, pla
 from proxy.sites.target import Target, copy_of
 from proxy.sites.upload import Stored
 from proxy.store.model import NoSuchObject, Provenance, StoreError, Unavailable
+from proxy.store.replica_marks import REPLICA_UPDATE, bucket_id, locks_of, pack_provenance
+from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, Kind
 from proxy.store.sites.ledger import Copy, Ledger
-from proxy.store.sites.marks import REPLICA_UPDATE, bucket_id, locks_of, pack_provenance
-from proxy.store.sites.rules import Link
 from proxy.store.version_names import NULL
 from storage_node.timestamp import microseconds
 

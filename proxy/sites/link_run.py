@@ -29,9 +29,9 @@ from proxy.sites.target import Target
 from proxy.sites.upload import retried
 from proxy.store.entry import CorruptEntry
 from proxy.store.model import StoreError
+from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, changes_in
 from proxy.store.sites.ledger import Ledger, Progress, failure_in
-from proxy.store.sites.rules import Link
 from storage_node.wire.operations import Row
 
 log = structlog.get_logger("sites")

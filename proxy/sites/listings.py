@@ -14,8 +14,8 @@ from proxy.migration.history import SourceRow
 from proxy.sites.target import Target
 from proxy.store.model import ListQuery
 from proxy.store.row_table import RowTable
+from proxy.store.site_rules import Link
 from proxy.store.sites.ledger import Ledger
-from proxy.store.sites.rules import Link
 from proxy.store.version_names import versions_container
 
 PAGE: Final = 1000

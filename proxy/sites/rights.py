@@ -17,7 +17,7 @@ from proxy.identity.users import User
 from proxy.sites.errors import NotPermitted
 from proxy.store.model import NoSuchContainer
 from proxy.store.settings import ContainerSettings
-from proxy.store.sites.rules import Link
+from proxy.store.site_rules import Link
 from proxy.store.store import ObjectStore
 
 
@@ -40,13 +40,17 @@ async def check_readable(store: ObjectStore, who: Who, account: str, bucket: byt
     with suppress(NoSuchContainer):  # Swift's PUT is about to create it
         settings = await store.settings(account, bucket)
     account_acl = "" if owns(who.user, account) else await store.account_acl(account)
+    users = [user for user in (who.user, who.user and who.user.parent) if user is not None]
     for prefix in sorted({rule.prefix for link in links for rule in link.rules}):
         resource = Resource(settings, f"{prefix}*".encode(), tags={}, account_acl=account_acl)
         for action in (Action.GET_OBJECT, Action.GET_OBJECT_VERSION):
             if not may(who, action, resource, store.now_us() / 1_000_000).allowed:
                 raise NotPermitted(f"you need s3:{action.value} for the objects that are to be copied")
-            context = Context(action, who.user, who.facts, store.now_us() / 1_000_000, {}, account)
-            if who.user is not None and _has_exceptions(who.user, settings, context, prefix):
+            now_s = store.now_us() / 1_000_000
+            if any(
+                _has_exceptions(one, settings, Context(action, one, who.facts, now_s, {}, account), prefix)
+                for one in users
+            ):
                 raise NotPermitted(
                     f"a policy may deny you s3:{action.value} for some of these objects; narrow the prefix"
                 )

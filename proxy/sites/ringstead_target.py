@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import ClassVar
 
-from proxy.s3.request.replica_extras import (
+from proxy.s3.replica_extras import (
     CUSTOMER_ALGORITHM,
     EXTRAS_CHARS_MAX,
     NO_EXTRAS,
@@ -23,8 +23,8 @@ from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, stored_by
 from proxy.store.envelope import Ciphertext
 from proxy.store.model import SYMLINK, ObjectInfo, Provenance
+from proxy.store.replica_marks import PATH_LENGTH_MAX, bucket_id, data_provenance, description_provenance
 from proxy.store.sites.ledger import Copy
-from proxy.store.sites.marks import PATH_LENGTH_MAX, bucket_id, data_provenance, description_provenance
 from proxy.store.symlinks import EMPTY_ETAG
 from proxy.store.version_names import NULL, id_of
 

@@ -28,7 +28,7 @@ from proxy.sites.rights import check_readable, is_administrator, is_owner
 from proxy.sites.service import Sites
 from proxy.store.names import project_of
 from proxy.store.settings import ENABLED
-from proxy.store.sites.rules import REPLICATION, RULES_MAX, Link, Rule, unpack
+from proxy.store.site_rules import REPLICATION, RULES_MAX, Link, Rule, unpack
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import from_microseconds
 

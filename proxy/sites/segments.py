@@ -19,7 +19,7 @@ from proxy.sites.errors import SiteError
 from proxy.store.envelope import Envelope
 from proxy.store.model import SYMLINK, Manifest, NoSuchContainer, NoSuchObject, ObjectInfo, Segment
 from proxy.store.settings import ContainerSettings
-from proxy.store.sites.rules import Link
+from proxy.store.site_rules import Link
 from proxy.store.store import ObjectStore
 
 

@@ -47,8 +47,7 @@ from proxy.store.model import (
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.sealing import Sealer
 from proxy.store.settings import ContainerSettings
-from proxy.store.sites.ledger import Ledger
-from proxy.store.sites.rules import (
+from proxy.store.site_rules import (
     LINKS_PER_BUCKET_MAX,
     NO_ACCOUNT,
     REPLICATION,
@@ -58,6 +57,7 @@ from proxy.store.sites.rules import (
     Sync,
     pack,
 )
+from proxy.store.sites.ledger import Ledger
 from proxy.store.store import ObjectStore
 
 BYTES_PER_S_MIN: Final = 10_000

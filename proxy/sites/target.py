@@ -29,10 +29,10 @@ from proxy.store.model import NO_METADATA, Metadata, ObjectInfo, ObjectLocked, O
 from proxy.store.names import ObjectName
 from proxy.store.object_lock import check_deletion
 from proxy.store.object_reads import OpenObject
+from proxy.store.replica_marks import locks_of, stronger_locks
 from proxy.store.settings import ContainerSettings
+from proxy.store.site_rules import Link, Rule
 from proxy.store.sites.ledger import Copy
-from proxy.store.sites.marks import locks_of, stronger_locks
-from proxy.store.sites.rules import Link, Rule
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL
 

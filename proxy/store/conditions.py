@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from proxy.store.expiry_queue import delete_at_of
 from proxy.store.model import Conditions, NoSuchObject, NotModified, ObjectInfo, PreconditionFailed
-from proxy.store.sites.marks import data_provenance
+from proxy.store.replica_marks import data_provenance
 
 OTHER_EXPIRY = "X-If-Delete-At and X-Delete-At do not match"
 _SECOND_US = 1_000_000

@@ -26,9 +26,9 @@ from proxy.store.entry import object_info
 from proxy.store.late_rows import list_again
 from proxy.store.model import IMPORTED, PreconditionFailed, Superseded, Unavailable
 from proxy.store.names import ObjectName
+from proxy.store.replica_marks import data_provenance
 from proxy.store.replicas.newest import Version, find_certainly, find_version
 from proxy.store.replicas.newest_version import find_newest, name_of
-from proxy.store.sites.marks import data_provenance
 from proxy.store.version_names import id_of, version_id, version_name
 
 DELETED_BY_CLIENT = "a client has deleted it"

@@ -280,7 +280,7 @@ class ContainerListing:
 
 
 class Provenance(NamedTuple):
-    """Where something that was replicated between sites comes from (proxy.store.sites.marks)."""
+    """Where something that was replicated between sites comes from (proxy.store.replica_marks)."""
 
     timestamp: int
     """When it was written at its origin."""

@@ -26,7 +26,7 @@ from proxy.store.body_commits import BodyCommits
 from proxy.store.conditions import check_copy_source, check_write
 from proxy.store.containers import Containers
 from proxy.store.conversion_queue import ConversionQueue
-from proxy.store.dynamic_large import DLO
+from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE
 from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.data_keys import DataKey
 from proxy.store.encryption.key_service import chosen
@@ -73,12 +73,12 @@ from proxy.store.object_commits import HASH_IN_THREAD_BYTES, Commits, md5_of
 from proxy.store.object_lock import check_deletion, device_lock, with_default, with_locks_of, without_locks
 from proxy.store.object_reads import Reads
 from proxy.store.policies.policy import REPLICATED, Storage
+from proxy.store.replica_marks import REPLICA, REPLICA_UPDATE, description_of, pack_provenance
 from proxy.store.replicas.locking import DeviceTime, hold_object
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import Confirm, WriteResult, write_newest
 from proxy.store.replicas.upload import Upload
 from proxy.store.sites.changes import ChangeLog, Kind
-from proxy.store.sites.marks import REPLICA, REPLICA_UPDATE, description_of, pack_provenance
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, stored_name, version_id
 from proxy.store.versions import Versions
@@ -293,6 +293,8 @@ class Writes:
             kind = info.content_type if content_type is None else content_type
             old = self.changes.with_description_time(target, info)
             metadata = _redated(stored, change(info, time.now_us), old, touch=touch)
+            if any(metadata.get(item) != info.metadata.get(item) for item in (DLO, DLO_INCLUSIVE)):
+                check_deletion(info.metadata, time.now_us, bypass=False)  # it would serve other bytes
             if imported_time and not self._containers.last_settings(target).versioning:
                 metadata = _dated(metadata, imported_time)
             if provenance is not None:

@@ -29,7 +29,8 @@ from proxy.store.object_lock import OBJECT_LOCK, RETENTION, BucketLock, unpack_b
 from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, unpack_policy
 from proxy.store.quota_limits import CONTAINER_QUOTA, Quota, quota_of
 from proxy.store.quoted_etags import quotes_etags
-from proxy.store.sites import rules as site_rules
+from proxy.store.site_rules import REPLICATION, Link
+from proxy.store.site_rules import unpack as unpack_replication
 from proxy.store.version_names import parse_id
 from proxy.store.websites import WEBSITE as WEBSITE
 from proxy.store.websites import StaticWeb, static_web_of, website_of
@@ -134,7 +135,7 @@ class ContainerSettings:
     """The pages that the Swift dialect serves. They share the index and the error page with `website`."""
     quoted_etags: bool | None = None
     """None: as the account has it."""
-    links: tuple[site_rules.Link, ...] = ()
+    links: tuple[Link, ...] = ()
     """Where its objects are replicated to."""
 
 
@@ -171,7 +172,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         notifications=metadata.get(NOTIFICATIONS, ""),
         storage_policy=unpack_policy(metadata[STORAGE_POLICY]) if STORAGE_POLICY in metadata else None,
         archive=archive_of(metadata),
-        links=site_rules.unpack(metadata.get(site_rules.REPLICATION, "")).links,
+        links=unpack_replication(metadata.get(REPLICATION, "")).links,
         keeps_expired=metadata.get(SWIFT_VERSIONING) == ENABLED,
         conversion=metadata.get(CONVERSION, ""),
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",

@@ -28,7 +28,7 @@ from proxy.sites.rights import check_readable, is_administrator, is_owner
 from proxy.store.data_format import has_format_3
 from proxy.store.model import NO_METADATA, Metadata, NoSuchAccount, NoSuchContainer, StoreError
 from proxy.store.settings import ENABLED, VERSIONING, ContainerSettings, parse
-from proxy.store.sites.rules import REPLICATION, Link, Rule, Sync, unpack
+from proxy.store.site_rules import REPLICATION, Link, Rule, Sync, unpack
 from proxy.store.sites.sync_keys import key_change, key_digest, key_of
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError

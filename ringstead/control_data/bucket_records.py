@@ -23,7 +23,7 @@ from proxy.store.names import CONTAINER, ObjectName, accounts_of, container_key
 from proxy.store.object_lock import OBJECT_LOCK
 from proxy.store.row_table import RowTable
 from proxy.store.settings import ENABLED, MIGRATED, SOURCE, SWIFT_VERSIONING, VERSIONING
-from proxy.store.sites.rules import REPLICATION
+from proxy.store.site_rules import REPLICATION
 from proxy.store.store import ObjectStore
 from proxy.swift.versions.totals import mark_account
 from ringstead.control_data.archive import SavedRecord

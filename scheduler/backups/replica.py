@@ -3,8 +3,8 @@
 Problem: replication copies objects in any order, so a manifest can be there before its blocks. And whoever has the
 bucket's keys can cover a locked object with a delete marker or with junk.
 
-Idea: trust only checksums. A backup is complete if the bucket lists every block that its manifest names. Of an object's
-versions, the newest one that passes its check is used.
+Idea: trust only checksums. A backup is complete if the bucket lists every block that its manifest names. Any version of a
+block that matches its name will do. A manifest can be forged, so the first whole one that arrived counts.
 
 Invariant: the bucket is only read. `ReplicaBucket` has no method that writes.
 """
@@ -46,6 +46,10 @@ class ReplicaBucket(Protocol):
         """The data of an object's versions, the newest first. Larger ones are left out."""
         ...
 
+    def arrivals(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
+        """The same in the order of their arrival in the bucket, which no sender can choose."""
+        ...
+
 
 OpenBucket: TypeAlias = Callable[[str], AbstractAsyncContextManager[ReplicaBucket]]
 """Takes `BUCKET` or `REMOTE/BUCKET`."""
@@ -83,12 +87,16 @@ class Replica:
     async def manifest(self, backup_id: str) -> Manifest:
         """Raises Damaged, and SchedulerError for a later format."""
         name, check = f"manifests/{self._source_id}/{backup_id}", partial(_checked_manifest, self._source_id, backup_id)
-        return await self._first_good(name, MANIFEST_BYTES_MAX, check, f"the manifest of backup {backup_id}")
+        return await self._first_good(
+            self._bucket.arrivals(name, MANIFEST_BYTES_MAX), check, f"the manifest of backup {backup_id}"
+        )
 
     async def block(self, digest: bytes) -> bytes:
         """Checked, and still compressed. Raises Damaged."""
         name, check = self._blocks + digest.hex(), partial(_checked_block, digest)
-        return await self._first_good(name, 2 * BLOCK_BYTES, check, f"block {digest.hex()[:16]} of the backup")
+        return await self._first_good(
+            self._bucket.versions(name, 2 * BLOCK_BYTES), check, f"block {digest.hex()[:16]} of the backup"
+        )
 
     async def survey(self, backup_ids: Iterable[str], progress: Progress, *, verify: bool) -> list[Found]:
         """`verify` reads each block once. `progress` is told the number of backups that are done."""
@@ -110,9 +118,9 @@ class Replica:
             progress(len(found))
         return found
 
-    async def _first_good(self, name: str, bytes_max: int, check: Callable[[bytes], T], subject: str) -> T:
+    async def _first_good(self, versions: AsyncGenerator[bytes], check: Callable[[bytes], T], subject: str) -> T:
         failure: SchedulerError = Damaged(f"{subject} is missing")
-        async with aclosing(self._bucket.versions(name, bytes_max)) as versions:
+        async with aclosing(versions):
             async for data in versions:
                 try:
                     return await trio.to_thread.run_sync(check, data)

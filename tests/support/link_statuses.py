@@ -1,8 +1,8 @@
 """Statuses of replication links, for the code that shows them."""
 
 from proxy.sites.status import LinkStatus
+from proxy.store.site_rules import Link, Rule
 from proxy.store.sites.ledger import Failure, Progress
-from proxy.store.sites.rules import Link, Rule
 
 NOW_US = 2_000_000_000_000_000
 

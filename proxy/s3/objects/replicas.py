@@ -10,16 +10,17 @@ from dataclasses import replace
 from typing import Final
 
 from proxy.access.authorization import Action
+from proxy.access.operations import NEEDS
 from proxy.http.message import HeaderList, Response
 from proxy.s3.access import BucketAccess
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, not_implemented
 from proxy.s3.objects.guarded_headers import permitted
+from proxy.s3.replica_extras import CUSTOMER_ALGORITHM, Extras, fingerprint, unpack_extras
 from proxy.s3.request.encryption import ENCRYPTION_HEADERS, encryption_headers
 from proxy.s3.request.headers import object_headers, object_metadata
 from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.locks import lock_metadata
-from proxy.s3.request.replica_extras import CUSTOMER_ALGORITHM, Extras, fingerprint, unpack_extras
 from proxy.s3.request.replicas import REPLICA_HEADER, STATUS_HEADER, ReplicaWrite, TargetState, Verb, pack_state
 from proxy.store.data_format import has_format_3
 from proxy.store.dynamic_large import DLO
@@ -27,11 +28,9 @@ from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.key_service import chosen
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.imported import check_replica, find_replica
-from proxy.store.model import SYMLINK, Metadata, NoSuchVersion, ObjectInfo, Unavailable
+from proxy.store.model import SYMLINK, TAGGING, Metadata, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.settings import ENABLED, parse
-from proxy.store.sites.ledger import PENDING, replication_status
-from proxy.store.sites.marks import (
+from proxy.store.replica_marks import (
     REPLICA,
     bucket_id,
     data_provenance,
@@ -40,6 +39,8 @@ from proxy.store.sites.marks import (
     locks_of,
     stronger_locks,
 )
+from proxy.store.settings import ENABLED, parse
+from proxy.store.sites.ledger import PENDING, replication_status
 from proxy.store.sites.sync_keys import accepts
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, id_of
@@ -108,16 +109,26 @@ class Replicas:
         return Response(200, [(REPLICA_HEADER, pack_state(state))])
 
     async def _describe_object(self, call: Call) -> Response:
-        """A HEAD that follows no link, lists no segments and needs no customer's key."""
+        """A HEAD that follows no link, lists no segments and needs no customer's key.
+
+        The replica header of the answer has the time of the first write, the fingerprint, and the time of arrival here.
+        """
         head = exempt(OPEN_EXPIRED, self._store.head_object, granted=call.settings.keeps_expired)
         info = await head(call.account, call.bucket, call.key, raw_manifest=True, version=call.version)
         headers = object_headers(replace(info, metadata=locks_of(info.metadata)), False)
         headers = await permitted(self._store, call, info, headers) + encryption_headers(info.envelope, {})
-        headers.append((REPLICA_HEADER, f"{id_of(data_provenance(info).timestamp)} {fingerprint(info)}".encode()))
+        headers.append(
+            (
+                REPLICA_HEADER,
+                f"{id_of(data_provenance(info).timestamp)} {fingerprint(info)} {id_of(info.timestamp)}".encode(),
+            )
+        )
         return Response(200, [*headers, (b"content-length", b"%d" % info.size_bytes)])
 
     async def _update(self, call: Call, target: ObjectName, write: ReplicaWrite) -> Response:
         store, written = self._store, write.data.timestamp
+        if b"if-match" in call.headers or b"if-none-match" in call.headers:  # a policy may have relied on it
+            raise S3Error("InvalidRequest", "The update of a replica takes no condition.")
         content_type, description = object_metadata(call.headers)
         description.update(call.replica.items)
         locks = lock_metadata(call.settings, call.headers, store.now_us)
@@ -131,6 +142,9 @@ class Replicas:
         if DLO in description and "-" in seen.etag:
             raise S3Error("InvalidRequest", "An object of several parts can't become a dynamic large object.")
         describes = write.verb is Verb.UPDATE and not is_outdated(write.description, seen)
+        if describes and description.get(TAGGING) != seen.metadata.get(TAGGING):
+            needs = NEEDS["PutObjectTagging" if TAGGING in description else "DeleteObjectTagging"]
+            await self._access.admit(call.who, needs.action_for(version), call.bucket, call.key, None, version)
 
         def change(info: ObjectInfo, now_us: int) -> Metadata:
             if found.key == target.key and data_provenance(info).timestamp != written:

@@ -31,7 +31,7 @@ from proxy.store.model import REDIRECT as REDIRECT
 from proxy.store.model import TAGGING as TAGGING
 from proxy.store.model import Metadata, ObjectInfo
 from proxy.store.object_lock import LEGAL_HOLD, RETENTION
-from proxy.store.sites.marks import REPLICA
+from proxy.store.replica_marks import REPLICA
 from proxy.store.version_names import NULL
 
 VERSION_ID: Final = b"x-amz-version-id"

@@ -1,4 +1,4 @@
-"""The header by which one Ringstead cluster replicates to another (see proxy.store.sites.marks).
+"""The header by which one Ringstead cluster replicates to another (see proxy.store.replica_marks).
 
     probe [KEY]                     HeadBucket answers with `ID VERSIONING LOCKABLE ACCOUNT ACCEPTS`; KEY is the digest of
                                     a sync key. HeadObject describes the object as stored, with `WRITTEN FINGERPRINT`
@@ -21,7 +21,7 @@ from urllib.parse import quote, unquote
 
 from proxy.s3.errors import invalid_argument
 from proxy.store.model import Conditions, Provenance
-from proxy.store.sites.marks import pack_provenance, unpack_provenance
+from proxy.store.replica_marks import pack_provenance, unpack_provenance
 from proxy.store.version_names import parse_id
 
 REPLICA_HEADER: Final = b"x-amz-ringstead-replica"

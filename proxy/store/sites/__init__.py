@@ -1,1 +1,1 @@
-"""What the store keeps for replication to another site: rules, queued changes, copies, and the marks of replicas."""
+"""What the store keeps for replication to another site: queued changes, the ledger of copies, and sync keys."""

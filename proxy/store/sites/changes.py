@@ -25,8 +25,14 @@ import trio
 from proxy.store.containers import Containers
 from proxy.store.model import ObjectInfo, StoreError, Unavailable
 from proxy.store.names import ObjectName, internal
+from proxy.store.replica_marks import (
+    REPLICA_UPDATE,
+    bucket_id,
+    data_provenance,
+    description_provenance,
+    pack_provenance,
+)
 from proxy.store.row_table import RowTable
-from proxy.store.sites.marks import REPLICA_UPDATE, bucket_id, data_provenance, description_provenance, pack_provenance
 from proxy.store.version_names import own_name, parse_id
 
 CHANGES_PER_ROW_MAX: Final = 50

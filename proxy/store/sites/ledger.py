@@ -20,10 +20,10 @@ import msgpack
 
 from proxy.store.containers import Containers
 from proxy.store.model import NO_METADATA, ListQuery, ObjectInfo
+from proxy.store.replica_marks import data_provenance
 from proxy.store.row_table import RowTable
+from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, queue_of
-from proxy.store.sites.marks import data_provenance
-from proxy.store.sites.rules import Link
 from proxy.store.version_names import parse_id
 from ring.versions import pack_age
 from storage_node.wire.operations import Row

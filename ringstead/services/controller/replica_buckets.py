@@ -3,7 +3,7 @@
 A remote's answer has a limited size, and the manifest of a large disk exceeds it. So objects are read in ranges. Degraded
 answers of this store count: everything that is read is checked, and nothing is deleted because it is missing.
 
-Invariant: a remote gets only GET requests.
+Invariant: a remote gets only GET and HEAD requests.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from proxy.migration.client import DOCUMENT_BYTES_MAX
+from proxy.s3.request.replicas import PROBE, REPLICA_HEADER
 from proxy.sites.client import RemoteClient
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.service import Sites
@@ -24,6 +25,7 @@ from proxy.store.bucket_names import BucketNames
 from proxy.store.data_format import has_format_3
 from proxy.store.model import CustomerKeyRequired, ListQuery, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.object_reads import OpenObject
 from proxy.store.store import ObjectStore
 from proxy.store.streams import read_all
 from proxy.store.version_listing import ListedVersion, list_versions
@@ -86,11 +88,21 @@ class LocalBucket:
     async def versions(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
         """See `ReplicaBucket`."""
         with _explained(self._title):
-            for version in [one.version async for one in self._listed(name) if one.name == name.encode()]:
-                with suppress(NoSuchObject, CustomerKeyRequired):
-                    opened = await self._store.open_object(*self._place, name.encode(), version=version)
-                    if opened.info.size_bytes <= bytes_max:
-                        yield bytes(await read_all(await opened.begin(0, opened.info.size_bytes)))
+            for opened in await self._open(name, bytes_max):
+                yield await read_all(await opened.begin(0, opened.info.size_bytes))
+
+    async def arrivals(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
+        """See `ReplicaBucket`."""
+        with _explained(self._title):
+            for opened in sorted(await self._open(name, bytes_max), key=lambda one: one.info.timestamp):
+                yield await read_all(await opened.begin(0, opened.info.size_bytes))
+
+    async def _open(self, name: str, bytes_max: int) -> list[OpenObject]:
+        found = []
+        for version in [one.version async for one in self._listed(name) if one.name == name.encode()]:
+            with suppress(NoSuchObject, CustomerKeyRequired):
+                found.append(await self._store.open_object(*self._place, name.encode(), version=version))
+        return [opened for opened in found if opened.info.size_bytes <= bytes_max]
 
     async def _listed(self, prefix: str) -> AsyncGenerator[ListedVersion]:
         marker, version = b"", ""
@@ -126,6 +138,22 @@ class RemoteBucket:
                 read = partial(self._read, name, {"versionId": version_id}, bytes_max)
                 if key == name and (data := await retried(read)):
                     yield data
+
+    async def arrivals(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
+        """See `ReplicaBucket`."""
+        with _explained(self._title):
+            ids = [one for key, one in reversed(await retried(partial(self._listed, name))) if key == name]
+            if len(ids) > 1:
+                ids.sort(key={one: await retried(partial(self._arrival, name, one)) for one in ids}.__getitem__)
+            for version_id in ids:
+                if data := await retried(partial(self._read, name, {"versionId": version_id}, bytes_max)):
+                    yield data
+
+    async def _arrival(self, name: str, version_id: str) -> list[str]:
+        """Ringstead lists replicas by their sender's dates. Other servers list by arrival, and answer nothing here."""
+        header, query = REPLICA_HEADER.decode(), {"versionId": version_id}
+        reply = await self._client.request("HEAD", name.encode(), query, {header: PROBE}, accept=(400, 404))
+        return reply.headers.get(header, "").split()[2:3]
 
     async def _listed(self, prefix: str) -> list[tuple[str, str]]:
         rows = self._client.rows(prefix.encode(), versions=True)

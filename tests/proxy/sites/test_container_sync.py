@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from proxy.store.settings import POLICY
-from proxy.store.sites.rules import Link
+from proxy.store.site_rules import Link
 from tests.proxy.sites.swift import Swift
 
 TO = "//realm/far/AUTH_main/c"

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 from botocore.exceptions import ClientError
 
-from proxy.s3.request.replica_extras import CUSTOMER_ALGORITHM, Extras, pack_extras, unpack_extras
+from proxy.s3.replica_extras import CUSTOMER_ALGORITHM, Extras, pack_extras, unpack_extras
 from proxy.s3.request.replicas import ReplicaWrite, Verb
 from proxy.sites.client import body_headers
 from proxy.store.encryption.data_keys import DataKey

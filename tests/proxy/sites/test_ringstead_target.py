@@ -111,3 +111,17 @@ async def test_the_targets_default_retention_applies(here, peer):
     await here.delete_object(Key="k", VersionId=version)
     await here.synced()
     assert await peer.history("k") == [b"1"]
+
+
+async def test_a_locked_copy_cannot_become_a_dynamic_large_object(here, peer):
+    """It would serve other bytes under its version id."""
+    await here.create()
+    await peer.create(locks=True)
+    await here.link(peer)
+    await here.put("k", b"1")
+    await here.synced()
+    await peer.put_object_legal_hold(Key="k", LegalHold={"Status": "ON"})
+    await here.store.update_object(*here.place, b"k", {"dlo": f"{peer.name}/other"}, None)
+    await here.replicate()
+    assert "legal hold" in (await here.status()).failures[0][1].reason
+    assert await peer.read("k") == b"1"

@@ -7,7 +7,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from proxy.sites.errors import NotPermitted, SiteError
-from proxy.store.sites.rules import Link, Rule
+from proxy.store.site_rules import Link, Rule
 from tests.support.sites import running_site
 
 
@@ -128,3 +128,21 @@ async def test_a_rule_cannot_send_what_a_policy_hides(pair):
     for prefix in ("", "a/", "b/"):
         assert "narrow the prefix" in await refusal(here, configuration(there.name, Filter={"Prefix": prefix}))
     await here.put_bucket_replication(ReplicationConfiguration=configuration(there.name, Filter={"Prefix": "a/open/"}))
+
+
+@pytest.mark.parametrize(
+    "action", ["ReplicateObject", "ReplicateDelete", "ReplicateTags", "DeleteObjectVersionTagging"]
+)
+async def test_a_deny_at_the_target_holds_for_replicas(pair, action):
+    """The key fails until the policy is gone."""
+    here, there = pair
+    await here.link(there, delete_markers=True)
+    await here.put("k", Tagging="a=b")
+    await here.synced()
+    deny = {"Effect": "Deny", "Principal": "*", "Action": f"s3:{action}", "Resource": f"arn:aws:s3:::{there.name}/*"}
+    await there.put_bucket_policy(Policy=json.dumps({"Statement": [deny]}))
+    await (here.delete_object if action == "ReplicateDelete" else here.delete_object_tagging)(Key="k")
+    await here.replicate()
+    assert ((await here.status()).state, await there.tags("k")) == ("failing", {"a": "b"})
+    await there.delete_bucket_policy()
+    await here.synced()

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from proxy.store.settings import POLICY
-from proxy.store.sites.rules import Link
+from proxy.store.site_rules import Link
 from tests.proxy.sites.swift import Swift, failures
 
 

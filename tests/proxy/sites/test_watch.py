@@ -7,7 +7,7 @@ import trio
 
 from proxy.sites import watch
 from proxy.store.model import Unavailable
-from proxy.store.sites.rules import Link
+from proxy.store.site_rules import Link
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from proxy.sites.transport import HttpTransport
 from proxy.store.backup_container import CONTAINER
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.sealing import Sealer
-from proxy.store.sites.rules import Link, Rule
+from proxy.store.site_rules import Link, Rule
 from replicator.pace import Pace
 from ringstead.services.controller.replica_buckets import open_bucket, open_for_recovery
 from scheduler.backups.manifest import Manifest, encode
@@ -208,3 +208,15 @@ async def test_a_record_without_data_gets_it_back_with_its_lock(site, vault):
     await site.do(vault.recover(vault.second))
     assert not await site.objects.delete(vault.own_block)
     await site.do(backups.VerifyBackup("second", "demo"))
+
+
+async def test_a_forged_manifest_does_not_replace_the_first(vault):
+    """Neither a later version counts, nor a replica that is dated before it."""
+    name, peer_site = f"manifests/{vault.second.source_id}/{vault.second.id}", vault.bucket
+    forged = encode(replace(vault.manifest, blocks=({},)))
+    early = f"{1 << 60:016x}.{1:016x}"
+    for headers in ({}, {"x-amz-ringstead-replica": f"version {early} {early}"}):
+        assert (await peer_site.world.main("PUT", f"/{peer_site.name}/{name}", forged, headers)).status == 200
+    for sites, place in ((vault.sites, vault.place), (peer_site.sites, peer_site.name)):
+        async with open_bucket(sites, place) as bucket:
+            assert await Replica(bucket, vault.second.source_id).manifest(vault.second.id) == vault.manifest

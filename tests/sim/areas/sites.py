@@ -23,8 +23,8 @@ from unittest.mock import patch
 from proxy.sites.upload import Stored, Uploader
 from proxy.store.model import Metadata, ObjectInfo, Provenance
 from proxy.store.object_lock import LEGAL_HOLD, RETENTION
+from proxy.store.site_rules import Link
 from proxy.store.sites.ledger import COMPLETED
-from proxy.store.sites.rules import Link
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas.sites_workload import COMPARISON_S, RULES, Replicating
 from tests.sim.shape import Shape

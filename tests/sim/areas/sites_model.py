@@ -15,7 +15,7 @@ from proxy.store.entry import object_info
 from proxy.store.model import TAGGING, ObjectInfo
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.object_lock import COMPLIANCE, LEGAL_HOLD, ON, retention_of
-from proxy.store.sites.marks import data_provenance
+from proxy.store.replica_marks import data_provenance
 from proxy.store.version_names import own_name, version_id
 from storage_node.wire.operations import Entry, FoundEntries, ListEntries, Space
 from tests.sim.cluster import SimCluster

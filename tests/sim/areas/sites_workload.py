@@ -13,8 +13,8 @@ import trio
 
 from proxy.migration.sources import SourceBucket
 from proxy.store.containers import CACHE_S
+from proxy.store.site_rules import Link, Rule
 from proxy.store.sites.ledger import Copy, Ledger
-from proxy.store.sites.rules import Link, Rule
 from proxy.store.store import ObjectStore
 from storage_node.wire.operations import DeleteObject, DeleteReleased, GetObject, PutObject
 from tests.proxy.s3.client import Answer

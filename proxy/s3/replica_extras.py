@@ -25,7 +25,7 @@ from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
 from proxy.store.encryption.data_keys import SALT_BYTES
 from proxy.store.envelope import Ciphertext, Encryption, Envelope, Mode
 from proxy.store.model import NO_METADATA, OBJECT_SIZE_BYTES_MAX, SYMLINK, TAGGING, Metadata, ObjectInfo
-from proxy.store.sites.marks import ROBOTS, description_of
+from proxy.store.replica_marks import ROBOTS, description_of
 from proxy.store.symlinks import symlink_of
 
 CUSTOMER_ALGORITHM: Final = b"x-amz-server-side-encryption-customer-algorithm"
