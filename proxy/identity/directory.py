@@ -174,6 +174,8 @@ class Directory:
     """By id."""
     etag: str = ""
     """Of the stored document that this value comes from; "": there is none."""
+    imported_users: frozenset[str] = frozenset()
+    """Their names at the old server. A name outlasts its user, so that no later import brings a deleted one back."""
 
     @cached_property
     def _by_name(self) -> Mapping[tuple[str, str], Entity]:
@@ -226,7 +228,8 @@ def encode_directory(directory: Directory) -> bytes:
             fields["keys"] = [encode_key(key, secret) for key, secret in entity.keys if key.plain]
             fields["limited_keys"] = [encode_key(key, secret) for key, secret in entity.keys if not key.plain]
         entities.append(fields)
-    return orjson.dumps({"version": _FORMAT, "entities": entities})
+    imported = {"imported_users": sorted(directory.imported_users)} if directory.imported_users else {}
+    return orjson.dumps({"version": _FORMAT, "entities": entities, **imported})
 
 
 def decode_directory(project: str, data: bytes, etag: str) -> Directory:
@@ -235,7 +238,8 @@ def decode_directory(project: str, data: bytes, etag: str) -> Directory:
         stored = orjson.loads(data)
         if stored["version"] != _FORMAT:
             raise ValueError("written by another version")
-        return Directory(project, {one.id: one for one in map(_decode_entity, stored["entities"])}, etag)
+        entities = {one.id: one for one in map(_decode_entity, stored["entities"])}
+        return Directory(project, entities, etag, frozenset(stored.get("imported_users", ())))
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise CorruptRecord(f"the IAM directory of project {project} can't be read: {error}") from error
 

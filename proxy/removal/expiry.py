@@ -24,7 +24,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, Literal, TypeAlias
 
 from proxy.store.current_rows import version_rows
@@ -50,6 +50,7 @@ from storage_node.wire.operations import DeleteObject, DeleteReleased, Entry, St
 
 SETTLE_US: Final = 600_000_000
 """A row without its object stays so long: the object's writer may be about to write it, by a clock that is behind."""
+_Record = Callable[[int], Awaitable[None]]
 _SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 
 Settled: TypeAlias = Literal["deleted", "dropped", "early"]
@@ -87,15 +88,19 @@ class Expiry:
         await store.expiry_queue.remove(row)
         return "dropped"
 
-    async def delete_version(self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None) -> None:
+    async def delete_version(
+        self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None, record: _Record | None = None
+    ) -> None:
         """Delete exactly this version, and what it owns. Raises PreconditionFailed where it has changed.
 
         `confirm` runs while the object is locked, and raises to keep it. The devices refuse the deletion after the lock's
-        lease, so a stall cannot carry out an old decision.
+        lease, so a stall cannot carry out an old decision. `record` runs next, with the tombstone's timestamp.
         """
-        await self._delete(version, entry, take, confirm)
+        await self._delete(version, entry, take, confirm, record)
 
-    async def _delete(self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None) -> None:
+    async def _delete(
+        self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None, record: _Record | None = None
+    ) -> None:
         """Delete this very version. Raises PreconditionFailed where it is not what a majority has."""
         store = self._store
         stored = ObjectName(*split_object_key(version.key))
@@ -109,16 +114,18 @@ class Expiry:
 
         store.cluster.observe(version.key, max(entry.timestamp, entry.meta_timestamp))
         hold = await hold_object(store.cluster, version.key, check, time=time)
-        try:
-            if confirm is not None:
-                await confirm()
-        except BaseException:
-            await hold.release()
-            raise
         # Nothing overwrites a version with an id, so its tombstone can have the present time and last as others do.
         kind, timestamp = (
             (DeleteReleased, hold.timestamp) if is_version(stored) else (DeleteObject, entry.timestamp + 1)
         )
+        try:
+            if confirm is not None:
+                await confirm()
+            if record is not None:
+                await record(timestamp)
+        except BaseException:
+            await hold.release()
+            raise
         await hold.commit(kind(hold.placement.hash, version.key, timestamp, hold.timestamp), _SUCCESS)
         if object_info(entry).delete_marker:
             await self.unlist_version(stored, timestamp)

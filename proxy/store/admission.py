@@ -133,9 +133,12 @@ class Admission:
         version: str | None = None,
         *,
         only: str = "",
+        if_timestamp: int = 0,
     ) -> ObjectInfo:
         """Replace an object's metadata."""
-        info = await self._writes.update_object(account, container, name, metadata, content_type, version, only=only)
+        info = await self._writes.update_object(
+            account, container, name, metadata, content_type, version, only=only, if_timestamp=if_timestamp
+        )
         if OPEN_EXPIRED.get():
             info = await confirmed_rescue(self._containers.cluster, ObjectName(account, container, name), info)
         await self._events.written(ObjectName(account, container, name), info, created=False)

@@ -12,6 +12,7 @@ them down for good. Tombstones, which are reclaimed.
 
 Invariants:
 - A receipt is stored while the object is locked and before it is deleted. If that fails, the object stays.
+- A receipt is void while its version has a tombstone that is not the rule's: a client has deleted it.
 - A version that is noncurrent because of a client gets no receipt: restoring it could undo the client's deletion.
 """
 
@@ -38,6 +39,9 @@ RUN_US_MAX: Final = 7 * 86_400_000_000
 """A run stamps the bucket before and after it copies. One that was killed may have copied for this long."""
 _RECEIPTS: Final = b"\x00expired-copies"
 _DELETED: Final = "sys:deleted-entry"
+_TOMBSTONE: Final = "sys:tombstone"
+_RULE_STEPS_MAX: Final = 2
+"""Without a version id, a rule stamps one step after what it ends: the object, then the marker that may have replaced it."""
 
 
 def may_be_copy(version: Version, last_import_us: int) -> bool:
@@ -56,11 +60,15 @@ def covers_copy(version: Version) -> bool:
     return version.live and version.entry is not None and COVERS_COPY in object_info(version.entry).metadata
 
 
-async def store_receipt(store: ObjectStore, version: Version) -> None:
-    """Record that a rule is about to delete this version. Raises StoreError."""
+async def store_receipt(store: ObjectStore, version: Version, tombstone: int = 0) -> None:
+    """Record that a rule is about to delete this version. One with an id needs `tombstone`. Raises StoreError."""
     assert version.entry is not None
     name = _receipt_name(store, name_of(version), object_info(version.entry).etag)
-    metadata = {_DELETED: str(version.entry.timestamp), DELETE_AT: str(store.now_us() // 1_000_000 + RECEIPT_S)}
+    metadata = {
+        _DELETED: str(version.entry.timestamp),
+        _TOMBSTONE: str(tombstone),
+        DELETE_AT: str(store.now_us() // 1_000_000 + RECEIPT_S),
+    }
     try:
         await store.ensure_container(RESERVED_ACCOUNT, _RECEIPTS)
     except NoSuchContainer:
@@ -73,7 +81,18 @@ async def store_receipt(store: ObjectStore, version: Version) -> None:
 async def find_receipt(store: ObjectStore, stored: ObjectName, etag: str) -> str:
     """What identifies a rule's last deletion of the version with this name and ETag; "" if none. Raises Unavailable."""
     info = await _confirmed(store, _receipt_name(store, stored, etag))
-    return "" if info is None else info.metadata[_DELETED]
+    if info is None:
+        return ""
+    entry = (await _find(store, stored)).entry
+    if entry is not None and entry.deleted and not _is_by_rule(stored, entry.timestamp, info):
+        return ""
+    return info.metadata[_DELETED]
+
+
+def _is_by_rule(stored: ObjectName, tombstone: int, receipt: ObjectInfo) -> bool:
+    if is_version(stored):
+        return str(tombstone) == receipt.metadata.get(_TOMBSTONE)
+    return tombstone <= int(receipt.metadata[_DELETED]) + _RULE_STEPS_MAX
 
 
 async def is_rule_marker(store: ObjectStore, stored: ObjectName) -> bool:
@@ -82,10 +101,15 @@ async def is_rule_marker(store: ObjectStore, stored: ObjectName) -> bool:
     return info is not None and COVERS_COPY in info.metadata
 
 
-async def _confirmed(store: ObjectStore, name: ObjectName) -> ObjectInfo | None:
+async def _find(store: ObjectStore, name: ObjectName) -> Version:
     found = await find_version(store.cluster, name.key, data=False)
     if found.degraded:
         raise Unavailable("too few devices that should have this object answer; retry")
+    return found
+
+
+async def _confirmed(store: ObjectStore, name: ObjectName) -> ObjectInfo | None:
+    found = await _find(store, name)
     return object_info(found.entry) if found.live and found.entry is not None else None
 
 

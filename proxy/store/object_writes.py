@@ -64,6 +64,7 @@ from proxy.store.model import (
     ObjectInfo,
     ObjectLocked,
     ObjectStream,
+    PreconditionFailed,
     Provenance,
     PutObjectRequest,
     Unavailable,
@@ -198,17 +199,20 @@ class Writes:
         version: str | None = None,
         *,
         only: str = "",
+        if_timestamp: int = 0,
     ) -> ObjectInfo:
         """Replace an object's metadata (all of it), and its content type if one is given. Raises NoSuchObject.
 
         `version`: of the version with that id, not of the newest. `only`: set or remove this one item (tags, an ACL), and
-        leave the others and Last-Modified as they are.
+        leave the others and Last-Modified as they are. `if_timestamp`: raise PreconditionFailed unless the data has it.
         """
         own = target = ObjectName(account, container, name)
         kept = bool(await self._containers.versioning(own)) or version not in (None, NULL)
         await self._fetch(own, version)
 
         def changed(info: ObjectInfo) -> Metadata:
+            if if_timestamp not in (0, info.timestamp):
+                raise PreconditionFailed("the object was overwritten", "If-Match")
             if not only:
                 given = _with_content_of(metadata, info.metadata)
                 return with_locks_of(given, info.metadata) if kept else given

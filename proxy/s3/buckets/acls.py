@@ -5,6 +5,7 @@ Source: these operations in the Amazon S3 API Reference.
 
 from __future__ import annotations
 
+from proxy.http.conditions import entity_tags
 from proxy.http.message import Response
 from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.buckets.changes import change_settings
@@ -24,7 +25,7 @@ from proxy.store.grants import (
     pack_grants,
     unpack_grants,
 )
-from proxy.store.model import Metadata
+from proxy.store.model import Metadata, PreconditionFailed
 from proxy.store.settings import READ_ACL, WRITE_ACL
 from proxy.store.store import ObjectStore
 
@@ -69,8 +70,14 @@ class AclOperations:
         return Response(200)
 
     async def put_object_acl(self, call: Call) -> Response:
-        """Replaces the list. What the container's Swift ACL grants, it grants beside that."""
+        """Replaces the list. What the container's Swift ACL grants, it grants beside that.
+
+        If-Match is an extension: with it, an import opens its own copy and no later write of a client.
+        """
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
+        match = call.headers.get(b"if-match")
+        if match is not None and {"*", info.etag}.isdisjoint(entity_tags(match) or ()):
+            raise PreconditionFailed("the object has another ETag", "If-Match")
         owner = info.metadata.get(OBJECT_OWNER, "").partition(" ")[0]
         wanted, swift = await self._requested(call, owner), _as_grants(await self._readers(call))
         if swift <= set(wanted):
@@ -80,7 +87,14 @@ class AclOperations:
             metadata[ACL] = pack_grants(wanted)
         # Also if nothing seems to change: the read may have seen a failed attempt that one replica has.
         await self._store.update_object(
-            call.account, call.bucket, call.key, metadata, None, info.version or None, only=ACL
+            call.account,
+            call.bucket,
+            call.key,
+            metadata,
+            None,
+            info.version or None,
+            only=ACL,
+            if_timestamp=info.timestamp if match else 0,
         )
         return Response(200)
 

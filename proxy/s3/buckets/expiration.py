@@ -409,9 +409,10 @@ class Expiration:
             return None
         # Nothing is imported below a null version, so one that covers a copy is a client's.
         untouched = covers_copy(newest) or (is_version(name_of(newest)) and self._may_be_copy(target, newest))
-        copy = version if untouched and self._may_be_copy(target, version) else None
-        confirm = partial(self._confirm, target, rules, True, copy)
-        await self._expiry.delete_version(version, version.entry, take, confirm)
+        is_copy = untouched and self._may_be_copy(target, version)
+        record = partial(store_receipt, self._store, version) if is_copy else None
+        confirm = partial(self._confirm, target, rules, True)
+        await self._expiry.delete_version(version, version.entry, take, confirm, record)
         return found.rule.id
 
     # ----------------------------------------------------------------------------------------------------------- uploads

@@ -88,6 +88,8 @@ class Step:
     note: Copied | CopiedVersion | None = None
     receipt: str = ""
     """If a lifecycle rule has deleted the copy: what identifies that deletion."""
+    replaces_plain: bool = False
+    """It takes the place of a copy from before the bucket had versions (see `plain_copies`)."""
 
     @property
     def undoes_rule(self) -> bool:

@@ -267,11 +267,13 @@ def _choices(options: dict[str, Any]) -> Choices:
 
     settings = [*SETTINGS, QUOTA, OBJECT_ACLS]
     skipped = _names("--skip-setting", options["skip_setting"], settings)
+    if "acl" in skipped:
+        skipped.add(OBJECT_ACLS)
     if options["without_settings"]:
         skipped |= set(settings) - {"tags"}
     check_drives(options["drives"])
     return Choices(
-        **{name: options[name] for name in ("overwrite", "latest_only", "read_through", "tags", "drives")},
+        **{name: options[name] for name in ("overwrite", "latest_only", "read_through", "tags", "drives", "delete")},
         inspect=options["inspect"] or (options["dry_run"] and not options["quick"]),
         skipped=frozenset(skipped),
         renamed=_renamed(options["rename"]),

@@ -51,16 +51,26 @@ def read_grants(source: Endpoint, place: Mapping[str, Any]) -> tuple[list[Value]
     return groups, lost if len(groups) < len(grants) else ""
 
 
-def follow_grants(target: Endpoint, copy: Mapping[str, Any], grants: list[Value], noted: str | None) -> str:
-    """Give a copy these grants, unless a client has changed its ACL; returns the new note. Raises S3Failure."""
+def follow_grants(target: Endpoint, copy: Mapping[str, Any], etag: str, grants: list[Value], noted: str | None) -> str:
+    """Give a copy these grants, unless a client has changed its ACL; returns the new note.
+
+    Raises S3Failure, with status 412 if the object no longer has this ETag.
+    """
     before = noted or _PRIVATE
     if _text(grants) != before:
         here = target.ask("get_object_acl", **copy)
         if _text(foreign_grants(here)) == before:
-            target.ask("put_object_acl", **copy, AccessControlPolicy=with_owner(here["Owner"], grants))
+            condition = {"If-Match": f'"{etag}"'}
+            target.ask("head_object", condition, **copy)  # proxies of version 0.2 ignore it in the next request
+            target.ask("put_object_acl", condition, **copy, AccessControlPolicy=with_owner(here["Owner"], grants))
         elif _text(foreign_grants(here)) != _text(grants):
             raise S3Failure(target.name, "", "its ACL was changed on both servers; make them equal")
     return _text(grants)
+
+
+def has_noted_grants(target: Endpoint, copy: Mapping[str, Any], noted: str | None) -> bool:
+    """Whether a copy's ACL is as the import left it. Raises S3Failure."""
+    return _text(foreign_grants(target.ask("get_object_acl", **copy))) == (noted or _PRIVATE)
 
 
 def _text(grants: list[Value]) -> str:

@@ -136,7 +136,7 @@ class S3Import:
             self._other_settings(plans)
             for plan in plans:  # read-through serves what rules have deleted, but not what they have covered
                 for steps in self._survey.steps(plan) if plan.read_through and plan.undone else ():
-                    self._clear(plan, steps)
+                    self._clear(plan, _rule_markers(steps) if self._survey.obstacle(plan, steps) else steps)
         show("")
         if failed := self._result.failed:
             raise RingsteadError(f"no object was copied: {failed[0].bucket}: {failed[0].reason}")
@@ -217,7 +217,10 @@ class S3Import:
             if error.ends_all:
                 raise
             reason = f"{name}: {error}; {SKIP_SETTING} {name} goes on without it"
-            self._result.failed.append(Failed(plan.pair.source, "", reason))
+            if name == QUOTA:  # version 0.2 copied none, and its scripts must still succeed
+                plan.remarks.append(warning(reason))
+            else:
+                self._result.failed.append(Failed(plan.pair.source, "", reason))
 
     # ----------------------------------------------------------------------------------------------------------- objects
 
@@ -237,6 +240,11 @@ class S3Import:
                     self._workers.submit(partial(self._compare_tags, self._job(plan, step), step))
 
     def _copy_key(self, plan: BucketPlan, transfer: Transfer, steps: Sequence[Step]) -> None:
+        if obstacle := self._survey.obstacle(plan, steps):
+            for step in steps:
+                if step.verdict is Verdict.COPY:
+                    self._report.failed(self._job(plan, step), obstacle.reason, obstacle.unreadable)
+            steps = _rule_markers(steps)
         self._clear(plan, steps)
         if jobs := deque(self._job(plan, step) for step in steps if step.verdict is Verdict.COPY):
             newest = jobs[0] if steps[0].verdict is Verdict.COPY else self._job(plan, steps[0])
@@ -312,13 +320,15 @@ class S3Import:
 
     def _compare_acl(self, plan: BucketPlan, job: Job, step: Step, tally: Tally) -> None:
         """Give a copy the grants of its source: once, and again with --tags."""
+        assert step.here is not None
         place = (plan.pair.target, job.listed.key, step.here_id)
         noted, lost = self._memory.acl(*place) or (None, "")
         if noted is None or self._choices.tags:
             with self._report.failures(job):
                 grants, lost = read_grants(self._source, job.at_source)
                 if grants is not None:
-                    note = follow_grants(self._target, _copy_of(job, step), grants if plan.public_acls else [], noted)
+                    wanted = grants if plan.public_acls else []
+                    note = follow_grants(self._target, _copy_of(job, step), step.here.etag, wanted, noted)
                     self._memory.note_acl(*place, note, lost)
         if lost:
             tally.add(warning(lost), job.listed.key)
@@ -363,6 +373,10 @@ class S3Import:
                     self._workers.submit(partial(self._compare_acl, plan, job, step, tally))
         self._workers.finish()
         plan.remarks += tally.remarks()
+
+
+def _rule_markers(steps: Sequence[Step]) -> list[Step]:
+    return [step for step in steps if step.verdict is Verdict.OBSOLETE and step.undoes_rule]
 
 
 def _copy_of(job: Job, step: Step) -> dict[str, Any]:

@@ -46,6 +46,7 @@ from ringstead.commands.imports.memory import Memory
 from ringstead.commands.imports.minio.admin import INSPECTED_VERSIONS_MAX, inspect_bucket, is_minio
 from ringstead.commands.imports.minio.drives import Hints, search_drives
 from ringstead.commands.imports.object_acls import OBJECT_ACLS, are_in_force, ignores_groups, read_grants
+from ringstead.commands.imports.plain_copies import Obstacle, PlainCopies, removes_plain_copy
 from ringstead.commands.imports.remarks import Level, Remark, Topic, warning
 from ringstead.commands.imports.settings import (
     CONFLICT,
@@ -84,6 +85,7 @@ class Choices:
     renamed: Mapping[str, str] = field(default_factory=dict)
     drives: Sequence[Path] = ()
     key_list: KeyList = field(default_factory=dict)
+    delete: bool = False
 
 
 @dataclass(frozen=True)
@@ -204,6 +206,16 @@ class Survey:
         self._workers = workers
         self._choices = choices
         self._forecast = Forecast(target, self._storage_classes)
+        self._plain_copies = PlainCopies(
+            source,
+            target,
+            memory,
+            self._forecast,
+            delete=choices.delete,
+            overwrite=choices.overwrite,
+            tags=choices.tags,
+            encryption="encryption" not in choices.skipped,
+        )
 
     @cached_property
     def from_minio(self) -> bool:
@@ -213,6 +225,21 @@ class Survey:
     def steps(self, plan: BucketPlan, exists: bool = True) -> Iterator[list[Step]]:
         """For each key of a bucket: what to do with its object, or with each of its versions."""
         return self._version_steps(plan, exists) if plan.versioned else self._object_steps(plan, exists)
+
+    def obstacle(self, plan: BucketPlan, steps: Sequence[Step]) -> Obstacle | None:
+        """Why the steps of a key must not remove its copy from before versioning. Raises S3Failure."""
+        if not any(map(removes_plain_copy, steps)):
+            return None
+        refusal = next((reason for _, reason in _with_refusals(steps) if reason), "")
+        return Obstacle(refusal) if refusal else self._plain_copies.obstacle(plan.pair, steps)
+
+    def _judged_steps(self, plan: BucketPlan) -> Iterator[tuple[Step, str]]:
+        """All steps, each with the reason why it will fail, if any. Unreadable objects are counted apart."""
+        for steps in self.steps(plan, plan.exists):
+            obstacle = self.obstacle(plan, steps) if self._choices.inspect else None
+            reason = obstacle.reason if obstacle and not obstacle.unreadable else ""
+            for step, refusal in _with_refusals(steps):
+                yield step, refusal or (reason if step.verdict is Verdict.COPY else "")
 
     def _object_steps(self, plan: BucketPlan, exists: bool) -> Iterator[list[Step]]:
         def probe(key: str) -> Iterator[Listed]:
@@ -248,14 +275,16 @@ class Survey:
             if not self._choices.latest_only:
                 yield [first, *rest]
             elif sides[1] or not (first.version and first.version.delete_marker):
-                yield [first, *(step for step in rest if step.verdict is not Verdict.COPY)]
+                yield [first, *(step for step in rest if step.verdict is not Verdict.COPY or step.replaces_plain)]
 
     def _key_steps(self, plan: BucketPlan, key: str, there: list[SourceRow], here: list[SourceRow]) -> list[Step]:
         bucket = plan.pair.target
         plain = self._memory.copied(bucket, key)
         notes = plain_notes(there, plain) + self._memory.versions(bucket, key)
         steps = decide_versions(there, here, notes, self._choices.overwrite)
-        return Undo(self._target, self._memory, bucket).version_steps(key, steps, here, plain)
+        return Undo(self._target, self._memory, bucket, self._choices.latest_only).version_steps(
+            key, steps, here, plain
+        )
 
     def _noted_keys(self, plan: BucketPlan) -> Iterable[str]:
         return self._memory.keys(plan.pair.target) if self.from_minio else ()
@@ -279,7 +308,7 @@ class Survey:
         heads = _Heads(self._source, self._forecast, tally, plan.object_acls)
         strangers, probe = False, plan.locked
         unseen = set(self._choices.key_list.get(pair.source, ()))
-        for step, refusal in (one for steps in self.steps(plan, plan.exists) for one in _with_refusals(steps)):
+        for step, refusal in self._judged_steps(plan):
             plan.undone += step.undoes_rule
             source = step.source
             strangers = strangers or (step.here is not None and step.verdict is not Verdict.SAME)
@@ -346,7 +375,9 @@ class Survey:
                 here = current(self._target, bucket, name)
                 reason = CONFLICT if conflicts(self._memory, bucket, name, value, here) else ""
             if reason:
-                yield Remark(Level.FAILS, f"{name}: {reason} ({SKIP_SETTING} {name})")
+                yield Remark(
+                    Level.WARNING if name == QUOTA else Level.FAILS, f"{name}: {reason} ({SKIP_SETTING} {name})"
+                )
 
     def _differences(self, plan: BucketPlan, state: str) -> Iterator[Remark]:
         bucket = plan.pair.target

@@ -4,7 +4,7 @@ Problem: `compare` takes every missing copy for a client's deletion, and every u
 
 Idea: ask Ringstead about exactly those (proxy.store.expired_copies). A copy with an unused receipt is copied again, and a
 rule's delete marker is removed. So is a copy from before the bucket had versions, once its key gets more versions: it is
-the null version here, below which nothing can be imported.
+the null version here, below which nothing can be imported. `plain_copies` says when it must stay.
 
 Invariants:
 - Nothing is restored or removed without positive evidence: a receipt, a label, or the import's own note.
@@ -27,10 +27,11 @@ from ringstead.commands.imports.queries import query
 class Undo:
     """Corrects the steps of one bucket, and changes nothing. Methods raise S3Failure."""
 
-    def __init__(self, target: Endpoint, memory: Memory, bucket: str) -> None:
+    def __init__(self, target: Endpoint, memory: Memory, bucket: str, latest_only: bool = False) -> None:
         self._target = target
         self._memory = memory
         self._bucket = bucket
+        self._latest_only = latest_only
 
     def object_step(self, step: Step) -> Step:
         """For a bucket without versions."""
@@ -54,13 +55,17 @@ class Undo:
             and query(self._target, self._bucket, "rule-marker", key=key, version=row.version_id)
         }
         at_source = steps[0].source is not None
-        grows = any(step.verdict is Verdict.COPY for step in steps)
+        grows = any(step.verdict is Verdict.COPY for step in (steps[:1] if self._latest_only else steps))
+        has_plain = any(_is_plain_copy(step, plain) for step in steps)
         kept, obsolete = [], []
         for step in steps:
             if (step.here_id in markers and at_source) or (_is_plain_copy(step, plain) and grows):
                 obsolete.append(Step(Verdict.OBSOLETE, None, step.here, here_id=step.here_id))
                 if step.version is not None:
-                    kept.append(replace(step, verdict=Verdict.COPY, here=None, here_id=step.version.new_id))
+                    new_id = step.version.new_id
+                    kept.append(replace(step, verdict=Verdict.COPY, here=None, here_id=new_id, replaces_plain=True))
+            elif has_plain and grows and _copies_null_version(step):  # the source has overwritten the object
+                kept.append(replace(step, replaces_plain=True))
             elif step.verdict is Verdict.OTHER and (step.here_id in markers or step.here_id in ours):
                 kept.append(replace(step, verdict=Verdict.GONE))
             else:
@@ -83,6 +88,11 @@ class Undo:
     def _receipt(self, key: str, version: str, etag: str | None) -> str:
         receipt = query(self._target, self._bucket, "receipt", key=key, version=version, etag=etag or "")
         return receipt if receipt and not self._memory.has_used(self._bucket, key, receipt) else ""
+
+
+def _copies_null_version(step: Step) -> bool:
+    row = step.version
+    return step.verdict is Verdict.COPY and row is not None and row.version_id == NULL and not row.delete_marker
 
 
 def _is_plain_copy(step: Step, plain: Copied | None) -> bool:

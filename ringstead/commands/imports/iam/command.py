@@ -28,7 +28,7 @@ _NAMES_SHOWN: Final = 20
 @click.option("--root-user", default="", metavar="NAME", help="MinIO's root user, to import its service accounts.")
 @dry_run_option
 @click.option("--delete", is_flag=True, help="Delete imported users, groups and policies that MinIO no longer has.")
-@click.option("--overwrite", is_flag=True, help="Also replace imported ones that were changed here.")
+@click.option("--overwrite", is_flag=True, help="Also replace imported ones that were changed or deleted here.")
 @data_option
 @config_option
 @json_option

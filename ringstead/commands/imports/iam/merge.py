@@ -4,7 +4,8 @@ Problem: an import is repeated until the switch, and meanwhile people change use
 here must not work again because MinIO still has it.
 
 Idea: a tag on each imported entity has a digest of what the import wrote. An entity that no longer matches it was changed
-here, and is kept. So there is no state file, and the whole import is one write of the directory.
+here, and is kept. The directory also lists the imported users, so one who was deleted here is skipped. There is no state
+file, and the whole import is one write of the directory.
 
 Invariants: pure. Entities without the tags are never changed. No policy or group is deleted while something refers to it.
 """
@@ -27,7 +28,7 @@ KINDS: Final = (IamUser, Group, ManagedPolicy)
 
 
 class Change(NamedTuple):
-    """What happens to an entity: it is new, updated, unchanged, deleted, kept, or conflicting: changed on both sides."""
+    """What happens to an entity: new, updated, unchanged, deleted, kept, skipped, or conflicting: changed on both sides."""
 
     outcome: str
     kind: str
@@ -54,10 +55,13 @@ def _digest(entity: Entity) -> str:
 def merge(directory: Directory, wanted: Sequence[Entity], *, overwrite: bool) -> tuple[Directory, list[Change]]:
     """The directory with these entities in place of those of earlier runs. Raises RingsteadError."""
     entities, changes = dict(directory.entities), []
+    deleted_here = directory.imported_users - _user_names(imported_in(directory))
     for entity in wanted:
         present, digest = entities.get(entity.id), _digest(entity)
         outcome = "new" if present is None else "unchanged" if _digest(present) == digest else "updated"
-        if present is not None and outcome == "updated" and was_changed_here(present) and not overwrite:
+        if isinstance(entity, IamUser) and entity.tags[NAME_TAG] in deleted_here and not overwrite:
+            outcome = "skipped"
+        elif present is not None and outcome == "updated" and was_changed_here(present) and not overwrite:
             outcome = "kept" if present.tags[DIGEST_TAG] == digest else "conflicting"
         else:
             entities[entity.id] = replace(entity, tags={**entity.tags, DIGEST_TAG: digest})
@@ -76,7 +80,12 @@ def merge(directory: Directory, wanted: Sequence[Entity], *, overwrite: bool) ->
                 del entities[entity.id]
             changes.append(Change(outcome, entity.kind, entity.name))
         check_count(kind, sum(isinstance(one, kind) for one in entities.values()))
-    return replace(directory, entities=entities), changes
+    after = replace(directory, entities=entities)
+    return replace(after, imported_users=deleted_here | _user_names(imported_in(after))), changes
+
+
+def _user_names(imported: Sequence[Entity]) -> set[str]:
+    return {one.tags[NAME_TAG] for one in imported if isinstance(one, IamUser)}
 
 
 def check_count(kind: type[Entity], count: int) -> None:

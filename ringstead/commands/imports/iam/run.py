@@ -90,7 +90,10 @@ async def import_iam(export: Export, choices: Choices, identity: Identity) -> Re
             f"this import lacks {', '.join(gone[:3])}{more} of an earlier one; "
             "check the file and --root-user, or add --delete"
         )
-    wanted = [key.access_key for one in conversion.entities if isinstance(one, IamUser) for key, _ in one.keys]
+    if skipped := [f"{one.kind} {one.name}" for one in changes if one.outcome == "skipped"]:
+        conversion.warnings["deleted here, so not imported; --overwrite brings back the user and the keys"] = skipped
+    users = [one for one in conversion.entities if isinstance(one, IamUser) and one.id in after.entities]
+    wanted = [key.access_key for one in users for key, _ in one.keys]
     keys = [key for key in wanted if key in after.key_owners]
     if missing := [key for key in wanted if key not in after.key_owners]:
         conversion.left_out["the user was changed here; add --overwrite to replace it"] = missing

@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from proxy.removal.expiry import Expiry
+from proxy.s3.acls import Acls
 from proxy.s3.buckets.expiration import Expiration
-from proxy.store.expired_copies import RECEIPT_S
+from proxy.store.expired_copies import RECEIPT_S, store_receipt
 from proxy.store.expiry_queue import SHARD_COUNT
 from proxy.store.lifecycle import DAY_US
+from proxy.store.model import Unavailable
 from tests.proxy.removal.test_expiry import take
 from tests.proxy.s3.buckets.test_versioning import ENABLED
 from tests.proxy.s3.client import S3World
@@ -72,3 +74,53 @@ async def test_a_receipt_expires(world: S3World) -> None:
         for row in await store.expiry_queue.due(shard, 0, later_us // 10**6, b"", 10):
             await Expiry(store, lambda: later_us).settle(row, take)
     assert (await main("HEAD", "/bucket", headers=receipt)).headers[QUERY] == "="
+
+
+@pytest.mark.parametrize(("versioned", "dies"), [(False, False), (False, True), (True, True)])
+async def test_a_clients_deletion_voids_a_receipt(
+    world: S3World, monkeypatch: pytest.MonkeyPatch, versioned: bool, dies: bool
+) -> None:
+    """The client deletes a copy that the daemon did not get to delete, or an object that it wrote afterwards."""
+    main, store, version = world.main, world.store, IDS[0] if versioned else "null"
+
+    async def store_and_die(*arguments) -> None:
+        await store_receipt(*arguments)
+        raise Unavailable("the daemon dies")
+
+    if dies:
+        monkeypatch.setattr("proxy.s3.buckets.expiration.store_receipt", store_and_die)
+    if versioned:
+        await main("PUT", "/bucket", ENABLED, query="versioning")
+    await main("PUT", "/bucket", headers=asking("stamp"))
+    await main("PUT", "/bucket/key", b"", {HEADER: version if versioned else "object"})
+    await main("PUT", "/bucket", RULES, query="lifecycle")
+    for _ in range(2):
+        marker: bytes | None = b""
+        while marker is not None:
+            marker, *_ = await Expiration(store).expire_page(
+                main.user.account, b"bucket", marker, store.now_us() + 9 * DAY_US, take
+            )
+    receipt = asking(f"receipt&key=key&version={version}&etag={EMPTY}")
+    assert (await main("HEAD", "/bucket", headers=receipt)).headers[QUERY] != "="
+    if not dies:
+        await main("PUT", "/bucket/key", b"new")
+    await main("DELETE", "/bucket/key", query=f"versionId={version}")
+    assert (await main("HEAD", "/bucket", headers=receipt)).headers[QUERY] == "="
+
+
+async def test_an_acl_with_if_match_reaches_no_other_object(world: S3World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An overwrite during the request, or before it, stays private."""
+    main, requested = world.main, Acls.requested
+    public = {"x-amz-acl": "public-read", "if-match": f'"{EMPTY}"'}
+
+    async def overwrite_first(*arguments):
+        monkeypatch.setattr(Acls, "requested", requested)
+        await main("PUT", "/bucket/key", b"private")
+        return await requested(*arguments)
+
+    await main("PUT", "/bucket/key", b"")
+    assert (await main("PUT", "/bucket/key", headers=public, query="acl")).status == 200
+    monkeypatch.setattr(Acls, "requested", overwrite_first)
+    for _ in range(2):
+        assert (await main("PUT", "/bucket/key", headers=public, query="acl")).status == 412
+    assert (await world.other("GET", "/bucket/key")).status == 403

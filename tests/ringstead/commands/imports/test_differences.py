@@ -180,3 +180,11 @@ def test_minio_is_known_without_its_name(minio: Minio, cluster: TestCluster) -> 
     """Its errors tell it from Ringstead, which also answers MinIO's health checks."""
     for url, expected in ((f"http://127.0.0.1:{minio.port}", True), (cluster.endpoint, False)):
         assert refuses_like_minio(Endpoint("", url, Keys(*KEYS.values()), Retries(threading.Event()))) == expected
+
+
+def test_a_quota_that_cannot_be_set_is_a_warning(move: Move, minio: Minio, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The import succeeds through a proxy that answers no query about quotas."""
+    move.old.create_bucket(Bucket=move.bucket)
+    mc(minio, "quota", "set", f"old/{move.bucket}", "--size", "1KiB")
+    monkeypatch.setattr("ringstead.commands.imports.settings.query", lambda *_, **__: None)
+    assert any(warning["what"].startswith("quota:") for warning in move.result()["warnings"])

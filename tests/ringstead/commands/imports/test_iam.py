@@ -181,3 +181,20 @@ def test_files_as_people_save_them(tmp_path: Path) -> None:
     path.write_bytes(path.read_bytes()[:100])
     with pytest.raises(UsageError, match="no ZIP archive"):
         read_export(path)
+
+
+async def test_a_user_who_was_deleted_here_stays_so(owner: Caller, run: Callable) -> None:
+    """Runs warn until --overwrite, also after an export without the user. One whom the import deleted may return."""
+    files = files_of(users=("ann", "bob"))
+    await run(files)
+    await owner("DeleteAccessKey", UserName="ann", AccessKeyId="ann")
+    await owner("DetachUserPolicy", UserName="ann", PolicyArn="arn:aws:iam::main:policy/app")
+    await owner("DeleteUser", UserName="ann")
+    await run(files_of(users=()), delete=True)
+    for _ in range(2):
+        report = await run(files)
+        assert [names for reason, names in report.warnings.items() if "deleted here" in reason] == [["user ann"]]
+        assert not report.left_out
+        assert [await can(owner, key) for key in ("ann", "bob")] == [False, True]
+    await run(files, overwrite=True)
+    assert await can(owner, "ann")

@@ -267,3 +267,46 @@ def test_what_makes_no_sense_is_one_line(old: Old) -> None:
         done = old.run(*words)
         assert (done.code, complaint in done.error) == (2, True), done
     assert "no keys for the old server" in call(cli, ("import", "s3", *old.words[2:4], *old.words[8:])).error
+
+
+def test_a_copy_from_before_versioning_is_not_lost(old: Old) -> None:
+    """It stays if it cannot be replaced, is the last one, or has a client's changes. --latest-only copies it again."""
+    client, staying = old.client, {"unreadable", "last", "tags", "acl", "metadata"}
+
+    def null_versions() -> set[str]:
+        rows = client.list_object_versions(Bucket=old.new)["Versions"]
+        return {row["Key"] for row in rows if row["VersionId"] == "null"}
+
+    for key in (*staying, "plain"):
+        old.put(key, b"1")
+    old.result()
+    client.put_object_tagging(Bucket=old.new, Key="tags", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    client.put_object_acl(Bucket=old.new, Key="acl", ACL="public-read")
+    old.put("metadata", b"1", old.new, Metadata={"a": "b"})
+    client.put_bucket_versioning(Bucket=old.bucket, VersioningConfiguration={"Status": "Enabled"})
+    for key in (*staying, "plain"):
+        old.put(key, key.encode())
+    client.delete_object(Bucket=old.bucket, Key="last", VersionId="null")
+    old.line.harm = lambda method, path, body: 403 if body == b"unreadable" else body
+    assert len(old.result("--dry-run")["will_fail"]) == 4
+    assert {failure["key"] for failure in old.result("--latest-only", code=1)["failed"]} == staying
+    assert null_versions() == staying
+    assert [row["Size"] for row in client.list_object_versions(Bucket=old.new, Prefix="plain")["Versions"]] == [5, 1]
+    old.result("--delete", "--overwrite", "--skip-unreadable")
+    assert null_versions() == {"unreadable"}
+
+
+def test_private_objects_are_not_published(old: Old) -> None:
+    """Neither a copy under --skip-setting acl, nor what a client writes over it after the listing."""
+
+    def overwrite(method: str, path: str, body: bytes) -> bytes:
+        if path.endswith("/key?acl"):
+            old.put("key", b"private", old.new)
+        return body
+
+    old.put("key", b"1", ACL="public-read")
+    old.result("--skip-setting", "acl")
+    assert "AllUsers" not in str(old.client.get_object_acl(Bucket=old.new, Key="key"))
+    old.line.harm = overwrite
+    old.result()
+    assert "AllUsers" not in str(old.client.get_object_acl(Bucket=old.new, Key="key"))

@@ -20,6 +20,7 @@ from proxy.store.lifecycle import DAY_US
 from proxy.store.store import ObjectStore
 from ringstead.cli import cli
 from ringstead.commands.access import Target, open_cluster
+from ringstead.commands.imports.plain_copies import STAYS
 from tests.ringstead.commands.imports.workload import Workload, served
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
@@ -65,7 +66,11 @@ def test_both_servers_end_up_the_same(seed: int, minio: Minio, cluster: TestClus
 
     def run(*more: str) -> Any:
         done = call(cli, (*words, *(f"--bucket={load.bucket}" for load in loads), *more))
-        assert done.code == 0, done.error or json.loads(done.out)["failed"]
+        assert done.out, done.error
+        reasons = [failure["reason"] for failure in json.loads(done.out)["failed"]]
+        lacking = {"--delete", "--tags"}.difference(more)
+        assert all(STAYS in reason and lacking.intersection(reason.split()) for reason in reasons), reasons
+        assert done.code == bool(reasons), done.error
         return json.loads(done.out)
 
     def work(turn: int) -> None:
