@@ -12,8 +12,6 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -22,7 +20,7 @@ from unittest.mock import patch
 
 from proxy.sites.upload import Stored, Uploader
 from proxy.store.model import Metadata, ObjectInfo, Provenance
-from proxy.store.object_lock import LEGAL_HOLD, RETENTION
+from proxy.store.object_lock import LEGAL_HOLD
 from proxy.store.site_rules import Link
 from proxy.store.sites.ledger import COMPLETED
 from tests.sim.area import MILD, Area, Canary, small
@@ -55,16 +53,7 @@ def _as_news(info: ObjectInfo) -> Provenance:
 
 
 def _mirrored_locks(present: Metadata, wanted: Metadata, now_us: int) -> dict[str, str]:
-    return {name: wanted[name] for name in (LEGAL_HOLD, RETENTION) if name in wanted}
-
-
-@contextmanager
-def _locks_are_mirrored() -> Iterator[None]:
-    with (
-        patch("proxy.sites.target.stronger_locks", _mirrored_locks),
-        patch("proxy.s3.objects.replicas.stronger_locks", _mirrored_locks),
-    ):
-        yield
+    return {LEGAL_HOLD: "OFF", **wanted}
 
 
 _CHEAP = {
@@ -74,8 +63,9 @@ _CHEAP = {
     "lifecycle": False,
     "troubles": (),
     "existing objects": 0,
+    "interruptions": 0.0,
 }
-_canary = partial(Canary, kinds=MILD, heal_s=25.0)
+_canary = partial(Canary, kinds=MILD, heal_s=40.0)
 
 AREA = Area(
     Replicating,
@@ -96,22 +86,24 @@ AREA = Area(
             focus=_CHEAP | {"target": "plain", "deletions": "markers", "locks": False},
         ),
         _canary(
-            "a weaker lock follows",
+            "an update without a legal hold releases it",
             (1,),
-            replaced=_locks_are_mirrored,
-            focus=_CHEAP | {"target": "one way", "locks": True, "keys": 1},
+            replaced=partial(patch, "proxy.s3.objects.replicas.stronger_locks", _mirrored_locks),
+            focus=_CHEAP | {"target": "one way", "locks": True, "keys": 5},
         ),
         _canary(
             "a change is sent back to where it came from",
             (1,),
             replaced=partial(patch, "proxy.sites.ringstead_target.description_provenance", _as_news),
-            focus=_CHEAP | {"target": "both ways"},
+            focus=_CHEAP | {"target": "both ways", "keys": 1},
         ),
         _canary(
             "uploads to a plain server have no condition",
             (1,),
             replaced=partial(patch.object, Uploader, "upload", _upload_unconditionally),
-            focus=_CHEAP | {"target": "plain", "deletions": "none", "troubles": ("a late request",)},
+            focus=_CHEAP
+            | {"target": "plain", "deletions": "none", "keys": 5, "locks": False, "troubles": ("a late request",)},
+            heal_s=70.0,
         ),
     ),
 )

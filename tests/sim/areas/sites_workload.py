@@ -68,6 +68,7 @@ class Replicating(WebClients):
         self._links: list[tuple[Site, Site]] = []
         self._look = partial(look_at_devices, cluster, self._sites)
         troubles = world.choice("troubles", tuple(one for one in TROUBLES if random.random() < 0.6))
+        self._interruption_chance = world.choice("interruptions", random.choice((0.03, 0.1)))
         self._wan = cluster.wan = Wan(cluster, troubles, self._look, self._setup.plain)
         world.note(f"{self._setup}, {troubles}")
 
@@ -186,6 +187,8 @@ class Replicating(WebClients):
         if not self._setup.versioned:
             return Act(kind, key)
         versions = [held for held in site.versions(key) if kind == "destroy" or not held.info.delete_marker]
+        if kind == "unlock":
+            versions = [held for held in versions if any(held.locks)]
         held = random.choice(versions[-3:]) if versions else None
         return held and Act(kind, key, held.name, held.info.version)
 
@@ -202,7 +205,7 @@ class Replicating(WebClients):
             headers,
             query="&".join(filter(None, (subresource, act.version and f"versionId={act.version}"))),
             credentials=site.credentials,
-            interruption=self.draw_interruption(random, 0.1, 8, (1.0, 6.0)),
+            interruption=self.draw_interruption(random, self._interruption_chance, 8, (1.0, 6.0)),
             what=f"{act.kind} {act.name[:6]} {act.tags}",
         )
         if isinstance(outcome, Answer) and succeeded(outcome):
