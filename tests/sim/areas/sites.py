@@ -65,7 +65,7 @@ _CHEAP = {
     "existing objects": 0,
     "interruptions": 0.0,
 }
-_canary = partial(Canary, kinds=MILD, heal_s=40.0)
+_canary = partial(Canary, kinds=MILD)
 
 AREA = Area(
     Replicating,
@@ -96,6 +96,7 @@ AREA = Area(
             (1,),
             replaced=partial(patch, "proxy.sites.ringstead_target.description_provenance", _as_news),
             focus=_CHEAP | {"target": "both ways", "keys": 1},
+            heal_s=40.0,
         ),
         _canary(
             "uploads to a plain server have no condition",
