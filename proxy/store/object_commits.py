@@ -266,6 +266,8 @@ class Commits:
             await conditions.keep()
             return
         if await self._containers.versioning(target):
+            if _is_only_replica(conditions):
+                return
             newest = await find_newest(self._cluster, target, data=False)
             if not newest.degraded:
                 check_write(conditions, await self._info_of(target, newest))
@@ -360,6 +362,8 @@ class Commits:
                 check_write(Conditions(if_state=conditions.if_null_state), _info_or_none(entry))
 
         hold = await hold_object(self._cluster, target.key, check_null)
+        if _is_only_replica(conditions):
+            return hold
         try:
             newest = await find_newest(self._cluster, target, data=False)
             if newest.degraded:
@@ -378,6 +382,8 @@ class Commits:
 
     async def _info_of(self, target: ObjectName, found: Version) -> ObjectInfo | None:
         """What the newest version is; None where there is none, or a delete marker."""
+        if not found.live and not found.degraded:
+            return None
         try:
             return await self._reads.describe_version(target, found, by_id=False, raw_manifest=True)
         except (NoSuchObject, NoSuchContainer):
@@ -395,6 +401,13 @@ class Commits:
 def md5_of(data: bytes) -> bytes:
     """The MD5 of an object's bytes: its ETag."""
     return hashlib.md5(data, usedforsecurity=False).digest()
+
+
+def _is_only_replica(conditions: Conditions) -> bool:
+    """A version from another site does not depend on the newest one here. `check_replica` decides on it."""
+    return conditions.replica is not None and conditions == Conditions(
+        imported=conditions.imported, replica=conditions.replica
+    )
 
 
 def _info_or_none(entry: Entry | None) -> ObjectInfo | None:
