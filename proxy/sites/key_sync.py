@@ -54,15 +54,14 @@ class KeySync:
         if listed is not None:
             await self._forget_lost(key, history, listed)
         steps = plan(self._link, key, history, target.state, versioned=bool(target.source.versioning))
-        refusals = await self._remove(key, steps)
         for item in steps.adopt:
             unchanged = item.info.meta_timestamp <= item.info.timestamp
             await self._record(key, item, copy_of(item, Stored("", item.info.etag), current=unchanged))
-        if steps.send:
-            refusals += await self._send(key, steps.send, history)
+        refusals = await self._send(key, steps.send, history) if steps.send else []
         for item in steps.update:
             assert item.copy is not None
             await self._update(key, item if item.copy.updated else self._as_changed_now(item), item.copy)
+        refusals += await self._remove(key, steps)  # last, so that a key is not left without any version
         if refusals:
             raise refusals[0]
         if unseen:

@@ -49,7 +49,7 @@ class Item:
 
 @dataclass(slots=True)
 class Plan:
-    """What to do, in this order."""
+    """What to do."""
 
     forget: list[Copy] = field(default_factory=list)
     """Their versions are deleted, and they stay at the target."""

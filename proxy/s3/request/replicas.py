@@ -9,7 +9,8 @@
     update     an empty PUT gives that version or object a new description, and stronger locks
     locks      the same for locks alone
 
-Invariant: every request can be repeated, or arrive late, without undoing a later write.
+Invariant: every request can be repeated, or arrive late, without replacing a later write. A late upload can bring back a
+deleted copy, because repairs must be able to.
 """
 
 from __future__ import annotations
