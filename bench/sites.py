@@ -4,6 +4,7 @@
 
 Two clusters run, each on its own half of the processors, as two sites would. Each round has three runs: uploads at full
 speed into a bucket without a rule, the same into a replicated bucket, and uploads into that one at half of the first rate.
+Between the last two, the rate is taken at which the backlog is copied. All rates are shares of the first.
 The lag is the time from the last upload until nothing waits. At the end every copy is compared.
 """
 
@@ -35,7 +36,7 @@ from proxy.sites.service import Sites
 from ringstead.commands.cluster.remotes import ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE, with_sites
 
 PUTS_PER_S_MAX = 5000
-HEADER = "| upload | without a rule | replicated | steady load | lag after it |\n| --- | ---: | ---: | ---: | ---: |"
+HEADER = "| upload | without a rule | replicated | copying | steady load | lag after it |\n| --- |" + " ---: |" * 5
 
 
 class Round(NamedTuple):
@@ -43,6 +44,7 @@ class Round(NamedTuple):
 
     best_per_s: float
     replicated_share: float
+    copied_share: float
     steady_share: float
     lag_s: float
 
@@ -70,21 +72,28 @@ class Case:
         """One round."""
         best_per_s = self._full_speed(source, f"{self.name}-alone", seconds)
         replicated_per_s = self._full_speed(source, self.name, seconds)
-        wait_for_copies(source)
+        copied_per_s = copy_rate(source)
         began_s = time.monotonic()
         sent = send_each(source.port, self._paced(source, best_per_s / 2, 2 * seconds), self.connections)
         ended_s = time.monotonic()
         lag_s = wait_for_copies(source) - ended_s
         self.rounds.append(
-            Round(best_per_s, replicated_per_s / best_per_s, sent / (ended_s - began_s) / best_per_s, lag_s)
+            Round(
+                best_per_s,
+                replicated_per_s / best_per_s,
+                copied_per_s / best_per_s,
+                sent / (ended_s - began_s) / best_per_s,
+                lag_s,
+            )
         )
         say(f"{self.name}: {self.rounds[-1]}")
 
     def row(self) -> str:
         """Its line in the table."""
-        best, replicated, steady, lag_s = map(median, zip(*self.rounds, strict=True))
+        best, replicated, copied, steady, lag_s = map(median, zip(*self.rounds, strict=True))
         rate = f"{best:,.0f}/s" if self.size_bytes < 1024**2 else f"{best * self.size_bytes / 1e6:,.0f} MB/s"
-        return f"| {self.name} ({self.connections}) | {rate} | {replicated:.0%} | {steady:.0%} | {lag_s:.1f} s |"
+        shares = " | ".join(f"{share:.0%}" for share in (replicated, copied, steady))
+        return f"| {self.name} ({self.connections}) | {rate} | {shares} | {lag_s:.1f} s |"
 
     def _heads(self, source: Ringstead, bucket: str, total: int) -> list[bytes]:
         head = dialect_of(source, "s3").head
@@ -104,6 +113,13 @@ class Case:
         for index, head in enumerate(heads):
             wait_s(max(0.0, began_s + index / per_s - time.monotonic()))
             yield head + body
+
+
+def copy_rate(source: Ringstead) -> float:
+    """Objects a second, until nothing waits."""
+    began_s = time.monotonic()
+    backlog = sum(status.backlog for status in with_sites(source.data, None, Sites.statuses))
+    return backlog / (wait_for_copies(source) - began_s)
 
 
 def wait_for_copies(source: Ringstead) -> float:

@@ -36,6 +36,7 @@ AGE_BYTES: Final = 11
 _AGE_MAX: Final = (1 << 64) - 1
 
 
+@lru_cache(maxsize=1024)
 def pack_age(timestamp: int) -> bytes:
     """The end of a version's name. The greater the timestamp, the earlier it sorts."""
     age = _AGE_MAX - timestamp

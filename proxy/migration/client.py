@@ -47,6 +47,7 @@ DOCUMENT_BYTES_MAX: Final = 8 * 1024**2
 """Twice a page of a thousand keys of the greatest length, percent-encoded."""
 _CHUNK_BYTES: Final = 256 * 1024
 _HISTORY_PAGE: Final = 100
+_BLANK: Final = " \t"
 _SPACES: Final = re.compile(r"[ \t]+")
 _EMPTY_SHA256: Final = hashlib.sha256().hexdigest()
 
@@ -160,7 +161,9 @@ def signed_headers(
     if server.session_token:
         headers["x-amz-security-token"] = server.session_token
     names = ";".join(sorted(headers))
-    lines = "".join([f"{name}:{_SPACES.sub(' ', value).strip(' ')}\n" for name, value in sorted(headers.items())])
+    lines = "".join([f"{name}:{value.strip(_BLANK)}\n" for name, value in sorted(headers.items())])
+    if "  " in lines or "\t" in lines:
+        lines = _SPACES.sub(" ", lines)
     canonical = "\n".join((method, path, query, lines, names, payload_hash)).encode("utf-8", "surrogateescape")
     scope = f"{date[:8]}/{server.region}/s3/aws4_request"
     to_sign = f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{hashlib.sha256(canonical).hexdigest()}"

@@ -29,9 +29,20 @@ Listed: TypeAlias = Mapping[str, SourceRow]
 
 
 class KeySync:
-    """The keys of one link. `confirm` runs before each deletion, and raises if the link has changed."""
+    """The keys of one link. `confirm` runs before each deletion, and raises if the link has changed.
 
-    def __init__(self, link: Link, ledger: Ledger, target: Target, confirm: Callable[[], Awaitable[None]]) -> None:
+    `gather` waits until several keys can write their rows together.
+    """
+
+    def __init__(
+        self,
+        link: Link,
+        ledger: Ledger,
+        target: Target,
+        confirm: Callable[[], Awaitable[None]],
+        gather: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._gather = gather
         self._link = link
         self._ledger = ledger
         self._target = target
@@ -136,6 +147,8 @@ class KeySync:
                     continue
                 current_etag = copy.remote_etag
             sequence = max(sequence + 1, target.store.now_us())
+            if item is items[-1]:
+                await self._gather()
             await self._record(key, item, copy._replace(sequence=sequence))
         return refusals
 

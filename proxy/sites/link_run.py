@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeAlias
@@ -32,6 +32,7 @@ from proxy.store.model import StoreError
 from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, changes_in
 from proxy.store.sites.ledger import Ledger, Progress, failure_in
+from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Row
 
 log = structlog.get_logger("sites")
@@ -39,6 +40,9 @@ log = structlog.get_logger("sites")
 ROWS_PER_BATCH: Final = 100
 BATCHES_MAX: Final = 8
 NODE_TRANSFERS: Final = 256
+URGENT_US: Final = 300_000_000
+"""Once a change has waited so long, clients no longer come first."""
+_KEYS_PER_TAKE: Final = 8
 KEYS_PER_STEP: Final = 500
 """The comparison saves its position after so many keys."""
 
@@ -53,8 +57,10 @@ class SiteSettings:
     comparison_interval_s: float = 86_400.0
     retry_s: float = 30.0
     """The least time between two rounds through the failed keys."""
-    transfers: int = 32
+    transfers: int = 64
     """Keys at a time, for each link."""
+    back_off: Callable[[], Awaitable[None]] | None = None
+    """Waits while clients need the processors."""
 
 
 class LinkChanged(Exception):
@@ -78,7 +84,12 @@ class LinkRun:
         self._target = target
         self._settings = settings
         self._take = take
-        self._keys = KeySync(link, ledger, target, confirm)
+        self._paid_count = 0
+        self._urgent = False
+        target.uploader.back_off = self._back_off
+        self._keys = KeySync(link, ledger, target, confirm, self._gather)
+        self._gathered = trio.Event()
+        self._gathered.set()
         self._turns: WeakValueDictionary[bytes, trio.Lock] = WeakValueDictionary()
         self._slots = trio.CapacityLimiter(settings.transfers)
         self._taken: set[bytes] = set()
@@ -94,6 +105,7 @@ class LinkRun:
         if len(taken) >= ROWS_PER_BATCH * BATCHES_MAX:
             return []
         page = await self._ledger.queue.page(len(taken) + ROWS_PER_BATCH)
+        self._urgent = bool(page) and microseconds(page[0].timestamp) + URGENT_US < self._target.store.now_us()
         rows = [row for row in page if row.name not in taken][:ROWS_PER_BATCH]
         self._taken.update(row.name for row in rows)
         return rows
@@ -117,7 +129,7 @@ class LinkRun:
                     await self._ledger.queue.remove(row)
                     self._taken.discard(row.name)
 
-        await for_each(changes, follow_key, min(len(changes), self._settings.transfers))
+        await for_each(changes, follow_key, min(len(changes), 4 * self._settings.transfers))
 
     async def retry_failures(self) -> None:
         """Try each failed key once more."""
@@ -142,7 +154,7 @@ class LinkRun:
                 step: list[tuple[bytes, Listed]] = []
                 while len(step) < KEYS_PER_STEP and (line := await anext(keys, None)) is not None:
                     step.append((line[0], {row.version_id: row for row in line[1]}))
-                await for_each(step, check, max(1, self._settings.transfers // 2))
+                await for_each(step, check, max(1, self._settings.transfers - 4))
                 if step:
                     progress = progress._replace(marker=step[-1][0], compared_count=progress.compared_count + len(step))
                 else:
@@ -154,17 +166,58 @@ class LinkRun:
         if await retried(partial(probe, self._target.client, self._link.sync)) != self._target.state:
             raise LinkChanged
 
+    async def _gather(self) -> None:
+        """Give up the transfer, and wait for other keys. A sync for each row of the ledger would double a copy's cost."""
+        self._release()
+        if self._gathered.is_set():
+            self._gathered = trio.Event()
+            try:
+                await trio.sleep(self._settings.interval_s / 10)
+            finally:
+                self._gathered.set()
+        else:
+            await self._gathered.wait()
+
+    def _release(self) -> None:
+        with suppress(RuntimeError):  # this task has done so already
+            self._slots.release()
+
     async def _sync(
         self, key: bytes, changes: Sequence[Change] = (), listed: Listed | None = None, *, whole: bool = False
     ) -> bool:
         """Whether the key is up to date. If not, it is noted as failed."""
-        async with self._turns.setdefault(key, trio.Lock()), self._slots:
-            await self._take(1)
-            try:
-                await retried(partial(self._keys.sync, key, changes, listed, whole=whole))
-            except (SiteError, StoreError, CorruptEntry) as error:
-                await self.check_target()
-                if await self._ledger.fail(key, str(error), self._target.store.now_us(), changes):
-                    log.warning("a key is not replicated", key=key.decode(), to=self._link.target, reason=str(error))
-                return False
+        turn = self._turns.setdefault(key, trio.Lock())
+        await _acquire(turn)
+        try:
+            await _acquire(self._slots)
+            await self._pace()
+            await retried(partial(self._keys.sync, key, changes, listed, whole=whole))
+        except (SiteError, StoreError, CorruptEntry) as error:
+            await self.check_target()
+            if await self._ledger.fail(key, str(error), self._target.store.now_us(), changes):
+                log.warning("a key is not replicated", key=key.decode(), to=self._link.target, reason=str(error))
+            return False
+        finally:
+            self._release()
+            turn.release()
         return True
+
+    async def _pace(self) -> None:
+        """Wait for the daemon's rate and pause, once for several keys."""
+        if not self._paid_count:
+            await self._take(_KEYS_PER_TAKE)
+            self._paid_count += _KEYS_PER_TAKE
+        self._paid_count -= 1
+        await self._back_off()
+
+    async def _back_off(self) -> None:
+        if self._settings.back_off is not None and not self._urgent:
+            await self._settings.back_off()
+
+
+async def _acquire(lock: trio.Lock | trio.CapacityLimiter) -> None:
+    """Without a turn of the event loop if it is free."""
+    try:
+        lock.acquire_nowait()
+    except trio.WouldBlock:
+        await lock.acquire()

@@ -75,11 +75,13 @@ class HttpTransport:
         head = f"{method} {target} HTTP/1.1\r\n{lines}".encode("utf-8", "surrogateescape")
         stream, reusable = None, False
         try:
-            with trio.fail_after(CONNECT_TIMEOUT_S) as scope:
+            with trio.CancelScope(relative_deadline=CONNECT_TIMEOUT_S) as scope:
                 stream = await self._connection()
                 exchange = _Exchange(stream, scope, has_body=method != "HEAD")
                 reusable = await exchange.run(head, body)
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
+            if scope.cancelled_caught:
+                raise TimeoutError
+        except (OSError, trio.BrokenResourceError) as error:
             raise RemoteError(_reason(error)) from error
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             raise RemoteError("the remote does not answer in HTTP; check its port, and http or https") from error

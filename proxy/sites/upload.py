@@ -77,12 +77,13 @@ def stored_by(reply: Reply, etag: str = "") -> Stored:
 
 
 class Uploader:
-    """Uploads to one bucket. `limit` can be replaced at any time."""
+    """Uploads to one bucket. `limit` and `back_off`, which each piece waits for, can be replaced at any time."""
 
     def __init__(self, store: ObjectStore, client: RemoteClient) -> None:
         self._store = store
         self._client = client
         self.limit: Limit | None = None
+        self.back_off: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 
     async def upload(
         self, key: bytes, opened: OpenObject, headers: Mapping[str, str], commit: Mapping[str, str]
@@ -192,6 +193,7 @@ class Uploader:
 
             async def read() -> memoryview:
                 nonlocal rest
+                await self.back_off()
                 rest, limit = rest or memoryview(await stream.read()), self.limit
                 # In small steps, so that none of the transfers that share a low limit looks dead to the remote.
                 step = len(rest) if limit is None else max(1, int(limit.rate_per_s) // 16)

@@ -552,6 +552,8 @@ class Writes:
             kept = await self._containers.versioning(target)
             info = object_info(entry, version_id=version_id(target) if kept else "")
             queued = self.changes.begin(target, info, Kind.CREATED, on_handoffs=on_handoffs)
+            if queued:  # its row leaves in the next turn; with the listing's rows it then shares one sync
+                await trio.lowlevel.cancel_shielded_checkpoint()
             if kept:
                 row_degraded = await self._versions.list_written(target, entry)
             else:

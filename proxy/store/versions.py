@@ -39,6 +39,7 @@ from proxy.store.entry import object_info, payload_of
 from proxy.store.late_rows import LateRows
 from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName, split_object_key
+from proxy.store.replica_marks import REPLICA
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.settings import ENABLED
@@ -46,6 +47,7 @@ from proxy.store.version_names import is_version, null_row, own_name, position, 
 from storage_node.timestamp import from_microseconds
 from storage_node.wire.operations import Entry
 
+_PROMPT: Final = from_microseconds(60_000_000)
 _NULL_GAP: Final = from_microseconds(10)
 """The least time between a null version and the version before it. Swift's id for a null version is its time, rounded down
 to 10 microseconds, so two that are closer could share an id."""
@@ -112,10 +114,12 @@ class Versions:
         if not rows:  # the container never kept versions
             row = info.timestamp, info.changed_timestamp, info.size_bytes, payload_of(info)
             return await self._late_rows.write(target, *row, deleted=info.delete_marker)
-        if not current or info.changed_timestamp or IMPORTED in info.metadata:
+        at = position(stored, info.timestamp)
+        # A replica that arrives promptly is listed like a slow client's write.
+        prompt = REPLICA in info.metadata and max(info.container_timestamp, info.timestamp - _PROMPT) < at
+        if not current or info.changed_timestamp or (IMPORTED in info.metadata and not prompt):
             degraded = await self._put_row(rows[0], stored, info)
             return (current and await self.show_current(stored)) or degraded
-        at = position(stored, info.timestamp)
         first, second = await self._late_rows.write_two_rows(
             rows[0], target, info.timestamp, at, info.size_bytes, payload_of(info), second_deleted=info.delete_marker
         )

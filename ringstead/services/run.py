@@ -9,7 +9,6 @@ line on standard error (which the supervisor shows) and in the log; one that has
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -112,14 +111,9 @@ async def _run_proxy(config: ProxyConfig, stop: Stop, ready: Ready) -> None:
 # --------------------------------------------------------------------------------------------------------------- daemons
 
 
-DAEMONS_NICENESS = 5
-"""While the processors are busy, background work gets a third of the time of a process that serves clients."""
-
-
 async def _run_daemons(config: DaemonsConfig, stop: Stop, ready: Ready) -> None:
     from ringstead.services.daemons.service import run_daemons
 
-    os.nice(DAEMONS_NICENESS)
     await run_daemons(config, stop, ready)
 
 

@@ -379,7 +379,7 @@ class DaemonsConfig(ServiceConfig):
     mirror_keys_per_s: float = setting(
         5_000.0, "How many keys a node replicates to other sites, or compares, in a second.", minimum=0.1
     )
-    mirror_transfers: int = setting(32, "How many keys go to one target at a time.", minimum=1, maximum=256)
+    mirror_transfers: int = setting(64, "How many keys go to one target at a time.", minimum=1, maximum=256)
     inventory_rows_per_s: float = setting(5_000.0, "How many objects inventory reports list in a second.", minimum=1.0)
     aborter_age_s: float = setting(
         7 * 86400.0,

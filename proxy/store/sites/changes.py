@@ -2,8 +2,8 @@
 
 Problem: a client must not wait for the other site, and its change must survive the proxy and an outage of days.
 
-Idea: as with notifications, the change is in a row on a majority before the client is answered. The changes that arrive
-while one row is being written share the next one, so a busy bucket pays for few rows. A change says only where to look;
+Idea: as with notifications, the change is in a row on a majority before the client is answered. The changes of one
+turn of the event loop share a row, so a busy bucket pays for few rows. A change says only where to look;
 what is sent is read from the object.
 
 Rejected: writing the row after the answer. Each crash of a proxy would need a comparison of the whole bucket.
@@ -90,8 +90,8 @@ class ChangeLog:
 
     def __init__(self, containers: Containers) -> None:
         self._containers = containers
-        self._waiting: dict[str, list[_Batch]] = {}
-        """Has an entry for each link whose rows are being written."""
+        self._open: dict[str, _Batch] = {}
+        """By link, the row that still takes changes."""
 
     def begin(
         self,
@@ -144,28 +144,18 @@ class ChangeLog:
         return replace(info, metadata={**info.metadata, REPLICA_UPDATE: pack_provenance(provenance)})
 
     def _append(self, link_id: str, change: Change) -> _Batch:
-        if link_id not in self._waiting:
-            self._waiting[link_id] = []
-            self._containers.cluster.start_soon(self._write_rows, link_id)
-        batches = self._waiting[link_id]
-        if not batches or len(batches[-1].changes) == CHANGES_PER_ROW_MAX:
-            batches.append(_Batch())
-        batches[-1].changes.append(change)
-        return batches[-1]
+        batch = self._open.get(link_id)
+        if batch is None or len(batch.changes) == CHANGES_PER_ROW_MAX:
+            batch = self._open[link_id] = _Batch()
+            self._containers.cluster.start_soon(self._write, link_id, batch)
+        batch.changes.append(change)
+        return batch
 
-    async def _write_rows(self, link_id: str) -> None:
+    async def _write(self, link_id: str, batch: _Batch) -> None:
         """In a task of its own, so that a client that leaves fails no other."""
-        queue = queue_of(self._containers, link_id)
-        while batches := self._waiting.pop(link_id):
-            self._waiting[link_id] = []
-            async with trio.open_nursery() as nursery:
-                for batch in batches[1:]:
-                    nursery.start_soon(self._write, queue, batch)
-                await self._write(queue, batches[0])
-
-    async def _write(self, queue: RowTable, batch: _Batch) -> None:
+        self._open.pop(link_id, None)
         with suppress(StoreError):
             name = b"%016x" % self._containers.cluster.clock.stamp()
-            await queue.put(name, msgpack.packb(batch.changes), len(batch.changes))
+            await queue_of(self._containers, link_id).put(name, msgpack.packb(batch.changes), len(batch.changes))
             batch.stored = True
         batch.ended.set()

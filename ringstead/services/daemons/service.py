@@ -34,6 +34,7 @@ from proxy.sites.service import Sites
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
+from replicator.contention import Contention
 from replicator.daemons.aborter import AborterSettings
 from replicator.daemons.auditor import AuditorSettings
 from replicator.daemons.collector import CollectorSettings
@@ -238,7 +239,10 @@ def _sites(config: DaemonsConfig, store: ObjectStore) -> Sites:
 
 def _site_daemon(config: DaemonsConfig, store: ObjectStore) -> Daemon:
     settings = SiteSettings(
-        config.mirror_interval_s, config.mirror_comparison_interval_s, transfers=config.mirror_transfers
+        config.mirror_interval_s,
+        config.mirror_comparison_interval_s,
+        transfers=config.mirror_transfers,
+        back_off=Contention().back_off,
     )
     return make_mirror(_sites(config, store), settings, config.mirror_keys_per_s).daemon()
 
