@@ -101,5 +101,7 @@ def error_of(reply: Reply) -> RemoteError:
         code, message = (field_of(reply, "Error", name) for name in ("Code", "Message"))
     except RemoteError:
         return RemoteError(f"the remote answers with status {reply.status}", reply.status)
+    if len(message) > _MESSAGE_CHARS_MAX // 2:
+        message = message.partition(". ")[0]
     text = "".join(char if char.isprintable() else " " for char in f"{code}: {message}"[:_MESSAGE_CHARS_MAX])
     return RemoteError(f"the remote answers {text.rstrip('.: ')}", reply.status, code)

@@ -59,15 +59,19 @@ def check_pair(source: ContainerSettings, target: TargetState) -> None:
 
 
 async def create_target(client: RemoteClient, source: ContainerSettings) -> None:
-    """Create the bucket with the source's versioning and object lock. Raises RemoteError."""
+    """Create the bucket with the source's versioning and object lock. Raises SiteError."""
     region, body = client.address.region, b""
     if region != "us-east-1":
         body = document("CreateBucketConfiguration", element("LocationConstraint", region))
     locked = {"x-amz-bucket-object-lock-enabled": "true"} if source.object_lock is not None else {}
-    await client.request("PUT", headers=locked, body=body)
+    if (await client.request("PUT", headers=locked, body=body, accept=(403,))).status == 403:
+        raise SiteError("the remote's keys may not create this bucket; create it there")
     if source.versioning and not locked:
         enabled = document("VersioningConfiguration", element("Status", ENABLED))
-        await client.request("PUT", query={"versioning": ""}, body=enabled)
+        if (await client.request("PUT", query={"versioning": ""}, body=enabled, accept=(403,))).status == 403:
+            raise SiteError(
+                "the target was created, but these keys may not enable its versioning; do that there and repeat"
+            )
 
 
 async def check_keys(client: RemoteClient) -> None:

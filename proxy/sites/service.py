@@ -128,7 +128,10 @@ class Sites:
         (await self.registry.read()).remote(name)
         for active in await self.links():
             if active.link.remote == name:
-                raise SiteError(f"{active.entry.container.decode()} is still replicated to {name}; stop that first")
+                raise SiteError(
+                    f"{active.entry.container.decode()} is still replicated to {name};"
+                    " stop each rule that `ringstead bucket replicate` lists for it"
+                )
 
         def remove(contents: Contents) -> Contents:
             return replace(contents, remotes={other: one for other, one in contents.remotes.items() if other != name})

@@ -45,7 +45,7 @@ LOG_LINE_S: Final = 30.0
 @click.option("--kms-key", metavar="KEY", help="The target's key for objects with SSE-KMS.  [the same name]")
 @click.option("--resume/--pause", "enabled", default=None, help="Go on, or copy nothing for now.")
 @click.option("--stop", is_flag=True, help="Remove the rule. The copies stay.")
-@click.option("--wait", is_flag=True, help="Show the progress until nothing waits. Exits with 1 if keys have failed.")
+@click.option("--wait", is_flag=True, help="Show the progress until nothing waits. Exits with 1 unless it is in sync.")
 @data_option
 @config_option
 @json_option
@@ -233,6 +233,7 @@ def rules_text(link: Link) -> str:
     rule = link.rules[0]
     words = [f"{rule.prefix}*"] * bool(rule.prefix) + [f"{key}={value}" for key, value in rule.tags]
     words.append("all deletions" if rule.deletions else "delete markers" if rule.delete_markers else "no deletions")
+    words += [f"as {rule.storage_class}"] * bool(rule.storage_class)
     if len(link.rules) > 1:
         words = [count_text(len(link.rules), "rule")]
     if link.bytes_per_s:
