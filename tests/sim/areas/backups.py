@@ -113,6 +113,8 @@ class OtherSite:
     async def versions(self, name: str, bytes_max: int) -> AsyncIterator[bytes]:
         yield self._objects[name]
 
+    arrivals = versions
+
 
 class Backups(Clients):
     """A controller with a schedule, a guest that writes, and an operator who makes, deletes and restores backups."""
