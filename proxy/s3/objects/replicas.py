@@ -147,7 +147,7 @@ class Replicas:
             await self._access.admit(call.who, needs.action_for(version), call.bucket, call.key, None, version)
 
         def change(info: ObjectInfo, now_us: int) -> Metadata:
-            if found.key == target.key and data_provenance(info).timestamp != written:
+            if version in (None, NULL) and data_provenance(info).timestamp != written:
                 raise NoSuchVersion("another object has replaced this one")
             if info.meta_timestamp != seen.meta_timestamp:
                 raise Unavailable("the version is being changed by others; retry")

@@ -51,7 +51,7 @@ async def test_an_untouched_bucket_looks_as_at_aws(world: S3World) -> None:
 async def test_what_cannot_be_set_is_refused(world: S3World) -> None:
     """NotImplemented, and the bucket is what it was."""
     main = world.main
-    for name in ("analytics&id=x", "replication", "metrics"):
+    for name in ("analytics&id=x", "metrics"):
         refused = await main("PUT", "/bucket", b"<X/>", query=name)
         assert (refused.status, refused.code) == (501, "NotImplemented"), name
     for name in ("policy", "lifecycle", "encryption"):
