@@ -20,7 +20,6 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
 from urllib.parse import urlsplit
 
-import httptools
 import trio
 
 from proxy.migration.client import DOCUMENT_BYTES_MAX
@@ -71,6 +70,8 @@ class HttpTransport:
 
     async def send(self, method: str, target: str, headers: Mapping[str, str], body: Body) -> Reply:
         """See Transport."""
+        import httptools  # daemons load it only once a bucket is replicated
+
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         head = f"{method} {target} HTTP/1.1\r\n{lines}".encode("utf-8", "surrogateescape")
         stream, reusable = None, False
@@ -113,6 +114,8 @@ class _Exchange:
     """One request and its response. The parser calls the methods `on_…`."""
 
     def __init__(self, stream: trio.abc.Stream, scope: trio.CancelScope, *, has_body: bool) -> None:
+        import httptools
+
         self.reply = Reply()
         self._stream = stream
         self._scope = scope

@@ -93,7 +93,7 @@ class PlainCopies:
         note = self.memory.copied(bucket, key)
         if note is None or (note.source_etag, note.source_modified_s) != (job.listed.etag, job.listed.modified_s):
             return ""  # an overwrite at the source replaces tags and metadata, as it does without versions
-        there, here = _headers(answer), _headers(self.target.ask("head_object", **copy))
+        there, here = _headers(answer), _headers(self.target.ask("head_object", None, **copy))
         if "content-type" not in there:
             here.pop("content-type", None)
         if here != there:
