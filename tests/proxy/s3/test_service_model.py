@@ -31,7 +31,7 @@ WORKS = {
     *("PutBucketAcl", "PutBucketTagging", "PutObject", "PutObjectAcl", "PutObjectTagging", "UploadPart", "UploadPartCopy"),
     *("DeleteBucketCors", "PutBucketCors"),
     *("DeleteBucketEncryption", "PutBucketEncryption"),
-    *("PutBucketPolicy", "PutBucketVersioning"),
+    *("PutBucketPolicy", "PutBucketReplication", "PutBucketVersioning"),
     *("PutObjectLegalHold", "PutObjectLockConfiguration", "PutObjectRetention"),
     # As a bucket is: read, and set to what it is.
     *("GetBucketAccelerateConfiguration", "GetBucketLogging", "GetBucketNotification", "GetBucketNotificationConfiguration"),
@@ -223,6 +223,7 @@ async def test_every_operation_works_or_is_refused_without_effect(world: S3World
             # An upload without parts can't be completed, a bucket with objects can't be deleted, and only the next
             # operation turns locks on.
             refused = {"CompleteMultipartUpload": 400, "DeleteBucket": 409, "PutObjectLegalHold": 400}
+            refused["PutBucketReplication"] = 400  # it needs versioning and a remote (tests/proxy/sites)
             expected = refused.get(name, 200)
             if answer.status not in (expected, 204):
                 wrong.append(f"{name}: {answer}")
