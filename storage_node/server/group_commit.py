@@ -7,12 +7,11 @@ publishes, and answers them in order. Under load the groups grow by themselves; 
 
 Where the sync runs: in place while syncs are quick. A thread costs 30 to 170 us of CPU for each hop, and the interpreter's
 lock must be won back; but a slow sync in place would keep every reader of the process waiting. `InlinePolicy` decides by
-what the last ones took, not counting how long they waited for a processor (stopwatch.py).
+what the last ones took, not counting how long they waited for a processor (stopwatch.py). While syncs run in place,
+the hub commits right behind the sockets that were ready, and sends the answers at once. That saves a turn of the event loop.
 
 Rejected: a timer that holds writes back to make groups larger (adds its delay to every write, and under load groups form
-anyway); deciding the next group while one syncs (saves little: deciding is a tenth of a sync); committing right behind the
-sockets that were ready, in the task that serves them (measured: a lone writer waits as long as before, and with 32 the
-groups are so small that a DELETE takes 11 % more processor time: the turn of the event loop in between lets them grow).
+anyway); deciding the next group while one syncs (saves little: deciding is a tenth of a sync).
 
 Invariants: every accepted write is answered exactly once, in the order in which they were decided, after its group's sync;
 nothing is accepted after `stop()`; what was accepted before is committed before `run()` returns, cancelled or not.
@@ -29,6 +28,7 @@ import trio
 
 from storage_node.device.device import Batch, Device, DeviceWrite, PutBlob
 from storage_node.server.stopwatch import Stopwatch
+from storage_node.wire.hub import Hub
 from storage_node.wire.operations import Answer, Locked, LockObject, PutFragment, PutObject, PutRow, Status, Written
 from storage_node.wire.settings import ServerSettings
 
@@ -36,15 +36,17 @@ _WEIGHT = 0.2
 """Of the latest duration in the moving average."""
 _AT_ONCE = 10.0
 """One wait this many times over the limit is enough to move the next into a thread."""
+_WATCHED_SYNCS = 100
+"""After a sync that seemed slow, so many are timed with the stopwatch, which takes two system calls."""
 
 
 class InlinePolicy:
     """Whether to make a blocking call in place, or in a thread: by how long the last ones took."""
 
-    __slots__ = ("_inline_s_max", "average_s", "inline")
+    __slots__ = ("average_s", "inline", "inline_s_max")
 
     def __init__(self, inline_s_max: float) -> None:
-        self._inline_s_max = inline_s_max
+        self.inline_s_max = inline_s_max
         self.average_s = 0.0
         self.inline = inline_s_max > 0
         """What to do next."""
@@ -53,9 +55,9 @@ class InlinePolicy:
         """Take note of how long a call was blocked, wherever it ran."""
         self.average_s += _WEIGHT * (duration_s - self.average_s)
         if self.inline:
-            self.inline = self.average_s < self._inline_s_max and duration_s < _AT_ONCE * self._inline_s_max
+            self.inline = self.average_s < self.inline_s_max and duration_s < _AT_ONCE * self.inline_s_max
         else:
-            self.inline = self.average_s < self._inline_s_max / 2
+            self.inline = self.average_s < self.inline_s_max / 2
 
 
 class Doorbell:
@@ -102,8 +104,13 @@ class Sink(Protocol):
 class GroupCommit:
     """The queue of one device's writes, and the task that commits them."""
 
-    def __init__(self, device: Device, settings: ServerSettings, inline_s_max: float | None = None) -> None:
+    def __init__(
+        self, device: Device, settings: ServerSettings, inline_s_max: float | None = None, hub: Hub | None = None
+    ) -> None:
         self._device = device
+        self._hub = hub
+        self._watched_syncs = _WATCHED_SYNCS
+        self._failure: BaseException | None = None
         self._settings = settings
         self._operations: list[DeviceWrite] = []
         self._sinks: list[tuple[Sink, int]] = []
@@ -137,7 +144,7 @@ class GroupCommit:
             or (self._thread_since_s and perf_counter() - self._thread_since_s > self._settings.stall_s_max)
         ):
             return False
-        if not operations:
+        if not operations and not (self._hub is not None and self._hub.call_after_input(self._commit_after_input)):
             self._bell.ring()
         operations.append(operation)
         self._sinks.append((sink, token))
@@ -162,6 +169,8 @@ class GroupCommit:
         with trio.CancelScope(shield=True):
             try:
                 while True:
+                    if self._failure is not None:
+                        raise self._failure
                     if self._operations or self._device.wants_commit:
                         await self._commit()
                     elif self._stopping:
@@ -182,26 +191,53 @@ class GroupCommit:
             kind = Locked if type(operation) is LockObject else Written
             sink.answer(token, kind(Status.UNREACHABLE, detail="this device's commits have failed"))
 
+    def _commit_after_input(self) -> None:
+        """The hub's call: commit one group if that needs no thread, and leave the rest to the task."""
+        if self.policy.inline and self._failure is None:
+            try:
+                self._commit_in_place()
+            except Exception as error:  # run() raises it; the hub must go on, to send the last answers
+                self._failure = error
+        if self._operations or self._failure is not None:
+            self._bell.ring()
+
     async def _commit(self) -> None:
-        device = self._device
-        operations, sinks = self._take()
-        self._under_way = operations, sinks
-        batch = device.decide(operations)
-        if batch.needs_sync:
-            if self.policy.inline:
-                watch = Stopwatch()
-                device.sync(batch)
-                self.policy.record(watch.blocked_s())
-            else:
+        if self.policy.inline:
+            self._commit_in_place()
+        else:
+            self._under_way = self._take()
+            batch = self._device.decide(self._under_way[0])
+            if batch.needs_sync:
                 await self._sync_in_thread(batch)
-        answers = device.publish(batch)
+            self._publish(batch)
+        if self._operations:  # more than one group's worth waited: let the readers have their turn
+            await trio.lowlevel.checkpoint()
+
+    def _commit_in_place(self) -> None:
+        self._under_way = self._take()
+        batch = self._device.decide(self._under_way[0])
+        if batch.needs_sync:
+            watch = Stopwatch() if self._watched_syncs else None
+            began_s = perf_counter()
+            self._device.sync(batch)
+            took_s = perf_counter() - began_s
+            if took_s > self.policy.inline_s_max:
+                self._watched_syncs = _WATCHED_SYNCS
+                took_s = took_s if watch is None else watch.blocked_s()
+            elif watch is not None:
+                self._watched_syncs -= 1
+            self.policy.record(took_s)
+        self._publish(batch)
+
+    def _publish(self, batch: Batch) -> None:
+        operations, sinks = self._under_way
+        answers = self._device.publish(batch)
         self.group_count += 1
         self.operation_count += len(operations)
         self._under_way = [], []
         self._answer(sinks, answers)
-        self._published.unpark_all()
-        if self._operations:  # more than one group's worth waited: let the readers have their turn
-            await trio.lowlevel.checkpoint()
+        if self._published:
+            self._published.unpark_all()
 
     async def _sync_in_thread(self, batch: Batch) -> None:
         def sync() -> float:

@@ -151,7 +151,7 @@ class StorageServer:
     def _committer_of(self, device: Device) -> GroupCommit:
         # Syncs in place stand in each other's way: with several devices they have to be quicker to be worth it.
         inline_s_max = min(self._settings.inline_s_max, 2 * self._settings.inline_s_max / max(1, len(self._devices)))
-        return GroupCommit(device, self._settings, inline_s_max)
+        return GroupCommit(device, self._settings, inline_s_max, self._hub)
 
     def add_device(self, name: str, device: Device) -> None:
         """Serve one more device, open and used by nobody else, from now on."""

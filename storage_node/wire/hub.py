@@ -81,6 +81,13 @@ class Hub(Protocol):
         """Call it at the end of this turn of the event loop. It may send, but neither wake a task nor raise."""
         ...
 
+    def call_after_input(self, function: Callable[[], None]) -> bool:
+        """For a handler: call it once all ready sockets are served, and send what it queues at once. It may wake tasks.
+
+        Outside a handler nothing happens, and the result is False.
+        """
+        ...
+
     def add_tick(self, function: Callable[[], None]) -> None:
         """Call it about every TICK_S."""
         ...
@@ -97,6 +104,7 @@ class EpollHub(trio.abc.Instrument):
         self._epoll = select.epoll()
         self._handlers: dict[int, Handler] = {}
         self._later: list[Callable[[], None]] = []
+        self._after_input: list[Callable[[], None]] | None = None
         self._on_tick: dict[Callable[[], None], None] = {}
         self._tick_wanted = trio.Event()
         self._failure: Exception | None = None
@@ -142,6 +150,13 @@ class EpollHub(trio.abc.Instrument):
         """See Hub."""
         self._later.append(function)
 
+    def call_after_input(self, function: Callable[[], None]) -> bool:
+        """See Hub."""
+        if self._after_input is None:
+            return False
+        self._after_input.append(function)
+        return True
+
     def add_tick(self, function: Callable[[], None]) -> None:
         """See Hub."""
         self._on_tick[function] = None
@@ -160,19 +175,24 @@ class EpollHub(trio.abc.Instrument):
                 self._failure = error
 
     def _run_later(self) -> None:
-        later, self._later = self._later, []
-        for function in later:
-            function()
+        later = self._later
+        while later:  # the last one first, so that what it adds to a connection leaves with the rest
+            later.pop()()
 
     async def _serve(self) -> None:
         epoll, handlers = self._epoll, self._handlers
         fd = epoll.fileno()
         while True:
             await trio.lowlevel.wait_readable(fd)
+            after_input = self._after_input = []
             for ready_fd, events in epoll.poll(0, _EVENTS_MAX):
                 handler = handlers.get(ready_fd)
                 if handler is not None:
                     handler.on_ready(events if events in (READABLE, WRITABLE) else _plain(events))
+            self._after_input = None
+            for function in after_input:
+                function()
+                self._run_later()
 
     async def _tick(self) -> None:
         while True:

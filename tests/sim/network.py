@@ -238,6 +238,7 @@ class SimHub:
         self._context = Context()
         self._failed = trio.Event()
         self._later: list[Callable[[], None]] = []
+        self._after_input: list[Callable[[], None]] | None = None
         self._on_tick: dict[Callable[[], None], None] = {}
         self._failure: BaseException | None = None
         self.running = False
@@ -293,6 +294,13 @@ class SimHub:
             self._timeline.soon(self._on_end_of_turn)
         self._later.append(function)
 
+    def call_after_input(self, function: Callable[[], None]) -> bool:
+        """See Hub."""
+        if self._after_input is None:
+            return False
+        self._after_input.append(function)
+        return True
+
     def add_tick(self, function: Callable[[], None]) -> None:
         """See Hub."""
         self._on_tick[function] = None
@@ -333,7 +341,7 @@ class SimHub:
 
     def _run_later(self) -> None:
         later, self._later = self._later, []
-        for function in later if self._process.alive else ():
+        for function in reversed(later) if self._process.alive else ():
             function()
 
     def _on_ready(self) -> None:
@@ -342,6 +350,7 @@ class SimHub:
 
     def _serve(self) -> None:
         ready, self._ready = self._ready, {}
+        after_input = self._after_input = []
         for number in ready:
             handler, end = self._handlers.get(number), self._net.ends.get(number)
             if handler is None or end is None:
@@ -350,6 +359,9 @@ class SimHub:
             if events:
                 handler.on_ready(events)
                 self.mark(end)
+        self._after_input = None
+        for function in after_input:
+            function()
 
     def _await_tick(self) -> None:
         self._timeline.at((self._timeline.now_s // HUB_TICK_S + 1) * HUB_TICK_S, self._call, self._tick)
