@@ -23,11 +23,12 @@ from typing import Final
 import trio
 
 from proxy.removal.expiry import Expiry
-from proxy.store.catalogs import is_live
+from proxy.store.catalogs import catalogs_in, is_live
 from proxy.store.containers import is_listed, row_question
 from proxy.store.entry import object_info
 from proxy.store.model import PreconditionFailed
 from proxy.store.names import CONTAINER, ObjectName, container_key, split_object_key
+from proxy.store.pending.entries import has_pending
 from proxy.store.replicas.newest import find_certainly
 from proxy.store.replicas.quorum import Gather
 from proxy.store.store import ObjectStore
@@ -71,6 +72,9 @@ async def _known_nowhere(store: ObjectStore, target: ObjectName, timestamp: int)
     for replica in replicas:
         gather.ask(replica, question)
     await gather.wait()
+    if has_pending(key, catalogs_in(gather.answers)):  # an entry may stand for its row
+        store.catalogs.pending.clear_later(key)
+        return False
     return (
         gather.good == len(replicas)
         and not gather.filling

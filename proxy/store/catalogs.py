@@ -5,6 +5,7 @@ and rows. Their state must be what was acknowledged, whichever devices answer.
 
 Idea: state is read from a majority and merged: of two creation times the later, of each item the newer. A page of rows comes
 from one replica where the digests of a majority agree, and is merged of all where they do not (proxy.store.listing).
+Pages and totals of a container also include its pending entries (proxy.store.pending).
 
 Deleting is one step here and two for whoever calls: "empty" must hold on a majority and not just on one replica. Where a row
 arrived in between (a device answers NOT_EMPTY) the catalog is restored under a later timestamp and the deleter is told.
@@ -42,7 +43,11 @@ from proxy.store.model import (
     NameInvalid,
     Unavailable,
 )
+from proxy.store.names import CONTAINER
+from proxy.store.pending.entries import corrected_page, has_pending
+from proxy.store.pending.reader import PendingReader
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
+from proxy.store.replicas.quorum import ROW_SUCCESS as ROW_SUCCESS
 from proxy.store.replicas.quorum import (
     Confirm,
     Gather,
@@ -69,8 +74,6 @@ from storage_node.wire.operations import (
     Status,
 )
 
-ROW_SUCCESS = frozenset((Status.APPLIED, Status.NEWER))
-"""A row that a device has in a newer version has been overtaken by a later write, which is as good."""
 _RESERVED = b"sys:reserved"
 """An item without a value, stamped one step before the latest change of settings that was begun.
 
@@ -82,11 +85,16 @@ PART_ROWS = 1_000
 """Of a page that is rolled up or backwards, at a time: about 2 ms."""
 
 
+class _HasPending(Exception):
+    """A container's rows do not say everything."""
+
+
 class Catalogs:
     """The catalogs of one cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        self.pending = PendingReader(cluster)
         self.announce: Callable[[str, bytes], Awaitable[None]] = _tell_nobody
         """Tells nearby processes that a container's settings have changed; with b"", an account's. Never fails."""
 
@@ -102,6 +110,15 @@ class Catalogs:
         devices must not stop reads, and the result still has every acknowledged change.
         """
         return await self._settings_of(space, key, *await self._replicas_of(space, key))
+
+    async def find_totals(self, key: bytes) -> tuple[Catalog | None, Consistency]:
+        """`find_settings` of a container, with totals that include its pending entries."""
+        found, degraded = await self._replicas_of(CONTAINER, key)
+        catalog, consistency = await self._settings_of(CONTAINER, key, found, degraded)
+        if catalog is None or not is_live(catalog) or not has_pending(key, found):
+            return catalog, consistency
+        resolved = await self.pending.resolve(key)
+        return _with_totals(catalog, resolved.catalogs), DEGRADED if resolved.degraded else consistency
 
     async def find_created(self, space: int, key: bytes) -> tuple[Catalog | None, Consistency]:
         """`find_settings` for a caller that acknowledges the catalog's creation. Raises Unavailable.
@@ -311,6 +328,22 @@ class Catalogs:
     async def _part_of(
         self, space: int, key: bytes, query: ListQuery
     ) -> tuple[Catalog | None, Consistency, Sequence[Row | CommonPrefix], bool]:
+        with suppress(_HasPending):
+            return await self._stored_part(space, key, query, unless_pending=space == CONTAINER)
+        resolved = await self.pending.resolve(key)
+        limit = max(0, min(query.limit, LIST_LIMIT_MAX))
+        longer = replace(query, limit=limit and limit + sum(row.deleted for row in resolved.rows.values()))
+        catalog, consistency, items, truncated = await self._stored_part(space, key, longer, unless_pending=False)
+        if catalog is None or not is_live(catalog):
+            return catalog, consistency, items, truncated
+        if limit:
+            items = corrected_page(items, truncated, resolved.rows.values(), query)
+        consistency = DEGRADED if resolved.degraded else consistency
+        return _with_totals(catalog, resolved.catalogs), consistency, items[:limit], truncated or len(items) > limit
+
+    async def _stored_part(
+        self, space: int, key: bytes, query: ListQuery, *, unless_pending: bool
+    ) -> tuple[Catalog | None, Consistency, Sequence[Row | CommonPrefix], bool]:
         placement = self.cluster.place(key)
         limit = max(0, min(query.limit, LIST_LIMIT_MAX))
         page = page_request(space, placement.hash, key, query, max(limit, 1))
@@ -318,6 +351,8 @@ class Catalogs:
         answers, degraded = await read(self.cluster, placement, lambda i: page if i == 0 else describe)
         consistency = DEGRADED if degraded else CERTAIN
         catalogs = catalogs_in(answers)
+        if unless_pending and has_pending(key, catalogs):
+            raise _HasPending
         merged = merge_catalogs(catalogs)
         if merged is None or not is_live(merged) or not limit:
             return merged, consistency, (), False
@@ -355,6 +390,13 @@ class Catalogs:
 
 async def _tell_nobody(account: str, container: bytes) -> None:
     """For a process without neighbours."""
+
+
+def _with_totals(catalog: Catalog, replicas: Sequence[Catalog]) -> Catalog:
+    totals = merge_catalogs(replicas) or catalog
+    return catalog._replace(
+        row_count=totals.object_count, object_count=totals.object_count, size_bytes=totals.size_bytes
+    )
 
 
 def _is_slow(query: ListQuery) -> bool:

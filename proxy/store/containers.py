@@ -36,7 +36,7 @@ from contextlib import suppress
 import trio
 
 from proxy.store.cache import ENTRIES_MAX, remember
-from proxy.store.catalogs import ROW_SUCCESS, Catalogs, is_live, items_of
+from proxy.store.catalogs import ROW_SUCCESS, Catalogs, catalogs_in, is_live, items_of
 from proxy.store.entry import listed_objects
 from proxy.store.model import (
     Consistency,
@@ -54,6 +54,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ACCOUNT, CONTAINER, ObjectName, account_key, container_key, internal
 from proxy.store.object_page import ObjectPage
+from proxy.store.pending.entries import has_pending
 from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.quorum import Confirm, WriteResult, read, shortage, write, write_together
 from proxy.store.settings import ENABLED, ContainerSettings, parse
@@ -126,17 +127,20 @@ class Containers:
         self._learn(account, container, _container_info(catalog, consistency), began_s)
         return new
 
-    async def head_container(self, account: str, container: bytes) -> ContainerInfo:
-        """A container's totals and metadata, perhaps degraded. Raises NoSuchContainer, Unavailable."""
-        began_s = self.cluster.monotonic()
-        catalog, consistency = await self.catalogs.find_settings(CONTAINER, container_key(account, container))
+    async def head_container(self, account: str, container: bytes, *, totals: bool = True) -> ContainerInfo:
+        """A container's totals and metadata, perhaps degraded. Raises NoSuchContainer, Unavailable.
+
+        Without `totals` these are approximate, and no object is asked about its pending entry.
+        """
+        began_s, key, catalogs = self.cluster.monotonic(), container_key(account, container), self.catalogs
+        catalog, consistency = await (catalogs.find_totals(key) if totals else catalogs.find_settings(CONTAINER, key))
         info = _visible_container(catalog, consistency)
         self._learn(account, container, info, began_s)
         return info
 
     async def confirmed_container(self, account: str, container: bytes) -> ContainerInfo:
         """`head_container` for a caller that acts on the metadata: raises Unavailable without a majority."""
-        info = await self.head_container(account, container)
+        info = await self.head_container(account, container, totals=False)
         if info.consistency.degraded:
             raise Unavailable("too few devices that should know this container's settings answer; retry")
         return info
@@ -204,6 +208,9 @@ class Containers:
                 return
             if (await self.list_objects(account, container, ListQuery(limit=1))).items:
                 raise ContainerNotEmpty("the container still holds objects")
+            if has_pending(key, found):
+                pending = self.catalogs.pending
+                await (pending.clear_abandoned if delay_s == SETTLE_S[-2] else pending.clear_finished)(key)
             await trio.sleep(delay_s)
 
     async def list_objects(self, account: str, container: bytes, query: ListQuery) -> ObjectListing:
@@ -220,7 +227,7 @@ class Containers:
         """Raise NoSuchContainer unless the container exists, or was seen to exist a few seconds ago."""
         cached = self._cache.get((account, container))
         if cached is None or self.cluster.monotonic() > cached[0] + CACHE_S:
-            await self.head_container(account, container)
+            await self.head_container(account, container, totals=False)
 
     def cached_settings(self, account: str, container: bytes, now_s: float | None = None) -> ContainerSettings | None:
         """The settings of a container that a majority confirmed in the last seconds; None if none did."""
@@ -320,7 +327,7 @@ class Containers:
             return False
         gone: NoSuchContainer | None = None
         try:
-            info = await self.head_container(account, container)
+            info = await self.head_container(account, container, totals=False)
             if home >= info.timestamp:
                 return not info.consistency.degraded or self.cached_settings(account, container) is not None
         except NoSuchContainer as error:
@@ -328,18 +335,30 @@ class Containers:
         except Unavailable:
             remember(self._home_cache, (account, container), (self.cluster.monotonic() + HOME_CACHE_S, 0, False))
             return False
-        key = container_key(account, container)
-        placement = self.cluster.place(key)
-        question = row_question(placement.hash, key, target.name)
         try:
-            answers, degraded = await read(self.cluster, placement, lambda _: question)
+            rows, degraded = await self.rows_of(target)
         except Unavailable:
             return False
-        if is_listed((answer for _, answer in answers), timestamp):
+        if _lists(rows, timestamp):
             return True
         if degraded:
             return False
         raise gone or NoSuchObject("the object does not exist")
+
+    async def rows_of(self, target: ObjectName) -> tuple[list[Row], bool]:
+        """An object's rows on a majority, tombstones and pending entries included, and whether too few answered.
+
+        Raises Unavailable.
+        """
+        key = container_key(target.account, target.container)
+        placement = self.cluster.place(key)
+        question = row_question(placement.hash, key, target.name)
+        answers, degraded = await read(self.cluster, placement, lambda _: question)
+        rows = _rows_in(answer for _, answer in answers)
+        if not has_pending(key, catalogs_in(answers)):
+            return rows, degraded
+        resolved = await self.catalogs.pending.resolve(key, target.name)
+        return [*rows, *resolved.rows.values()], degraded or resolved.degraded
 
     def forget_container(self, account: str, container: bytes) -> None:
         """A device said that the container is not there: look again next time."""
@@ -533,7 +552,14 @@ def is_listed(answers: Iterable[Answer], timestamp: int) -> bool:
 
     An older row counts if it is live: the container was not empty since, and this version has replaced acknowledged data.
     """
-    rows = [row for answer in answers if isinstance(answer, FoundRows) for row in answer.items if isinstance(row, Row)]
+    return _lists(_rows_in(answers), timestamp)
+
+
+def _rows_in(answers: Iterable[Answer]) -> list[Row]:
+    return [row for answer in answers if isinstance(answer, FoundRows) for row in answer.items if isinstance(row, Row)]
+
+
+def _lists(rows: Iterable[Row], timestamp: int) -> bool:
     newest = max(rows, key=lambda row: (row.timestamp, row.deleted), default=None)
     return newest is not None and (newest.timestamp >= timestamp or not newest.deleted)
 

@@ -15,15 +15,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from proxy.store.containers import Containers, row_question
+from proxy.store.containers import Containers
 from proxy.store.entry import object_info, payload_of
 from proxy.store.model import ListQuery, NoSuchContainer, ObjectInfo, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, container_key, internal
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest, name_of
-from proxy.store.replicas.quorum import read, write_newest
+from proxy.store.replicas.quorum import write_newest
 from proxy.store.version_names import is_version, null_row, position, versions_container
-from storage_node.wire.operations import FoundRows, PutRow, Row, Status
+from storage_node.wire.operations import PutRow, Row, Status
 
 _LOOKS_MAX = 16
 
@@ -56,7 +56,7 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
             cluster, placement, make, also_final=frozenset((Status.NO_CATALOG,)), key=target.key
         )
         if result.applied < placement.need:
-            await containers.head_container(target.account, target.container)
+            await containers.head_container(target.account, target.container, totals=False)
             raise Unavailable("too few devices that should have this listing know its container; retry")
         if result.degraded:
             return False
@@ -66,11 +66,7 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
 
 async def listed_row(containers: Containers, target: ObjectName) -> tuple[Row | None, bool]:
     """The object's newest row in its container's listing, and whether the read was degraded. Raises Unavailable."""
-    key = container_key(target.account, target.container)
-    placement = containers.cluster.place(key)
-    question = row_question(placement.hash, key, target.name)
-    answers, degraded = await read(containers.cluster, placement, lambda _: question)
-    rows = [row for _, found in answers if isinstance(found, FoundRows) for row in found.items if isinstance(row, Row)]
+    rows, degraded = await containers.rows_of(target)
     return max(rows, key=lambda row: (row.timestamp, row.sub_timestamp), default=None), degraded
 
 

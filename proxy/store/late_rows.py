@@ -206,7 +206,7 @@ async def list_again(store: Containers, key: bytes) -> bool:
     try:
         rows = await version_rows(store, target)
         if entry.deleted:
-            await store.head_container(target.account, target.container)
+            await store.head_container(target.account, target.container, totals=False)
             size_bytes, payload, changed = 0, b"", 0
         else:
             info = object_info(entry)

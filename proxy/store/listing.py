@@ -177,7 +177,7 @@ async def _certain_rows(fetch: Fetch, request: ListRows, pages: Sequence[FoundRo
 
 def horizon_of(pages: Sequence[FoundRows], reverse: bool) -> bytes | None:
     """The last name up to which every replica has told what it has; None if all told all."""
-    ends = [_name(page.items[-1]) for page in pages if page.truncated and page.items]
+    ends = [name_of(page.items[-1]) for page in pages if page.truncated and page.items]
     if not ends:
         return None
     return max(ends) if reverse else min(ends)
@@ -204,5 +204,5 @@ def version_of(row: Row) -> tuple[int, int, bool]:
     return row.timestamp, row.sub_timestamp, row.deleted
 
 
-def _name(item: Row | CommonPrefix) -> bytes:
+def name_of(item: Row | CommonPrefix) -> bytes:
     return item.name if isinstance(item, Row) else item.prefix

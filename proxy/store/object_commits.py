@@ -93,8 +93,12 @@ class Commits:
         *,
         manifest: bool = False,
         confirm: Confirm | None = None,
+        on_sent: Callable[[int], None] | None = None,
     ) -> tuple[int, WriteResult]:
-        """Store bytes at hand on a majority; the version's timestamp. Its row is still to be written."""
+        """Store bytes at hand on a majority; the version's timestamp. Its row is still to be written.
+
+        `on_sent` gets the timestamp of each attempt of a small, unconditional write.
+        """
         if len(data) > SMALL_BYTES_MAX:
             upload = await self.open_upload(target)
             try:
@@ -108,11 +112,14 @@ class Commits:
             hold = await self._hold_confirmed(target, conditions, confirm)
             stamp = hold.timestamp
             return stamp, await hold.commit(PutObject(placement.hash, key, stamp, meta, data, manifest, stamp))
+
+        def make(stamp: int) -> PutObject:
+            if on_sent is not None:
+                on_sent(stamp)
+            return PutObject(placement.hash, key, stamp, meta, data, manifest)
+
         return await write_newest(
-            self._cluster,
-            placement,
-            lambda stamp: PutObject(placement.hash, key, stamp, meta, data, manifest),
-            confirm=partial(self._containers.check_replaceable, target),
+            self._cluster, placement, make, confirm=partial(self._containers.check_replaceable, target)
         )
 
     async def put_confirmed(

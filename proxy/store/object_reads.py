@@ -314,7 +314,7 @@ class Reads:
         try:
             info = await self.describe(target.account, container, found, raw_manifest, version_id)
         except (NoSuchObject, NoSuchContainer) as error:
-            await self._containers.head_container(target.account, target.container)
+            await self._containers.head_container(target.account, target.container, totals=False)
             if by_id:
                 raise NoSuchVersion("the object has no such version") from error
             raise NoSuchObject("the object does not exist") from error
@@ -346,7 +346,7 @@ class Reads:
         """What HEAD says of a version that was found. Raises NoSuchObject, NoSuchContainer, Unavailable."""
         entry = version.entry
         if entry is None or entry.deleted:
-            home_info = await self._containers.head_container(account, container)
+            home_info = await self._containers.head_container(account, container, totals=False)
             # A container that a minority describes may keep versions by now, and the object may be one of them.
             unsure = home_info.consistency.degraded and not version_id
             if version.degraded or (unsure and self._containers.cached_settings(account, container) is None):

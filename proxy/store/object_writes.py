@@ -73,12 +73,14 @@ from proxy.store.names import ObjectName, internal
 from proxy.store.object_commits import HASH_IN_THREAD_BYTES, Commits, md5_of
 from proxy.store.object_lock import check_deletion, device_lock, with_default, with_locks_of, without_locks
 from proxy.store.object_reads import Reads
+from proxy.store.pending.writer import PendingWrite, PendingWrites
 from proxy.store.policies.policy import REPLICATED, Storage
 from proxy.store.replica_marks import REPLICA, REPLICA_UPDATE, description_of, pack_provenance
 from proxy.store.replicas.locking import DeviceTime, hold_object
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import Confirm, WriteResult, write_newest
 from proxy.store.replicas.upload import Upload
+from proxy.store.settings import ContainerSettings
 from proxy.store.sites.changes import ChangeLog, Kind
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, stored_name, version_id
@@ -119,6 +121,7 @@ class Writes:
         self._commits = commits
         self._bodies = BodyCommits(self._cluster, commits)
         self._late_rows = late_rows
+        self._pending = PendingWrites(containers, late_rows)
         self._expiry_queue = expiry_queue
         self._leftover_segments = leftover_segments
         self._versions = versions
@@ -148,7 +151,7 @@ class Writes:
         pieces, whole = await _read_small(body)
         if whole:
             data = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-            info = await self._put_small(target, data, request, key)
+            info = await self._put_small(target, data, request, key, settings)
         else:
             storage = request.storage or Storage(settings.storage_policy)
             info = await self._put_large(target, pieces, body, request, key, storage)
@@ -184,7 +187,7 @@ class Writes:
         else:
             timestamp, result = await self._commits.put_confirmed(target, data, meta, conditions, request.confirm)
         written = _Written(timestamp, result, noted, meta, manifest)
-        info = await self._finish_put(target, written, etag, size_bytes, request.content_type)
+        info = await self._finish_put(target, written, size_bytes)
         if manifest.owned:
             await self.conversion_queue.after_write(target, info)
         return info if key is None else key.reveal(info)
@@ -456,20 +459,31 @@ class Writes:
     # ---------------------------------------------------------------------------------------------------- inside a put
 
     async def _put_small(
-        self, target: ObjectName, data: bytes, request: PutObjectRequest, key: DataKey | None
+        self,
+        target: ObjectName,
+        data: bytes,
+        request: PutObjectRequest,
+        key: DataKey | None,
+        settings: ContainerSettings,
     ) -> ObjectInfo:
         md5 = md5_of(data) if len(data) < HASH_IN_THREAD_BYTES else await trio.to_thread.run_sync(md5_of, data)
         target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
         size_bytes = len(data) if request.ciphertext is None else _plain_bytes(request.ciphertext, len(data))
-        etag, pack, due_s = self._seal(target, md5, size_bytes, request, key)
+        pack, due_s = self._seal(target, md5, size_bytes, request, key)
         meta = pack(request.storage or REPLICATED)
         if due_s is not None:
             await self.announce_end(target, due_s)
         noted = await self._leftover_segments.before_put(target)
         stored = data if key is None else key.encrypt(data)
-        timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions)
-        written = _Written(timestamp, result, noted, meta)
-        return await self._finish_put(target, written, etag, size_bytes, request.content_type)
+        # Versions and the queue for another site need a second round anyway.
+        pending = None if settings.versioning or settings.links else self._pending.begin(target)
+        try:
+            on_sent = pending.announce if pending is not None else None
+            timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions, on_sent=on_sent)
+            return await self._finish_put(target, _Written(timestamp, result, noted, meta), size_bytes, pending)
+        finally:
+            if pending is not None:
+                pending.close()
 
     async def _put_large(
         self,
@@ -490,7 +504,7 @@ class Writes:
                 await upload.send_stored(body, pieces)
                 size_bytes = _plain_bytes(request.ciphertext, upload.size_bytes)
             target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
-            etag, pack, due_s = self._seal(target, upload.md5, size_bytes, request, key)
+            pack, due_s = self._seal(target, upload.md5, size_bytes, request, key)
             await self.announce_end(target, due_s)
             noted = await self._leftover_segments.before_put(target)
             if isinstance(upload, Upload):
@@ -503,14 +517,14 @@ class Writes:
         finally:
             await upload.abort()
         written = _Written(timestamp, result, noted, meta)
-        info = await self._finish_put(target, written, etag, size_bytes, request.content_type)
+        info = await self._finish_put(target, written, size_bytes)
         await self.conversion_queue.after_write(target, info)
         return info
 
     def _seal(
         self, target: ObjectName, md5: bytes, size_bytes: int, request: PutObjectRequest, key: DataKey | None
-    ) -> tuple[str, Callable[[Storage], bytes], int | None]:
-        """For a body that has arrived whole: its etag, what packs its metadata, and when it is to be deleted."""
+    ) -> tuple[Callable[[Storage], bytes], int | None]:
+        """For a body that has arrived whole: what packs its metadata, and when it is to be deleted."""
         if request.expected_md5 is not None and request.expected_md5 != md5:
             raise BadDigest("the body's MD5 is not the one that was announced")
         metadata: Mapping[str, str] = request.metadata
@@ -525,7 +539,7 @@ class Writes:
             etag, envelope = request.ciphertext.etag, request.ciphertext.envelope
         home = self._containers.container_timestamp(target.account, target.container)
         due_s = delete_at_of(metadata) if DELETE_AT in metadata else None
-        return etag, partial(_packed, target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
+        return partial(_packed, target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
 
     def _retained(self, target: ObjectName, metadata: Metadata, conditions: Conditions) -> Metadata:
         """The metadata of what is about to be written, with its container's default retention unless it is imported."""
@@ -541,7 +555,7 @@ class Writes:
         return with_default(self._containers.last_settings(target).object_lock, metadata, self._now_us())
 
     async def _finish_put(
-        self, target: ObjectName, written: _Written, etag: str, size_bytes: int, content_type: str
+        self, target: ObjectName, written: _Written, size_bytes: int, pending: PendingWrite | None = None
     ) -> ObjectInfo:
         """List the object and forget what it replaced."""
         timestamp, result, noted, meta, manifest = written
@@ -556,9 +570,13 @@ class Writes:
                 await trio.lowlevel.cancel_shielded_checkpoint()
             if kept:
                 row_degraded = await self._versions.list_written(target, entry)
+            elif pending is not None and not result.degraded and await pending.confirm(size_bytes, payload_of(info)):
+                row_degraded = False
             else:
                 plain_row_sent = True
                 row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
+                if not row_degraded:
+                    self._pending.note_listed(target, timestamp)
         except NoSuchContainer:
             # A deletion of the container that is about to be undone looks the same. So a write that has replaced
             # something stays: if the container is really gone, the auditor removes it. So does a degraded write,

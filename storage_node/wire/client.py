@@ -71,6 +71,7 @@ from storage_node.wire.operations import (
     GetNewest,
     GetObject,
     GetRings,
+    GetRows,
     GetStatistics,
     JoinCatalog,
     ListEntries,
@@ -83,6 +84,7 @@ from storage_node.wire.operations import (
     PutFragment,
     PutObject,
     PutRow,
+    PutRows,
     RewriteRecord,
     Statistics,
     Status,
@@ -296,6 +298,7 @@ class DeviceClient:
         | PutCatalog
         | DeleteCatalog
         | PutRow
+        | PutRows
         | JoinCatalog
         | ForgetObject
         | ForgetRow
@@ -315,7 +318,7 @@ class DeviceClient:
     @overload
     async def call(self, operation: GetCatalog, timeout_s: float = TIMEOUT_S) -> FoundCatalog: ...
     @overload
-    async def call(self, operation: ListRows, timeout_s: float = TIMEOUT_S) -> FoundRows: ...
+    async def call(self, operation: ListRows | GetRows, timeout_s: float = TIMEOUT_S) -> FoundRows: ...
     @overload
     async def call(self, operation: GetDigests, timeout_s: float = TIMEOUT_S) -> FoundDigests: ...
     @overload

@@ -64,6 +64,7 @@ from storage_node.wire.operations import (
     GetNewest,
     GetObject,
     GetRings,
+    GetRows,
     GetStatistics,
     JoinCatalog,
     ListedEntry,
@@ -77,6 +78,7 @@ from storage_node.wire.operations import (
     PutFragment,
     PutObject,
     PutRow,
+    PutRows,
     RewriteRecord,
     Row,
     Statistics,
@@ -87,7 +89,7 @@ from storage_node.wire.operations import (
     Written,
 )
 
-VERSION: Final = 4
+VERSION: Final = 5
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
 
 _EMPTY_BIN, _BIN_32 = b"\xc4\x00", b"\xc6"
@@ -134,10 +136,20 @@ _ANSWERS: dict[type, type] = {
     UpdateHeldObject: Written,
     DeleteReleased: Written,
     PutFragment: Written,
+    PutRows: Written,
+    GetRows: FoundRows,
 }
 """In the order of the opcodes: new ones go to the end, and into SINCE."""
 
-SINCE: dict[type, int] = {CheckProgress: 2, GetNewest: 3, UpdateHeldObject: 3, DeleteReleased: 3, PutFragment: 4}
+SINCE: dict[type, int] = {
+    CheckProgress: 2,
+    GetNewest: 3,
+    UpdateHeldObject: 3,
+    DeleteReleased: 3,
+    PutFragment: 4,
+    PutRows: 5,
+    GetRows: 5,
+}
 """Operations that version 1 of the protocol does not have, and the version that brought them."""
 
 ROUTES: dict[type, Route] = {
@@ -148,7 +160,7 @@ _REQUEST_DECODERS: dict[int, Callable[[object], Operation | Ping | GetRings]] = 
     route.opcode: DECODERS[operation] for operation, route in ROUTES.items()
 }
 READS: frozenset[type] = frozenset(
-    {GetObject, GetNewest, GetCatalog, ListRows, GetDigests, ListEntries, GetStatistics, CheckProgress}
+    {GetObject, GetNewest, GetCatalog, ListRows, GetRows, GetDigests, ListEntries, GetStatistics, CheckProgress}
 )
 
 _packer = msgpack.Packer(autoreset=True)

@@ -27,6 +27,7 @@ from storage_node.wire.operations import (
     KEY_BYTES_MAX,
     LIST_ROWS_MAX,
     META_BYTES_MAX,
+    NAMED_ROWS_MAX,
     RING_PIECE_BYTES,
     RING_STATE_BYTES_MAX,
     ROW_NAME_BYTES_MAX,
@@ -55,6 +56,7 @@ from storage_node.wire.operations import (
     GetNewest,
     GetObject,
     GetRings,
+    GetRows,
     GetStatistics,
     HeldRing,
     JoinCatalog,
@@ -68,6 +70,7 @@ from storage_node.wire.operations import (
     PutFragment,
     PutObject,
     PutRow,
+    PutRows,
     RewriteRecord,
     Row,
     Space,
@@ -233,6 +236,8 @@ _FIELDS: dict[type, dict[str, str]] = {
         "payload": _bytes(ROW_PAYLOAD_BYTES_MAX),
         "replica": _BOOL,
     },
+    PutRows: {"space": _CATALOG_SPACE, "hash": _HASH, "rows": "(type({0}) is tuple and are_rows({0}))"},
+    GetRows: {"space": _CATALOG_SPACE, "hash": _HASH, "key": _KEY, "names": "(type({0}) is tuple and are_names({0}))"},
     JoinCatalog: {
         "space": _CATALOG_SPACE,
         "hash": _HASH,
@@ -420,6 +425,7 @@ message without it, and the default takes its place in what such a peer sends.
 """
 
 _CONVERSIONS: dict[type, dict[str, str]] = {
+    PutRows: {"rows": "tuple([new(Row, row) for row in {0}])"},
     Locked: {"entry": "None if {0} is None else decode_Entry({0})"},
     Found: {"entry": "None if {0} is None else decode_Entry({0})"},
     FoundNewest: {"entry": "None if {0} is None else decode_Entry({0})"},
@@ -453,6 +459,20 @@ def _are_items(items: dict[object, object]) -> bool:
 
 def _are_digests(digests: tuple[object, ...]) -> bool:
     return all(type(digest) is bytes and len(digest) == HASH_BYTES for digest in digests)
+
+
+def _are_rows(rows: tuple[object, ...]) -> bool:
+    valid, count = VALIDATORS[Row], len(Row._fields)
+    for row in rows:
+        if not isinstance(row, tuple) or len(row) != count or not valid(row):
+            return False
+    return len(rows) <= NAMED_ROWS_MAX
+
+
+def _are_names(names: tuple[object, ...]) -> bool:
+    return len(names) <= NAMED_ROWS_MAX and all(
+        type(name) is bytes and len(name) <= ROW_NAME_BYTES_MAX for name in names
+    )
 
 
 def an_array(value: object) -> tuple[object, ...]:
@@ -518,6 +538,8 @@ def _generate() -> dict[str, Any]:
         "wrong": wrong,
         "are_items": _are_items,
         "are_digests": _are_digests,
+        "are_rows": _are_rows,
+        "are_names": _are_names,
         "an_array": an_array,
         "complete": _complete,
         "decode_item": _decode_item,

@@ -77,8 +77,11 @@ class Hub(Protocol):
         """Serve a connection no more; before it is closed."""
         ...
 
-    def call_later(self, function: Callable[[], None]) -> None:
-        """Call it at the end of this turn of the event loop. It may send, but neither wake a task nor raise."""
+    def call_later(self, function: Callable[[], None], *, first: bool = False) -> None:
+        """Call it at the end of this turn of the event loop. It may send, and must not raise.
+
+        A task that it wakes runs only with the next input or timer. `first`: what it queues joins this turn's frames.
+        """
         ...
 
     def call_after_input(self, function: Callable[[], None]) -> bool:
@@ -146,9 +149,12 @@ class EpollHub(trio.abc.Instrument):
         del self._handlers[fd]
         self._epoll.unregister(fd)
 
-    def call_later(self, function: Callable[[], None]) -> None:
+    def call_later(self, function: Callable[[], None], *, first: bool = False) -> None:
         """See Hub."""
-        self._later.append(function)
+        if first:
+            self._later.insert(0, function)
+        else:
+            self._later.append(function)
 
     def call_after_input(self, function: Callable[[], None]) -> bool:
         """See Hub."""
@@ -175,9 +181,10 @@ class EpollHub(trio.abc.Instrument):
                 self._failure = error
 
     def _run_later(self) -> None:
-        later = self._later
-        while later:  # the last one first, so that what it adds to a connection leaves with the rest
-            later.pop()()
+        while self._later:
+            later, self._later = self._later, []
+            for function in later:
+                function()
 
     async def _serve(self) -> None:
         epoll, handlers = self._epoll, self._handlers

@@ -40,6 +40,10 @@ SHORT_FRAGMENT_BYTES_MAX = 512 * 1024
 """The same for a fragment of a body."""
 LIST_ROWS_MAX = 10_000
 """Rows of one answer to ListRows."""
+NAMED_ROWS_MAX = 384
+"""Rows of one PutRows or GetRows."""
+PENDING_PREFIX = b"\xff" * 16 + b"pending/"
+"""Begins the names of a container's pending rows (proxy.store.pending.entries). It is not UTF-8, and sorts last."""
 RING_PIECE_BYTES = 1024 * 1024
 """Of a ring, in one answer to GetRings."""
 RING_STATE_BYTES_MAX = 64 * 1024
@@ -246,6 +250,18 @@ class PutRow(NamedTuple):
     """A tombstone row as another replica has it: taken also where the catalog is deleted, so that replicas end alike."""
 
 
+class PutRows(NamedTuple):
+    """Several PutRow for one catalog, in order. -> Written
+
+    The answer is that of the last row. A row that is neither stored nor overtaken (NEWER) ends the operation with its
+    answer, and the rows before it stay. Since version 5 of the protocol.
+    """
+
+    space: int
+    hash: bytes
+    rows: tuple[Row, ...]
+
+
 class JoinCatalog(NamedTuple):
     """Bring a catalog to at least the state that another replica has: lives joined, newest items. -> Written
 
@@ -328,6 +344,7 @@ WriteOperation: TypeAlias = (
     | PutCatalog
     | DeleteCatalog
     | PutRow
+    | PutRows
     | JoinCatalog
     | ForgetObject
     | ForgetRow
@@ -397,7 +414,8 @@ class ListRows(NamedTuple):
     Names n with start <= n < end (None: no bound), that begin with `prefix`, at most `limit` of them, from the end if
     `reverse`. With a `delimiter` (one or more bytes), the names that hold it behind the prefix are given as one
     CommonPrefix for each distinct text up to and with it, which counts as one towards the limit. Tombstone rows are left
-    out unless `deleted`; with `deleted` no delimiter is allowed.
+    out unless `deleted`; with `deleted` no delimiter is allowed. Pending rows are left out unless `deleted`, or `prefix` is
+    PENDING_PREFIX.
     """
 
     space: int
@@ -410,6 +428,15 @@ class ListRows(NamedTuple):
     limit: int = LIST_ROWS_MAX
     reverse: bool = False
     deleted: bool = False
+
+
+class GetRows(NamedTuple):
+    """The rows of these names, tombstones included. -> FoundRows. Since version 5 of the protocol."""
+
+    space: int
+    hash: bytes
+    key: bytes
+    names: tuple[bytes, ...]
 
 
 class GetDigests(NamedTuple):
@@ -449,7 +476,7 @@ class CheckProgress(NamedTuple):
 
 
 ReadOperation: TypeAlias = (
-    GetObject | GetNewest | GetCatalog | ListRows | GetDigests | ListEntries | GetStatistics | CheckProgress
+    GetObject | GetNewest | GetCatalog | ListRows | GetRows | GetDigests | ListEntries | GetStatistics | CheckProgress
 )
 
 

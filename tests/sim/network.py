@@ -288,11 +288,14 @@ class SimHub:
         if end is not None:
             end.hub = None
 
-    def call_later(self, function: Callable[[], None]) -> None:
+    def call_later(self, function: Callable[[], None], *, first: bool = False) -> None:
         """See Hub."""
         if not self._later:
             self._timeline.soon(self._on_end_of_turn)
-        self._later.append(function)
+        if first:
+            self._later.insert(0, function)
+        else:
+            self._later.append(function)
 
     def call_after_input(self, function: Callable[[], None]) -> bool:
         """See Hub."""
@@ -341,7 +344,7 @@ class SimHub:
 
     def _run_later(self) -> None:
         later, self._later = self._later, []
-        for function in reversed(later) if self._process.alive else ():
+        for function in later if self._process.alive else ():
             function()
 
     def _on_ready(self) -> None:

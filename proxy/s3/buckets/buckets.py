@@ -131,7 +131,7 @@ class Buckets:
             metadata |= {ACL: pack_grants(granted)} if granted else {}
         owner = await self._registry.claim(call.bucket, call.account)
         try:
-            info = await self._store.head_container(call.account, call.bucket)
+            info = await self._store.head_container(call.account, call.bucket, totals=False)
         except (NoSuchContainer, NoSuchAccount):
             if owner != call.account:
                 raise S3Error("BucketAlreadyExists", fields=(("BucketName", call.bucket_text),)) from None
@@ -187,7 +187,7 @@ class Buckets:
 
     async def head_bucket(self, call: Call) -> Response:
         """HeadBucket."""
-        info = await self._store.head_container(call.account, call.bucket)
+        info = await self._store.head_container(call.account, call.bucket, totals=False)
         region = info.metadata.get(LOCATION) or self._settings.region
         headers: HeaderList = [(b"x-amz-bucket-region", region.encode()), (b"x-amz-access-point-alias", b"false")]
         if IMPORT in call.headers:
@@ -204,7 +204,7 @@ class Buckets:
 
     async def get_location(self, call: Call) -> Response:
         """GetBucketLocation: empty for us-east-1."""
-        info = await self._store.head_container(call.account, call.bucket)
+        info = await self._store.head_container(call.account, call.bucket, totals=False)
         region = info.metadata.get(LOCATION) or self._settings.region
         return Response(
             200, [CONTENT_TYPE], document("LocationConstraint", "" if region == "us-east-1" else escape(region))

@@ -252,7 +252,7 @@ class Multipart:
     async def list_uploads(self, call: Call) -> Response:
         """ListMultipartUploads."""
         request = parse_list_uploads(call.parameters)
-        await self._store.head_container(call.account, call.bucket)
+        await self._store.head_container(call.account, call.bucket, totals=False)
         entries: list[tuple[bytes, bytes] | bytes] = []
         marker, truncated = request.start(), True
         while truncated and len(entries) <= request.max_uploads:

@@ -222,7 +222,7 @@ class UploadStore:
 
         The marker remembers `storage`, or else the bucket's policy, for the parts and the manifest.
         """
-        info = await self._store.head_container(account, bucket)
+        info = await self._store.head_container(account, bucket, totals=False)
         storage = storage or Storage(unpack_policy(info.metadata.get(STORAGE_POLICY, "")))
         if not info.consistency.degraded:
             metadata = {**metadata, _BUCKET_CREATED: str(info.timestamp)}
@@ -246,7 +246,7 @@ class UploadStore:
                 return upload
             if not upload.outlived(await self._store.certain_catalog(CONTAINER, container_key(account, bucket))):
                 return upload
-        await self._store.head_container(account, bucket)
+        await self._store.head_container(account, bucket, totals=False)
         return None
 
     async def find_marker(self, account: str, bucket: bytes, key: bytes, upload_id: bytes) -> Upload | None:

@@ -59,7 +59,7 @@ async def usage_by_bucket(containers: Containers, account: str, policy: str = ""
 
 
 async def _totals(containers: Containers, account: str, container: bytes) -> Usage:
-    catalog, _ = await containers.catalogs.find_catalog(CONTAINER, container_key(account, container))
+    catalog, _ = await containers.catalogs.find_totals(container_key(account, container))
     return Usage(catalog.size_bytes, catalog.row_count) if catalog is not None and is_live(catalog) else Usage()
 
 

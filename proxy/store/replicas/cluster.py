@@ -48,6 +48,7 @@ from storage_node.wire.operations import (
     GetCatalog,
     GetNewest,
     GetObject,
+    GetRows,
     ListEntries,
     ListRows,
     Operation,
@@ -86,7 +87,9 @@ class Replica:
     def submit(self, operation: Operation, on_answer: Callable[[Answer], None], timeout_s: float) -> None:
         """Ask the device; `on_answer` is called once, perhaps before this returns."""
         reader = self.reader
-        if reader is not None and isinstance(operation, (GetObject, GetNewest, GetCatalog, ListRows, ListEntries)):
+        if reader is not None and isinstance(
+            operation, (GetObject, GetNewest, GetCatalog, ListRows, GetRows, ListEntries)
+        ):
             answer = reader.read(operation)
             if answer.status != Status.UNREACHABLE:
                 on_answer(answer)
@@ -249,6 +252,7 @@ class Cluster:
         self._cautious_until_s = 0.0
         self._new_until_s: float | None = None
         self._hub = hub or EpollHub()
+        self.call_later = self._hub.call_later
         self._open_reader = open_reader
         self.replicas: dict[int, Replica] = {}
         """Of all rings in force, by the devices' ids."""

@@ -57,6 +57,8 @@ Confirm = Callable[[], Awaitable[None]]
 _REPLACEABLE = frozenset((Status.UNREACHABLE, Status.BUSY, Status.FULL, Status.FENCED))
 _ANSWERED = frozenset((Status.FOUND, Status.MISSING))
 _APPLIED = frozenset((Status.APPLIED,))
+ROW_SUCCESS = frozenset((Status.APPLIED, Status.NEWER))
+"""A row that a device has in a newer version has been overtaken by a later write, which is as good."""
 
 
 class Waiter:
@@ -116,6 +118,7 @@ class _Write(Waiter):
         "_pending_primaries",
         "_placement",
         "_success",
+        "on_decided",
         "result",
     )
 
@@ -130,6 +133,7 @@ class _Write(Waiter):
         self._handoffs: Iterator[Replica] | None = None
         self._pending = 0
         self._pending_primaries = 0
+        self.on_decided: Callable[[WriteResult], None] | None = None
         self.result = WriteResult()
 
     def start(self, *, use_handoffs: bool, locked: Collection[Replica] | None = None) -> None:
@@ -189,8 +193,11 @@ class _Write(Waiter):
             result.applied_primaries >= need
             or self._pending == 0
             or (self._pending_primaries == 0 and result.applied >= need)
-        ):
+        ) and not self._decided:
             self.decide()
+            if self.on_decided is not None:
+                result.degraded = result.applied_primaries < need
+                self.on_decided(result)
 
     def _next_handoff(self, instead_of: Replica) -> Replica | None:
         if self._handoffs is None:
@@ -253,6 +260,19 @@ async def write(
     round_ = kind(cluster, placement, operation, success)
     round_.start(use_handoffs=use_handoffs, locked=locked)
     return await round_.outcome()
+
+
+def start_write(
+    cluster: Cluster,
+    placement: Placement,
+    operation: WriteOperation,
+    success: frozenset[Status],
+    on_decided: Callable[[WriteResult], None] | None,
+) -> None:
+    """`write` to the primaries alone, without waiting. The result is degraded unless a majority has the write."""
+    round_ = (_MovingWrite if placement.moving else _Write)(cluster, placement, operation, success)
+    round_.on_decided = on_decided
+    round_.start(use_handoffs=False)
 
 
 async def write_together(

@@ -51,6 +51,7 @@ from storage_node.fragments import FRAGMENT_MARK, entry_index_key
 from storage_node.wire.operations import (
     HASH_BYTES,
     LIST_ROWS_MAX,
+    PENDING_PREFIX,
     SHARED_BYTES,
     SMALL_BYTES_MAX,
     Answer,
@@ -66,6 +67,7 @@ from storage_node.wire.operations import (
     GetDigests,
     GetNewest,
     GetObject,
+    GetRows,
     ListedEntry,
     ListEntries,
     ListRows,
@@ -123,6 +125,7 @@ class View:
             GetNewest: self.get_newest,
             GetCatalog: self.get_catalog,
             ListRows: self.list_rows,
+            GetRows: self.get_rows,
             ListEntries: self.list_entries,
             GetDigests: self.get_digests,
         }
@@ -314,6 +317,18 @@ class View:
         found = self.stored_rows(operation)
         return found._replace(items=found.items.rows()) if isinstance(found.items, StoredRows) else found
 
+    def get_rows(self, operation: GetRows) -> FoundRows:
+        """See GetRows."""
+        space, hash_, key, names = operation
+        status, catalog, detail = self.get_catalog(GetCatalog(space, hash_, key))
+        items = []
+        for name in names if catalog is not None else ():
+            index_key = rows.row_key(rows.row_base(space, hash_), name)
+            if value := self.value(index_key) or self.value(rows.row_twin(index_key)):
+                _, _, _, flags, timestamp, sub_timestamp, count, size_bytes = unpack_row(value)
+                items.append(Row(name, timestamp, sub_timestamp, flags & 1 != 0, count, size_bytes, value[ROW_BYTES:]))
+        return FoundRows(status, catalog, tuple(items), False, detail)
+
     def stored_rows(self, operation: ListRows) -> FoundRows:
         """See ListRows; where it can be, the rows are as they are stored."""
         found = self._catalog(operation.space, operation.hash, operation.key)
@@ -328,6 +343,10 @@ class View:
         except CorruptData as error:
             self.corrupt += 1
             return FoundRows(Status.CORRUPT, detail=str(error))
+        if not operation.deleted and operation.prefix != PENDING_PREFIX and self._has_pending_rows(operation, found):
+            operation = operation._replace(
+                end=PENDING_PREFIX if operation.end is None else min(operation.end, PENDING_PREFIX)
+            )
         if not (operation.deleted or operation.reverse or operation.delimiter):
             page = self._plain_page(operation)
             if page is not None:
@@ -335,6 +354,11 @@ class View:
         walked = self._page_rolled_up if operation.delimiter else self._page
         items, truncated = walked(operation)
         return FoundRows(_FOUND, catalog, tuple(items), truncated)
+
+    def _has_pending_rows(self, operation: ListRows, catalog: IndexedCatalog) -> bool:
+        return catalog.row_count > catalog.object_count and any(
+            self.rows(operation.space, operation.hash, PENDING_PREFIX, rows.successor(PENDING_PREFIX))
+        )
 
     def _page(self, operation: ListRows) -> tuple[list[Row | CommonPrefix], bool]:
         """A page without a delimiter, by one walk."""

@@ -21,7 +21,7 @@ Rules that are not obvious:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -68,6 +68,7 @@ from storage_node.wire.operations import (
     PutFragment,
     PutObject,
     PutRow,
+    PutRows,
     RewriteRecord,
     Space,
     Status,
@@ -91,6 +92,8 @@ CLUSTER_RECORD_KEY = b"/.ringstead/\x00nodes/record"
 _CLUSTER_RECORD_ROW = CLUSTER_RECORD_KEY.rpartition(b"/")[2]
 """A client's row of this name gains nothing: its object is refused first."""
 _FULL = Written(Status.FULL)
+_BAD_ROW = Written(Status.REFUSED, detail="a row's space, name, timestamps, counts or payload are out of range")
+_RowFields = tuple[bytes, int, int, bool, int, int, bytes]
 
 
 class Decider(Applier):
@@ -123,6 +126,7 @@ class Decider(Applier):
             PutCatalog: self._put_catalog,
             DeleteCatalog: self._delete_catalog,
             PutRow: self._put_row,
+            PutRows: self._put_rows,
             PutBlob: self._put_blob,
             JoinCatalog: replica.join_catalog,
             ForgetObject: replica.forget_object,
@@ -474,47 +478,54 @@ class Decider(Applier):
     # -------------------------------------------------------------------------------------------------------------- rows
 
     def _put_row(self, operation: PutRow) -> Written:
-        space, hash_, name, timestamp, sub_timestamp, deleted, object_count, size_bytes, payload, replica = operation
-        if not (
-            (space == 1 or space == 2)
-            and len(hash_) == HASH_BYTES
-            and 0 < len(name) <= ROW_NAME_BYTES_MAX
-            and 0 < timestamp <= TIMESTAMP_MAX
-            and 0 <= sub_timestamp <= TIMESTAMP_MAX
-            and 0 <= object_count <= COUNT_MAX
-            and 0 <= size_bytes <= COUNT_MAX
-            and len(payload) <= META_BYTES_MAX
-        ):
-            return Written(Status.REFUSED, detail="a row's space, name, timestamps, counts or payload are out of range")
-        batch = self.batch
-        room = batch.room
-        if room < ROOM_FOR_ALL and (room < ROOM_FOR_DELETES or not (deleted or name == _CLUSTER_RECORD_ROW)):
-            return _FULL
-        loaded = self.load_catalog(space, hash_)
-        if loaded is None:
-            return Written(Status.NO_CATALOG)
-        if loaded.catalog.created <= loaded.catalog.deleted and not (replica and deleted):
-            return Written(Status.NO_CATALOG, loaded.catalog.deleted)
-        old_key, old = self.find_row(space, hash_, name)
-        answer = _APPLIED
-        if old is not None:
-            _, _, _, old_flags, old_timestamp, old_sub, _, _ = unpack_row(old)
-            if (old_timestamp, old_sub) >= (timestamp, sub_timestamp):
-                return Written(Status.NEWER, old_timestamp)
-            if not old_flags & FLAG_DELETED:
-                answer = Written(Status.APPLIED, old_timestamp)
-        record = batch.append(
-            ROW,
-            hash_,
-            name,
-            timestamp,
-            sub_timestamp,
-            flags=(FLAG_DELETED if deleted else 0) | space << SPACE_SHIFT,
-            size=size_bytes,
-            extra=object_count,
-            meta=payload,
-        )
-        self.apply_row(loaded, old_key, old, batch.segment, record)
+        return self._write_rows(operation[0], operation[1], (operation[2:9],), operation[9])
+
+    def _put_rows(self, operation: PutRows) -> Written:
+        return self._write_rows(*operation, False)
+
+    def _write_rows(self, space: int, hash_: bytes, rows: Iterable[_RowFields], replica: bool) -> Written:
+        if (space != 1 and space != 2) or len(hash_) != HASH_BYTES:
+            return _BAD_ROW
+        batch, answer = self.batch, _APPLIED
+        room, loaded = batch.room, self.load_catalog(space, hash_)
+        for name, timestamp, sub_timestamp, deleted, object_count, size_bytes, payload in rows:
+            if not (
+                0 < len(name) <= ROW_NAME_BYTES_MAX
+                and 0 < timestamp <= TIMESTAMP_MAX
+                and 0 <= sub_timestamp <= TIMESTAMP_MAX
+                and 0 <= object_count <= COUNT_MAX
+                and 0 <= size_bytes <= COUNT_MAX
+                and len(payload) <= META_BYTES_MAX
+            ):
+                return _BAD_ROW
+            if room < ROOM_FOR_ALL and (room < ROOM_FOR_DELETES or not (deleted or name == _CLUSTER_RECORD_ROW)):
+                return _FULL
+            if loaded is None:
+                return Written(Status.NO_CATALOG)
+            if loaded.catalog.created <= loaded.catalog.deleted and not (replica and deleted):
+                return Written(Status.NO_CATALOG, loaded.catalog.deleted)
+            old_key, old = self.find_row(space, hash_, name)
+            answer = _APPLIED
+            if old is not None:
+                _, _, _, old_flags, old_timestamp, old_sub, _, _ = unpack_row(old)
+                if (old_timestamp, old_sub) >= (timestamp, sub_timestamp):
+                    answer = Written(Status.NEWER, old_timestamp)
+                    continue
+                if not old_flags & FLAG_DELETED:
+                    answer = Written(Status.APPLIED, old_timestamp)
+            flags = (FLAG_DELETED if deleted else 0) | space << SPACE_SHIFT
+            record = batch.append(
+                ROW,
+                hash_,
+                name,
+                timestamp,
+                sub_timestamp,
+                flags=flags,
+                size=size_bytes,
+                extra=object_count,
+                meta=payload,
+            )
+            self.apply_row(loaded, old_key, old, batch.segment, record)
         return answer
 
 
