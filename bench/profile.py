@@ -25,7 +25,6 @@ from typing import Any, Final
 from bench.endings import unwind_on_signals
 from bench.measure import Subject, say
 from bench.systems.ringstead import Ringstead
-from bench.systems.usage import tree_of
 from bench.workloads import GET4K, PUT4K, Workload, of_size, pages
 
 WORKLOADS: Final = (
@@ -100,7 +99,8 @@ def profile(subject: Subject, workload: Workload, seconds: float, folder: Path) 
     """Run the workload with every process watched."""
     subject.prepare(workload)
     subject.warm_up(workload, seconds)
-    processes = _services(subject.system._processes[0].pid)
+    assert isinstance(subject.system, Ringstead)
+    processes = subject.system.services()
     watchers = [_watch(pid, folder / f"{pid}.raw", seconds * 0.7) for pid in processes]
     before = {pid: _times(pid) for pid in processes}
     result: list[int] = []
@@ -119,16 +119,6 @@ def profile(subject: Subject, workload: Workload, seconds: float, folder: Path) 
             parts[part] += user_us * count / max(seen.total(), 1)  # type: ignore[assignment]  # microseconds, not counts
         parts[KERNEL] += kernel_us  # type: ignore[assignment]
     return [Share(kind, dict(parts)) for kind, parts in kinds.items()]
-
-
-def _services(root: int) -> dict[int, str]:
-    """The processes that serve, and what each is."""
-    found = {}
-    for pid in tree_of([root]):
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().decode().replace("\0", " ").split()
-        if "serve" in words:
-            found[pid] = words[words.index("serve") + 1]
-    return found
 
 
 def _watch(pid: int, output: Path, seconds: float) -> subprocess.Popen[bytes]:

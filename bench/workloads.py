@@ -111,17 +111,14 @@ COMPARED: Final = (
 
 S3: Final = tuple(in_s3(workload) for workload in (PUT4K, GET4K, of_size("HEAD", "4 KiB", 32), pages(100_000)))
 
-TARGETS: Final = tuple(
+SMALL: Final = tuple(
     in_s3(workload)
-    for workload in (
-        PUT4K,
-        replace(GET4K, names=Names("read-few", 1_000, 4 * KIB)),
-        of_size("PUT", "4 KiB", 1),
-        of_size("PUT", "1 MiB", 8),
-        of_size("PUT", "64 MiB", 2),
-    )
+    for workload in (of_size("PUT", "4 KiB", 1), PUT4K, replace(GET4K, names=Names("read-few", 1_000, 4 * KIB)))
 )
-"""The cases with a target against MinIO, and one writer. Few names, so that the slowest peer is filled in seconds.
+"""The small requests with a target against MinIO. Few names, so that the slowest peer is filled in seconds."""
+
+TARGETS: Final = (*SMALL, in_s3(of_size("PUT", "1 MiB", 8)), in_s3(of_size("PUT", "64 MiB", 2)))
+"""All cases with a target against MinIO.
 
 Its large uploads are judged under 4+2 (report.UNDER_4_2), so this suite adds that cluster beside the replicated one.
 """
@@ -148,6 +145,7 @@ bodies, nor more DELETEs than the disk has room for what is to be deleted."""
 
 SUITES: Final[dict[str, tuple[Workload, ...]]] = {
     "quick": (PUT4K, GET4K),
+    "small": SMALL,
     "targets": TARGETS,
     "peers": COMPARED,
     "standard": (*COMPARED, *S3, *CONDITIONS),

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import argparse
 import shlex
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from bench.systems.base import POLL_S, READY_TIMEOUT_S, S3Access, System, SystemFailed, swift_token, wait_s
+from bench.systems.usage import tree_of
 from ringstead.processes.control import ask, control_path
+
+
+def checkout_path(text: str) -> Path:
+    """An argument that names a checkout. With any other folder, Python would silently run the installed version."""
+    path = Path(text).resolve()
+    if not (path / "ringstead" / "__main__.py").is_file():
+        raise argparse.ArgumentTypeError(f"{text} is not a checkout of Ringstead")
+    return path
 
 
 class Ringstead(System):
@@ -32,6 +43,21 @@ class Ringstead(System):
 
         return version("ringstead")
 
+    @property
+    def environment(self) -> dict[str, str]:
+        """Variables that make its processes run the checkout's code."""
+        return {"PYTHONPATH": str(self.checkout), "PYTHONSAFEPATH": "1"}
+
+    def services(self) -> dict[int, str]:
+        """Pid -> kind of each running service, such as "proxy" or "storage"."""
+        found = {}
+        for pid in tree_of(process.pid for process in self._processes):
+            with suppress(OSError):
+                words = Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ").split()
+                if "serve" in words:
+                    found[pid] = words[words.index("serve") + 1]
+        return found
+
     def start(self) -> None:
         """See System."""
         command = [
@@ -47,7 +73,7 @@ class Ringstead(System):
         ]
         if (self.checkout / "ringstead" / "api").is_dir():  # earlier versions have no such service, nor the option
             command.append("--no-api")
-        self.spawn([*command, *self.options], "up", {"PYTHONPATH": str(self.checkout), "PYTHONSAFEPATH": "1"})
+        self.spawn([*command, *self.options], "up", self.environment)
         self.wait_http("/healthcheck")
         credentials = self._credentials()
         self.swift = swift_token(credentials["ST_AUTH"], credentials["ST_USER"], credentials["ST_KEY"])

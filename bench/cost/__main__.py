@@ -1,0 +1,119 @@
+"""What a small S3 request costs each process: function calls, system calls, syncs, wake-ups and CPU time.
+
+    python -m bench.cost                                 PUT 4 KiB (1), PUT 4 KiB (32) and GET 4 KiB (32)
+    python -m bench.cost --against CHECKOUT              each cell reads "that version -> this one"
+    python -m bench.cost --only GET --meters calls --top 30
+
+Figures are for one request, as medians of the rounds. "storage" is the sum of three processes. The daemons' work is
+mostly timers, so it stays out of the sum. System calls and instructions need perf, and usually root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+from bench.cost import meters, tables
+from bench.cost.passes import Client, Costs
+from bench.endings import unwind_on_signals
+from bench.load import WrongAnswerError
+from bench.measure import say
+from bench.systems.base import SystemFailed
+from bench.systems.ringstead import Ringstead, checkout_path
+from bench.workloads import SMALL, Workload
+
+KERNEL_METERS: Final[dict[str, meters.Meter]] = {
+    "cpu": meters.scheduling,
+    "syscalls": meters.system_calls,
+    "instructions": meters.instructions,
+}
+PERF_EVENTS: Final = {"syscalls": meters.SYSTEM_CALL_EVENT, "instructions": meters.INSTRUCTIONS}
+METERS: Final = ("calls", *KERNEL_METERS)
+
+Passes = list[tuple[Client, meters.Meter]]
+
+
+def main() -> None:
+    """Measure, and print a table for each case."""
+    arguments = _arguments()
+    unwind_on_signals()
+    with ExitStack() as stack:
+        ours = _start(stack, Ringstead.checkout, arguments)
+        other = _start(stack, arguments.against, arguments) if arguments.against else []
+        for workload in arguments.workloads:
+            our_rounds: list[Costs] = []
+            other_rounds: list[Costs] = []
+            for _ in range(arguments.rounds):
+                our_rounds.append(_round(ours, workload, arguments.requests))
+                if other:
+                    other_rounds.append(_round(other, workload, arguments.requests))
+            print(tables.summary(workload.title, our_rounds, other_rounds), end="\n\n", flush=True)
+            if arguments.top:
+                print(tables.top(our_rounds, other_rounds, arguments.top), end="\n\n")
+
+
+def _round(passes: Passes, workload: Workload, request_count: int) -> Costs:
+    costs: Costs = {}
+    for client, meter in passes:
+        costs |= client.measure(meter, workload, request_count)
+    return costs
+
+
+def _start(stack: ExitStack, checkout: Path, arguments: argparse.Namespace) -> Passes:
+    """A cluster for counting calls, and an untouched one for the kernel's meters."""
+    options = ("--devices-per-zone", "1", "--workers", str(arguments.workers))
+
+    def folder() -> Path:
+        return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringstead-cost-")))
+
+    def started(system: Ringstead, used: list[meters.Meter]) -> Passes:
+        system.checkout = checkout
+        stack.enter_context(system)
+        client = Client(system)
+        return [(client, meter) for meter in used]
+
+    passes = []
+    if "calls" in arguments.meters:
+        profiled = meters.ProfiledRingstead(folder(), *options)
+        passes.extend(started(profiled, [profiled.calls]))
+    if used := [meter for name, meter in KERNEL_METERS.items() if name in arguments.meters]:
+        passes.extend(started(Ringstead(folder(), *options), used))
+    return passes
+
+
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.cost", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--against", type=checkout_path, metavar="CHECKOUT", help="another version's source")
+    parser.add_argument("--only", default="", help="cases whose title holds this text")
+    parser.add_argument("--meters", nargs="+", choices=METERS, default=METERS, help="cpu includes wake-ups")
+    parser.add_argument("--top", type=int, default=0, metavar="N", help="list N functions and system calls a process")
+    parser.add_argument("--requests", type=int, default=256, help="in a pass; an eighth of it for a single writer")
+    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--workers", type=int, default=1, help="proxy workers; more than one adds spread")
+    arguments = parser.parse_args()
+    if min(arguments.requests, arguments.rounds, arguments.workers) < 1:
+        parser.error("--requests, --rounds and --workers must be at least 1")
+    arguments.workloads = [workload for workload in SMALL if arguments.only in workload.title]
+    if not arguments.workloads:
+        parser.error(f"no case has {arguments.only!r} in its title")
+    arguments.meters = set(arguments.meters)
+    for name, event in PERF_EVENTS.items():
+        if name in arguments.meters and not meters.perf_counts(event):
+            say(f"{name} are left out: perf cannot count {event} here")
+            arguments.meters.remove(name)
+    if not arguments.meters:
+        parser.error("none of these meters works here")
+    return arguments
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (SystemFailed, WrongAnswerError) as error:
+        sys.exit(str(error))
