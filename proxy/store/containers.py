@@ -265,9 +265,11 @@ class Containers:
 
         Raises NoSuchContainer, Unavailable.
         """
-        account, container, _ = own_name(target)
+        account, container, _ = target
         if internal(container):
-            return ""
+            account, container, _ = own_name(target)
+            if internal(container):
+                return ""
         settings = self.cached_settings(account, container)
         return (settings or await self.settings(account, container)).versioning
 

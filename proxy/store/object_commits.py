@@ -116,7 +116,7 @@ class Commits:
         def make(stamp: int) -> PutObject:
             if on_sent is not None:
                 on_sent(stamp)
-            return PutObject(placement.hash, key, stamp, meta, data, manifest)
+            return tuple.__new__(PutObject, (placement.hash, key, stamp, meta, data, manifest, None, 0))
 
         return await write_newest(
             self._cluster, placement, make, confirm=partial(self._containers.check_replaceable, target)

@@ -8,7 +8,8 @@ an object is to expire, the queue is told before it is written (proxy.store.expi
 bucket is queued afterwards (proxy.store.sites.changes).
 
 Invariants:
-- Nothing is acknowledged that a majority of the object's and of the row's replicas do not have on stable storage.
+- Nothing is acknowledged that a majority of the object's and of the row's replicas do not have on stable storage. A pending
+  entry may stand for the row (proxy.store.pending).
 - A body that ends early, has the wrong digest or is too long leaves nothing behind.
 - A body that its request or its container wants encrypted leaves this process only as ciphertext.
 """
@@ -31,7 +32,7 @@ from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.data_keys import DataKey
 from proxy.store.encryption.key_service import chosen
 from proxy.store.entry import object_info, pack_manifest, pack_meta, payload_of
-from proxy.store.envelope import Ciphertext, Envelope
+from proxy.store.envelope import Ciphertext
 from proxy.store.expiry_queue import (
     DELETE_AT,
     ExpiryQueue,
@@ -45,11 +46,9 @@ from proxy.store.leftover_segments import (
 from proxy.store.model import (
     DEGRADED,
     IMPORTED,
-    MANIFEST_ETAG,
     MARKER_TYPE,
     MODIFIED,
     NO_CONDITIONS,
-    SYMLINK,
     UNLINKED,
     BadDigest,
     BodySource,
@@ -75,7 +74,7 @@ from proxy.store.object_lock import check_deletion, device_lock, with_default, w
 from proxy.store.object_reads import Reads
 from proxy.store.pending.writer import PendingWrite, PendingWrites
 from proxy.store.policies.policy import REPLICATED, Storage
-from proxy.store.replica_marks import REPLICA, REPLICA_UPDATE, description_of, pack_provenance
+from proxy.store.replica_marks import REPLICA, REPLICA_UPDATE, pack_provenance
 from proxy.store.replicas.locking import DeviceTime, hold_object
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import Confirm, WriteResult, write_newest
@@ -85,8 +84,19 @@ from proxy.store.sites.changes import ChangeLog, Kind
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, stored_name, version_id
 from proxy.store.versions import Versions
+from proxy.store.written_metadata import (
+    packed_metadata,
+    repacked,
+    with_content_of,
+    with_import_time,
+    with_provenance,
+    with_times_of,
+)
 from storage_node.timestamp import CHANGE_GAP, wall_clock_us
 from storage_node.wire.operations import SMALL_BYTES_MAX, Entry, Status, UpdateHeldObject, UpdateObject
+
+_new = tuple.__new__
+"""Makes a NamedTuple without a Python call."""
 
 
 class _Written(NamedTuple):
@@ -144,7 +154,7 @@ class Writes:
             chosen(request.ciphertext.envelope.encryption, settings.encryption)  # the container may block it
         elif request.encryption is not None or settings.encryption is not None:
             key = await self._keys.for_write(account, request.encryption, settings.encryption)
-        target = ObjectName(account, container, name)
+        target = _new(ObjectName, (account, container, name))
         if request.conditions:
             await self._fetch(target, None, request.conditions)
             await self._commits.check_early(target, request.conditions)
@@ -178,7 +188,7 @@ class Writes:
         metadata = self._retained(target, request.metadata, request.conditions)
         metadata, envelope = (metadata, request.envelope) if key is None else key.seal(metadata)
         storage = request.storage or REPLICATED
-        meta = _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope, storage)
+        meta = packed_metadata(target, etag, request.content_type, size_bytes, metadata, home, envelope, storage)
         await self.announce_end(target, delete_at_of(metadata))
         noted = await self._leftover_segments.before_put(target)
         data, conditions = pack_manifest(manifest), request.conditions
@@ -217,7 +227,7 @@ class Writes:
             if if_timestamp not in (0, info.timestamp):
                 raise PreconditionFailed("the object was overwritten", "If-Match")
             if not only:
-                given = _with_content_of(metadata, info.metadata)
+                given = with_content_of(metadata, info.metadata)
                 return with_locks_of(given, info.metadata) if kept else given
             others = {item: value for item, value in info.metadata.items() if item != only}
             return {**others, only: metadata[only]} if only in metadata else others
@@ -241,7 +251,7 @@ class Writes:
                 # A restored replica may name a body that a transition has freed. Later metadata would make it win.
                 raise Unavailable("too few devices that should have this object answer; retry")
             kind = info.content_type if content_type is None else content_type
-            new = _redated(target, changed(info), self.changes.with_description_time(own, info), touch=not only)
+            new = with_times_of(target, changed(info), self.changes.with_description_time(own, info), touch=not only)
             meta = repacked(target, replace(info, content_type=kind, metadata=new))
             self._cluster.observe(target.key, found.meta_timestamp + CHANGE_GAP)
             timestamp, result = await write_newest(
@@ -299,11 +309,11 @@ class Writes:
             info = object_info(entry)
             kind = info.content_type if content_type is None else content_type
             old = self.changes.with_description_time(target, info)
-            metadata = _redated(stored, change(info, time.now_us), old, touch=touch)
+            metadata = with_times_of(stored, change(info, time.now_us), old, touch=touch)
             if any(metadata.get(item) != info.metadata.get(item) for item in (DLO, DLO_INCLUSIVE)):
                 check_deletion(info.metadata, time.now_us, bypass=False)  # it would serve other bytes
             if imported_time and not self._containers.last_settings(target).versioning:
-                metadata = _dated(metadata, imported_time)
+                metadata = with_import_time(metadata, imported_time)
             if provenance is not None:
                 metadata = {**metadata, REPLICA_UPDATE: pack_provenance(provenance)}
             meta = repacked(stored, replace(info, content_type=kind, metadata=metadata))
@@ -397,7 +407,7 @@ class Writes:
         """Delete the newest version for those who ask for none by its id."""
         stored = await self._versions.place(target, conditions.position or conditions.imported)
         home = self._containers.container_timestamp(stored.account, stored.container)
-        metadata = _marked(_dated({}, conditions.imported), conditions)
+        metadata = with_provenance(with_import_time({}, conditions.imported), conditions)
         meta = pack_meta(UNLINKED if conditions.position else "", MARKER_TYPE, 0, metadata, home)
         noted = await self._leftover_segments.before_put(stored)
         timestamp, result = await self._commits.put_bytes(stored, b"", meta, conditions)
@@ -480,7 +490,8 @@ class Writes:
         try:
             on_sent = pending.announce if pending is not None else None
             timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions, on_sent=on_sent)
-            return await self._finish_put(target, _Written(timestamp, result, noted, meta), size_bytes, pending)
+            written = _new(_Written, (timestamp, result, noted, meta, None))
+            return await self._finish_put(target, written, size_bytes, pending)
         finally:
             if pending is not None:
                 pending.close()
@@ -539,7 +550,7 @@ class Writes:
             etag, envelope = request.ciphertext.etag, request.ciphertext.envelope
         home = self._containers.container_timestamp(target.account, target.container)
         due_s = delete_at_of(metadata) if DELETE_AT in metadata else None
-        return partial(_packed, target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
+        return partial(packed_metadata, target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
 
     def _retained(self, target: ObjectName, metadata: Metadata, conditions: Conditions) -> Metadata:
         """The metadata of what is about to be written, with its container's default retention unless it is imported."""
@@ -547,9 +558,9 @@ class Writes:
         if conditions.imported_time and not self._containers.last_settings(target).versioning:
             imported = conditions.imported_time  # listings sort a null version by the time that it shows
         if imported or IMPORTED in metadata or MODIFIED in metadata:
-            metadata = _dated(metadata, imported)
+            metadata = with_import_time(metadata, imported)
         if conditions.replica or REPLICA in metadata or REPLICA_UPDATE in metadata:
-            metadata = _marked(metadata, conditions)
+            metadata = with_provenance(metadata, conditions)
         if (imported and not conditions.replica) or not is_version(target):
             return metadata
         return with_default(self._containers.last_settings(target).object_lock, metadata, self._now_us())
@@ -559,7 +570,7 @@ class Writes:
     ) -> ObjectInfo:
         """List the object and forget what it replaced."""
         timestamp, result, noted, meta, manifest = written
-        entry = Entry(timestamp, timestamp, False, size_bytes, meta, manifest is not None)
+        entry = _new(Entry, (timestamp, timestamp, False, size_bytes, meta, manifest is not None))
         on_handoffs = (timestamp, 0) if result.degraded else None
         plain_row_sent = False
         try:
@@ -593,7 +604,8 @@ class Writes:
         except Unavailable:
             self._late_rows.add(target.key)
             raise
-        await self._leftover_segments.after(target.key, noted, result)
+        if noted is not None or result.replaced_manifest is not None:
+            await self._leftover_segments.after(target.key, noted, result)
         await self.changes.add(target, info, Kind.CREATED, queued, on_handoffs=on_handoffs)
         degraded = row_degraded or result.degraded
         if not degraded and manifest is None:
@@ -606,60 +618,6 @@ def _plain_bytes(ciphertext: Ciphertext, received_bytes: int) -> int:
     if stored_bytes(ciphertext.size_bytes) != received_bytes:
         raise BadDigest("the ciphertext does not have the length that was announced")
     return ciphertext.size_bytes
-
-
-def _dated(metadata: Metadata, imported: int | None) -> Metadata:
-    """Metadata that says when an imported version was written. A copy of such a version does not inherit that."""
-    own = {name: value for name, value in metadata.items() if name not in (IMPORTED, MODIFIED)}
-    return {**own, IMPORTED: str(imported)} if imported else own
-
-
-def _marked(metadata: Metadata, conditions: Conditions) -> Metadata:
-    """Metadata that says where a replica comes from. A copy of a replica does not inherit that."""
-    own = {name: value for name, value in metadata.items() if name not in (REPLICA, REPLICA_UPDATE)}
-    return own | dict(zip((REPLICA, REPLICA_UPDATE), map(pack_provenance, conditions.replica or ()), strict=False))
-
-
-def _with_content_of(metadata: Metadata, stored: Metadata) -> Metadata:
-    """New metadata with the items that say what the stored object is. Its writer may have looked at an earlier object."""
-    items = (SYMLINK, MANIFEST_ETAG, REPLICA)
-    others = {name: value for name, value in metadata.items() if name not in items}
-    return others | {name: stored[name] for name in items if name in stored}
-
-
-def _redated(stored: ObjectName, metadata: Metadata, old: ObjectInfo, *, touch: bool) -> Metadata:
-    """New metadata for a stored object, whose Last-Modified stays unless `touch`. An imported version's always stays."""
-    dated = _dated(metadata, 0 if touch and not is_version(stored) else int(old.metadata.get(IMPORTED, 0)))
-    dated = {name: value for name, value in dated.items() if name != REPLICA_UPDATE}
-    if REPLICA_UPDATE in old.metadata and not touch and description_of(metadata) == description_of(old.metadata):
-        dated[REPLICA_UPDATE] = old.metadata[REPLICA_UPDATE]
-    return dated if touch else {**dated, MODIFIED: str(old.changed_timestamp or old.timestamp)}
-
-
-def _packed(
-    target: ObjectName,
-    etag: str,
-    content_type: str,
-    size_bytes: int,
-    metadata: Metadata,
-    container_timestamp: int,
-    envelope: Envelope | None,
-    storage: Storage,
-) -> bytes:
-    """An object's metadata, with what the devices look at if it is locked. An unfinished upload's locks hold nothing yet."""
-    meta = pack_meta(etag, content_type, size_bytes, metadata, container_timestamp, envelope, storage)
-    return meta if internal(target.container) and not is_version(target) else device_lock(metadata) + meta
-
-
-def repacked(target: ObjectName, info: ObjectInfo) -> bytes:
-    """The metadata of a stored object, some of which was changed."""
-    described = info.etag, info.content_type, info.size_bytes, info.metadata
-    return _packed(target, *described, info.container_timestamp, info.envelope, info.storage)
-
-
-def with_storage(target: ObjectName, info: ObjectInfo, storage: Storage) -> bytes:
-    """The metadata of a stored object after a transition. Last-Modified stays."""
-    return repacked(target, replace(info, metadata=_redated(target, info.metadata, info, touch=False), storage=storage))
 
 
 async def _read_small(body: BodySource) -> tuple[list[bytes], bool]:

@@ -31,7 +31,6 @@ from proxy.store.late_rows import LateRows
 from proxy.store.model import ObjectInfo, Overwritten, PreconditionFailed, StoreError, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import Reads
-from proxy.store.object_writes import with_storage
 from proxy.store.policies.body import Body
 from proxy.store.policies.durability import is_safe
 from proxy.store.policies.policy import Storage
@@ -44,6 +43,7 @@ from proxy.store.sites.changes import ChangeLog, Kind
 from proxy.store.streams import StreamBody
 from proxy.store.version_names import version_id
 from proxy.store.wanted_storage import is_in_place, layout_for
+from proxy.store.written_metadata import with_storage
 from storage_node.fragments import same_data
 from storage_node.timestamp import TRANSITION_SPAN
 from storage_node.wire.client import PutBlobHeader

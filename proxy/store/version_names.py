@@ -56,7 +56,7 @@ def without_null_row(target: ObjectName) -> ObjectName:
 
 def own_name(target: ObjectName) -> ObjectName:
     """The object that a version is of; any other object itself."""
-    if not is_version(target):
+    if not target.container.startswith(VERSIONS):
         return target
     return ObjectName(target.account, target.container[len(VERSIONS) :], target.name.rpartition(b"\x00")[0])
 

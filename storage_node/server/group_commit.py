@@ -29,7 +29,7 @@ import trio
 from storage_node.device.device import Batch, Device, DeviceWrite, PutBlob
 from storage_node.server.stopwatch import Stopwatch
 from storage_node.wire.hub import Hub
-from storage_node.wire.operations import Answer, Locked, LockObject, PutFragment, PutObject, PutRow, Status, Written
+from storage_node.wire.operations import Answer, Locked, LockObject, PutFragment, PutObject, PutRows, Status, Written
 from storage_node.wire.settings import ServerSettings
 
 _WEIGHT = 0.2
@@ -136,7 +136,7 @@ class GroupCommit:
     def submit(self, operation: DeviceWrite, sink: Sink, token: int) -> bool:
         """Queue a write; its answer goes to `sink` with `token`. False: not taken, too much waits or the disk hangs."""
         operations = self._operations
-        size_bytes = 0 if type(operation) is PutRow else _data_bytes(operation)
+        size_bytes = len(operation.data) if type(operation) is PutObject else _data_bytes(operation)
         if (
             len(operations) >= self._settings.pending_operations_max
             or self._pending_bytes + size_bytes > self._settings.pending_bytes_max
@@ -288,6 +288,8 @@ def _data_bytes(operation: DeviceWrite) -> int:
     """What it adds to the log beyond its few hundred bytes."""
     if type(operation) is PutObject or type(operation) is PutFragment:
         return len(operation.data)
+    if type(operation) is PutRows and operation.rows:
+        return len(operation.rows[-1].payload)  # a pending row
     if type(operation) is PutBlob and operation.writer.in_memory:
         return operation.writer.size_bytes
     return 0

@@ -396,6 +396,10 @@ class Cluster:
 
     def _place_anew(self, name_hash: bytes, partition: int, key: bytes) -> Placement:
         """The first time that a partition is asked for, and always while it moves."""
+        if len(self.rings) == 1:
+            primaries = tuple([self.replicas[device.id] for device in self.ring.primaries(partition)])
+            self._placements[partition] = primaries
+            return Placement(self, name_hash, primaries, key)
         moving = self._moving.get(partition)
         if moving is None:
             members = [[device.id for device in ring.primaries(ring.partition(name_hash))] for ring in self.rings]

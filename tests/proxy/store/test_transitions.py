@@ -16,7 +16,6 @@ from proxy.store.envelope import Encryption, Mode
 from proxy.store.model import ListQuery, Manifest, NoSuchObject, ObjectLocked, PutObjectRequest, Segment, Unavailable
 from proxy.store.names import ObjectName, container_key
 from proxy.store.object_lock import LEGAL_HOLD, OBJECT_LOCK, ON, BucketLock, pack_bucket_lock
-from proxy.store.object_writes import repacked, with_storage
 from proxy.store.policies.policy import REPLICATED, Storage, StoragePolicy
 from proxy.store.replicas.locking import Hold, hold_object, version_of
 from proxy.store.replicas.newest import find_version
@@ -26,6 +25,7 @@ from proxy.store.streams import BytesBody, read_all
 from proxy.store.transitions import ConversionDamaged, Converted
 from proxy.store.version_listing import list_versions
 from proxy.store.version_names import stored_name
+from proxy.store.written_metadata import repacked, with_storage
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from ring.layouts import Layout
 from ringstead.services.daemons.store_daemons import mend_row, mend_versions
