@@ -13,7 +13,7 @@ from typing import TypeAlias
 from proxy.migration.history import SourceRow
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.history import is_on_primaries, read_changed, read_history
-from proxy.sites.plan import History, Item, Plan, came_from, headers_digest, plan, wanted
+from proxy.sites.plan import History, Item, Plan, came_from, headers_digest, keep_shared_copies, plan, wanted
 from proxy.sites.target import Target, copy_of
 from proxy.sites.upload import Stored
 from proxy.store.model import NoSuchObject, Provenance, StoreError, Unavailable
@@ -72,6 +72,8 @@ class KeySync:
         for item in steps.update:
             assert item.copy is not None
             await self._update(key, item if item.copy.updated else self._as_changed_now(item), item.copy)
+        if not target.state.id and target.state.versioning and any(NULL in copy.remote_ids for copy in steps.delete):
+            keep_shared_copies(steps, await read_history(store, self._ledger, name, (), whole=True))
         refusals += await self._remove(key, steps)  # last, so that a key is not left without any version
         if refusals:
             raise refusals[0]

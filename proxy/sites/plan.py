@@ -91,6 +91,13 @@ def plan(link: Link, key: bytes, history: History, target: TargetState, *, versi
     return result
 
 
+def keep_shared_copies(steps: Plan, history: History) -> None:
+    """Delete nothing that is also the copy of a live version. At a plain server, several can have the id `null`."""
+    needed = {one for version, copy in history.copies.items() if version in history.versions for one in copy.remote_ids}
+    steps.forget += [copy for copy in steps.delete if not needed.isdisjoint(copy.remote_ids)]
+    steps.delete = [copy for copy in steps.delete if needed.isdisjoint(copy.remote_ids)]
+
+
 def came_from(target: TargetState, info: ObjectInfo) -> bool:
     """Whether a version has passed that bucket."""
     return target.id in data_provenance(info).path

@@ -290,10 +290,10 @@ class Expiration:
         # While versioning is suspended, the marker replaces a null version.
         is_lost = not is_version(name_of(version)) and store.containers.last_settings(target).versioning != ENABLED
         confirm = partial(self._confirm, target, rules, kept, version if is_copy and is_lost else None)
+        if (is_lost or not kept) and await self._awaits_replication(target, object_info(entry)):
+            return None
         if kept:
             await cover_version(store, target, version, confirm, {COVERS_COPY: "1"} if is_copy else None)
-        elif await self._awaits_replication(target, object_info(entry)):
-            return None
         else:
             await self._expiry.delete_version(version, entry, take, confirm)
         return rule_id

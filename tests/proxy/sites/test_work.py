@@ -11,6 +11,7 @@ from proxy.s3.buckets.expiration import Expiration
 from proxy.sites import link_run
 from proxy.sites.errors import RemoteError
 from proxy.sites.transport import Reply
+from proxy.store.settings import SUSPENDED, VERSIONING
 from proxy.store.sites.ledger import Ledger
 from tests.support.minio import KMS_KEY
 
@@ -325,6 +326,32 @@ async def test_lifecycle_rules_wait_for_the_copy(here, peer):
         await here.link(peer)
         await here.synced()
     assert await peer.history("k") == [b"1"]
+
+
+async def test_no_marker_of_a_rule_replaces_a_null_version_before_its_copy(here, peer):
+    """While versioning is suspended, that marker would destroy it."""
+    await linked(here, peer)
+    await here.store.update_container(*here.place, {VERSIONING: SUSPENDED})
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
+    await here.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": [rule]})
+    await here.put("k", b"1")
+    later_us = int(in_days(5).timestamp() * 1e6)
+    expiration, marker = Expiration(here.store), b""
+    while marker is not None:
+        marker = (await expiration.expire_page(*here.place, marker, later_us, trio.lowlevel.checkpoint)).marker
+    assert await here.history("k") == [b"1"]
+
+
+async def test_a_null_copy_stays_while_another_version_shares_it(here, plain):
+    """MinIO keeps no versions of a key that ends in a slash."""
+    await here.create()
+    await here.link(plain, deletions=True)
+    first = await here.put("folder/", b"")
+    await here.synced()
+    await here.put("folder/", b"")
+    await here.delete_object(Key="folder/", VersionId=first)
+    await here.synced()
+    assert await plain.read("folder/") == b""
 
 
 async def test_a_deleted_bucket_leaves_nothing(here, peer):
