@@ -60,6 +60,7 @@ from proxy.store.replicas.quorum import (
 )
 from storage_node.device.files.catalog import FIRST_CREATED
 from storage_node.wire.operations import (
+    PENDING_PREFIX,
     Answer,
     Catalog,
     CommonPrefix,
@@ -354,7 +355,7 @@ class Catalogs:
         if unless_pending and has_pending(key, catalogs):
             raise _HasPending
         merged = merge_catalogs(catalogs)
-        if merged is None or not is_live(merged) or not limit:
+        if merged is None or not is_live(merged) or not limit or query.prefix == PENDING_PREFIX:
             return merged, consistency, (), False
         rows = next((a for _, a in answers if isinstance(a, FoundRows) and a.status == Status.FOUND), None)
         agreed = len(catalogs) == len(answers) and len({catalog.digest for catalog in catalogs}) == 1

@@ -134,6 +134,8 @@ class Containers:
         """
         began_s, key, catalogs = self.cluster.monotonic(), container_key(account, container), self.catalogs
         catalog, consistency = await (catalogs.find_totals(key) if totals else catalogs.find_settings(CONTAINER, key))
+        if catalog is not None and has_pending(key, (catalog,)):
+            catalog = catalog._replace(row_count=catalog.object_count)
         info = _visible_container(catalog, consistency)
         self._learn(account, container, info, began_s)
         return info
@@ -206,9 +208,12 @@ class Containers:
             found = [a.catalog for _, a in answers if isinstance(a, FoundCatalog) and a.catalog is not None]
             if not any(catalog.row_count for catalog in found):
                 return
-            if (await self.list_objects(account, container, ListQuery(limit=1))).items:
+            listing = await self.list_objects(account, container, ListQuery(limit=1))
+            if listing.items:
                 raise ContainerNotEmpty("the container still holds objects")
             if has_pending(key, found):
+                if listing.container.consistency.degraded:
+                    raise Unavailable("too few devices that should have this container's latest objects answer; retry")
                 pending = self.catalogs.pending
                 await (pending.clear_abandoned if delay_s == SETTLE_S[-2] else pending.clear_finished)(key)
             await trio.sleep(delay_s)
@@ -357,10 +362,15 @@ class Containers:
         question = row_question(placement.hash, key, target.name)
         answers, degraded = await read(self.cluster, placement, lambda _: question)
         rows = _rows_in(answer for _, answer in answers)
-        if not has_pending(key, catalogs_in(answers)):
-            return rows, degraded
-        resolved = await self.catalogs.pending.resolve(key, target.name)
-        return [*rows, *resolved.rows.values()], degraded or resolved.degraded
+        found = catalogs_in(answers)
+        if has_pending(key, found):
+            resolved = await self.catalogs.pending.resolve(key, target.name)
+            return [*rows, *resolved.rows.values()], degraded or resolved.degraded
+        if not degraded and len({catalog.digest for catalog in found}) > 1:
+            # One replica may have answered before the row arrived, and another after its entry was removed.
+            answers, degraded = await read(self.cluster, placement, lambda _: question)
+            rows += _rows_in(answer for _, answer in answers)
+        return rows, degraded
 
     def forget_container(self, account: str, container: bytes) -> None:
         """A device said that the container is not there: look again next time."""

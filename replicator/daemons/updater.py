@@ -26,6 +26,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -107,9 +108,19 @@ class _Pending:
 
 
 class Updater:
-    """One node's updater, over devices that `peers` keeps connected; `clock` stamps what it writes."""
+    """One node's updater, over devices that `peers` keeps connected; `clock` stamps what it writes.
 
-    def __init__(self, peers: Peers, clock: Clock, settings: UpdaterSettings = UpdaterSettings()) -> None:
+    `on_read` gets the key and the replicas of each container that is compared with its row.
+    """
+
+    def __init__(
+        self,
+        peers: Peers,
+        clock: Clock,
+        settings: UpdaterSettings = UpdaterSettings(),
+        on_read: Callable[[bytes, Iterable[Catalog]], None] = lambda *_: None,
+    ) -> None:
+        self._on_read = on_read
         self.peers = peers
         self.look_pace = Pace(settings.containers_per_s_max)
         self.update_pace = Pace(settings.updates_per_s_max)
@@ -251,6 +262,7 @@ class Updater:
         catalogs = await self._catalogs(key)
         if catalogs is None:
             return False
+        self._on_read(key, catalogs.values())
         account_hash, account_peers = self.peers.primaries(account_key)
         rows = await self._rows(account_key, name)
         if rows is None:

@@ -7,6 +7,7 @@ ends the test. `make test-all` kills everything three times, `make long` ten.
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Callable
 
 import pytest
@@ -65,6 +66,30 @@ async def test_a_proxy_dies(cluster: TestCluster) -> None:
     assert len(cluster.processes("proxy")) == 2
     await under_load(workers, lambda: cluster.kill("proxy", 0), 3)
     await trio.to_thread.run_sync(cluster.wait_ready)
+
+
+async def test_the_proxies_die_in_a_burst(cluster: TestCluster) -> None:
+    """The last small writes were acknowledged before their rows. They are listed and counted, and can be deleted."""
+    token, account = await trio.to_thread.run_sync(token_of, cluster)
+    client = HttpClient(cluster.port, {"X-Auth-Token": token})
+    box, names = f"{account}/burst", [f"{number:03}" for number in range(WRITES)]
+    proxies = cluster.processes("proxy")
+    assert (await client.request("PUT", box))[0] == 201
+    for name in names:
+        assert (await client.request("PUT", f"{box}/{name}", b"x"))[0] == 201
+    for proxy in proxies:  # a request to the supervisor could outlast the burst
+        os.kill(proxy.pid, signal.SIGKILL)
+    await client.aclose()
+    await trio.to_thread.run_sync(cluster.kill_all)
+    await trio.to_thread.run_sync(cluster.start)
+    client = HttpClient(cluster.port, {"X-Auth-Token": token})
+    _, headers, content = await client.request("GET", box)
+    assert content.decode().split() == names
+    assert headers["x-container-object-count"] == headers["x-container-bytes-used"] == str(WRITES)
+    for name in names:
+        assert (await client.request("DELETE", f"{box}/{name}"))[0] == 204
+    assert (await client.request("DELETE", box))[0] == 204
+    await client.aclose()
 
 
 async def test_two_of_three_replicas_are_gone(cluster: TestCluster) -> None:

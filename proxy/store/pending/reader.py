@@ -1,10 +1,11 @@
 """Finds out what a container's pending entries stand for, and clears the pending rows that their writers have left.
 
-An entry is *resolved* by a row of its name that is at least as new, or else by asking the object's replicas. Reading writes
-nothing, so listings stay complete on full disks.
+An entry is *resolved* by a row of its name that is at least as new, or else by asking the object's replicas. Reading needs
+no write, so listings stay complete on full disks.
 
 Invariants:
-- An entry is ignored only if a majority of the object's primaries lacks its write, so that it was not acknowledged.
+- An entry is ignored only if a majority of the object's primaries lacks its write, so that it was not acknowledged, or
+  if it has become a null version that was deleted.
 - A pending row is deleted only in the version that was read, and after a majority has the rows of its entries.
 - An entry without an object is dropped only if the object was still missing after its writer's lease had ended.
 - A degraded read deletes nothing.
@@ -20,13 +21,14 @@ from typing import Final
 import trio
 
 from proxy.concurrency import for_each
-from proxy.store.entry import CorruptEntry, object_info, payload_of
+from proxy.store.entry import CorruptEntry, decode_text, object_info, payload_of
 from proxy.store.listing import version_of
 from proxy.store.model import StoreError, Unavailable
 from proxy.store.names import CONTAINER
-from proxy.store.pending.entries import LEASE_S, PendingEntry, corrected_totals, entries_of, removal_of
+from proxy.store.pending.entries import LEASE_S, PendingEntry, corrected_totals, entries_of, has_pending, removal_of
 from proxy.store.replicas.cluster import Cluster, Placement
 from proxy.store.replicas.quorum import ROW_SUCCESS, read, write, write_together
+from proxy.store.settings import versioning_of
 from storage_node.wire.operations import (
     NAMED_ROWS_MAX,
     PENDING_PREFIX,
@@ -62,7 +64,8 @@ class PendingReader:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._clearing: set[bytes] = set()
+        self._clearing: dict[bytes, bool] = {}
+        """The containers that are being cleared, and whether another pass is wanted."""
 
     async def resolve(self, key: bytes, only: bytes | None = None) -> Resolved:
         """Resolve all entries, or those of one name. Read the container's rows afterwards: entries turn into rows."""
@@ -77,13 +80,20 @@ class PendingReader:
         """`clear_abandoned` in the background. If that fails, the next reader starts it again."""
 
         async def clear() -> None:
-            with suppress(StoreError):
-                await self.clear_abandoned(key)
-            self._clearing.discard(key)
+            while self._clearing[key]:
+                self._clearing[key] = False
+                with suppress(StoreError):
+                    await self.clear_abandoned(key)
+            del self._clearing[key]
 
         if key not in self._clearing:
-            self._clearing.add(key)
             self._cluster.start_soon(clear)
+        self._clearing[key] = True
+
+    def notice(self, key: bytes, catalogs: Iterable[Catalog]) -> None:
+        """`clear_later` if one of these replicas has a pending row. An account's totals count rows only."""
+        if has_pending(key, catalogs):
+            self.clear_later(key)
 
     async def clear_abandoned(self, key: bytes) -> None:
         """Wait for a lease, and clear the pending rows that have not changed meanwhile."""
@@ -105,9 +115,13 @@ class PendingReader:
             if resolved.degraded or (_unlisted(entries, resolved) and not lease_ended):
                 continue
             placement = self._cluster.place(key)
-            rows = [(placement, PutRow(CONTAINER, placement.hash, *row)) for row in resolved.rows.values()]
-            if not any(result.degraded for result in await write_together(self._cluster, rows, ROW_SUCCESS)):
+            if await self._write_rows(placement, resolved.rows.values()):
                 await write(self._cluster, placement, removal_of(placement.hash, one), ROW_SUCCESS, use_handoffs=False)
+
+    async def _write_rows(self, placement: Placement, rows: Iterable[Row]) -> bool:
+        """Whether a majority of the primaries has them all."""
+        writes = [(placement, PutRow(CONTAINER, placement.hash, *row)) for row in rows]
+        return not any(result.degraded for result in await write_together(self._cluster, writes, ROW_SUCCESS))
 
     async def _pending_rows(self, key: bytes, *, everyone: bool = False) -> tuple[Collection[Row], bool]:
         """Every version that a replica has, and whether too few answered."""
@@ -143,7 +157,8 @@ class PendingReader:
             name, timestamp = entry
             try:
                 found, degraded = await self._written_since(key + b"/" + name, timestamp)
-                if found is not None:
+                # With versions a tombstone stands for the null version only, and its deleter lists the current one.
+                if found is not None and not (found.deleted and _has_versions(pages)):
                     resolved.rows[name] = _row_of(name, found)
             except (Unavailable, CorruptEntry):
                 degraded = True
@@ -151,9 +166,16 @@ class PendingReader:
 
         if earliest := dict(sorted(_unlisted(entries, resolved), reverse=True)):
             await for_each(earliest.items(), ask_object, 1 if self._cluster.all_local else min(_WIDTH, len(earliest)))
-        # Totals need rows and catalog from one snapshot. So they lag if one question can't hold all names.
+        # Totals need rows and catalog from one snapshot. Rows that one question can't hold are written instead.
+        if surplus := [resolved.rows[name] for name in names[NAMED_ROWS_MAX:] if name in resolved.rows]:
+            if not resolved.degraded and await self._write_rows(placement, surplus):
+                pages, resolved.degraded = await self._ask(placement, question)
         counted = {name: resolved.rows[name] for name in question.names if name in resolved.rows}
-        resolved.catalogs = [corrected_totals(page.catalog, _rows_in(page), counted) for page in pages if page.catalog]
+        resolved.catalogs = [
+            corrected_totals(page.catalog, [row for row in _rows_in(page) if row.name in counted], counted)
+            for page in pages
+            if page.catalog
+        ]
         return resolved
 
     async def _written_since(self, key: bytes, timestamp: int) -> tuple[Entry | None, bool]:
@@ -179,6 +201,11 @@ def _unlisted(entries: Iterable[PendingEntry], resolved: Resolved) -> list[Pendi
     return [
         (name, timestamp) for name, timestamp in entries if timestamp > (rows[name].timestamp if name in rows else 0)
     ]
+
+
+def _has_versions(pages: Iterable[FoundRows]) -> bool:
+    items = (item for page in pages if page.catalog for item in page.catalog.meta.items())
+    return bool(versioning_of({decode_text(name): decode_text(value) for name, (value, _) in items if value}))
 
 
 def _rows_in(page: FoundRows) -> list[Row]:

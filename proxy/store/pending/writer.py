@@ -37,6 +37,8 @@ ENTRIES_MAX: Final = 128
 """Of one pending row: a listing may have to ask for each entry's object. Further writes take two rounds."""
 _ENTRY_BYTES: Final = 16
 """An upper bound of what msgpack adds to a name."""
+_PAYLOAD_BYTES_MAX: Final = 4096
+"""Of an object's row, so that ENTRIES_MAX rows fit one frame."""
 _PROTOCOL: Final = SINCE[PutRows]
 _STORED: Final = frozenset((Status.APPLIED,))
 
@@ -87,10 +89,11 @@ class PendingWrite:
         """A majority of its primaries has the object. False: the entry does not count, and the caller writes the row."""
         round_, writer = self._round, self._writer
         now_s = writer.monotonic()
-        if round_ is None or now_s - self._began_s > LEASE_S:
+        if round_ is None or now_s - self._began_s > LEASE_S or len(payload) > _PAYLOAD_BYTES_MAX:
             return False
         if round_.stored is None:
-            round_.ended = round_.ended or trio.Event()
+            if round_.ended is None:
+                round_.ended = trio.Event()
             with trio.move_on_after(LEASE_S, shield=True):
                 await round_.ended.wait()
         if not round_.stored or writer.failed:

@@ -125,7 +125,7 @@ def make_store_daemons(
             replace_fragment=partial(replace_fragment, store.cluster),
             now_us=now_us,
         ),
-        Updater(peers, clock, settings.updater),
+        Updater(peers, clock, settings.updater, store.catalogs.pending.notice),
         Expirer(StoreQueue(store, reached_us), settings.expirer, now_us=reached_us),
         Lifecycle(peers, rules, settings.lifecycle, path=lifecycle_file, now_us=reached_us, transitions=rules),
         Aborter(peers, StoreUploads(store, reached_us), settings.aborter),
