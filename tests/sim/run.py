@@ -37,6 +37,7 @@ from tests.sim.area import Area, Canary, no_change
 from tests.sim.areas import area_named
 from tests.sim.cluster import FINISH_S, SimCluster
 from tests.sim.faults import Faults
+from tests.sim.pending import BURST_GAPS_S, check_no_pending_rows, one_round_writes
 from tests.sim.shape import Shape
 from tests.sim.world import Focus, Unsettled, Violation, World
 
@@ -94,9 +95,11 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
         main = area.main
         if main is None:
             random = world.stream("shape")
-            drawn = vars(area.shape(Shape.draw(random), random))
+            gap_s = world.stream("bursts").choice(BURST_GAPS_S)
+            drawn = vars(area.shape(replace(Shape.draw(random), burst_gap_s=gap_s), random))
             cluster = SimCluster(world, Shape(**{name: world.choice(name, value) for name, value in drawn.items()}))
             stack.callback(cluster.remove)
+            stack.enter_context(one_round_writes(cluster))
             main = partial(_run_cluster, cluster, area, plan)
         try:
             world.run(_run, world, main)
@@ -182,6 +185,7 @@ async def _until_healed(world: World, cluster: SimCluster, last_look: LastLook, 
         calm = 0 if problem else calm + 1
         if calm and calm % CALM_LOOKS == 0:
             try:
+                await check_no_pending_rows(cluster)
                 await last_look()
                 check_devices(cluster)
                 return

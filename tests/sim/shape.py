@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from random import Random
 
 from proxy.store.cache import STALE_S
+from proxy.store.pending.writer import BURST_GAP_S
 from proxy.store.replicas.cluster import CAUTIOUS_S
 from storage_node.device.settings import KIB, MIB, DeviceSettings
 
@@ -57,6 +58,8 @@ class Shape:
     """How long the collector leaves a body without a record to its writer."""
     comparison_s: float = 86_400.0
     """Between two comparisons of a replicated bucket with its target."""
+    burst_gap_s: float = BURST_GAP_S
+    """Writes that follow each other within this take one round. Most simulated clients are too slow for the default."""
 
     @staticmethod
     def draw(random: Random) -> Shape:

@@ -16,6 +16,7 @@ from proxy.store.encryption.key_service import KeyService
 from storage_node.device.files.digest import BUCKET_COUNT, DigestTable
 from tests.sim.areas import all_areas
 from tests.sim.cluster import FINISH_S, whole
+from tests.sim.pending import ONE_ROUND
 from tests.sim.run import CANARY_SEEDS, Plan, run_seed
 from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, World, fold
 
@@ -49,6 +50,7 @@ def test_faults_break_no_promise(area: str, seed: int) -> None:
     if result.failure is not None:
         raise result.failure
     assert any(kind.startswith("fault") for kind in result.counts)
+    assert area != "bursts" or result.counts[ONE_ROUND]
 
 
 @pytest.mark.slow

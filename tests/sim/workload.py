@@ -166,14 +166,15 @@ class Workload(Clients):
         write = register.begin(value, self._world.now_s)
         request = PutObjectRequest("text/plain", {"meta:n": str(write.number)})
 
-        async def put(store: ObjectStore) -> ObjectInfo:
+        async def put(store: ObjectStore) -> None:
             async def die(*_: object, **__: object) -> bool:
                 self._cluster.die(proxy.process, "between an object and its row")
                 await trio.sleep_forever()
                 return False
 
             store.late_rows.write = die  # type: ignore[method-assign]
-            return await store.put_object(ACCOUNT, container, name, Body(value, True), request)
+            await store.put_object(ACCOUNT, container, name, Body(value, True), request)
+            await die()  # it took one round
 
         await self.ask(f"leave {register.key} #{write.number}", proxy, put)
         register.unknown(write, proxy.newest_stamp)
