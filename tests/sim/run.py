@@ -114,7 +114,8 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
 
 def control_plan(area: str, canary: Canary) -> Plan:
     """The runs that look for a canary, without its bug."""
-    return Plan(area, kinds=canary.kinds, heal_s=canary.heal_s, focus=canary.focus)
+    usual = {"burst_gap_s": Shape.burst_gap_s} if area_named(area).main is None else {}
+    return Plan(area, kinds=canary.kinds, heal_s=canary.heal_s, focus={**usual, **canary.focus})
 
 
 def try_canary(area: str, canary: Canary, seed: int) -> Result | None:

@@ -167,9 +167,9 @@ class PendingReader:
         if earliest := dict(sorted(_unlisted(entries, resolved), reverse=True)):
             await for_each(earliest.items(), ask_object, 1 if self._cluster.all_local else min(_WIDTH, len(earliest)))
         # Totals need rows and catalog from one snapshot. Rows that one question can't hold are written instead.
-        if surplus := [resolved.rows[name] for name in names[NAMED_ROWS_MAX:] if name in resolved.rows]:
-            if not resolved.degraded and await self._write_rows(placement, surplus):
-                pages, resolved.degraded = await self._ask(placement, question)
+        surplus = [resolved.rows[name] for name in names[NAMED_ROWS_MAX:] if name in resolved.rows]
+        if surplus and not resolved.degraded and await self._write_rows(placement, surplus):
+            pages, resolved.degraded = await self._ask(placement, question)
         counted = {name: resolved.rows[name] for name in question.names if name in resolved.rows}
         resolved.catalogs = [
             corrected_totals(page.catalog, [row for row in _rows_in(page) if row.name in counted], counted)

@@ -238,7 +238,7 @@ async def test_a_deleted_null_version_does_not_hide_the_current_one() -> None:
 async def test_a_row_is_found_while_it_replaces_its_entry(monkeypatch) -> None:
     """One replica missed the entry and answers before the row. Another misses the row and answers after the removal."""
     async with begun() as burst:
-        early, late, third = burst.replicas
+        early, _, third = burst.replicas
         with losing([early], PutRows):
             info = await burst.put(b"a")
         [pending] = await burst.stored(PENDING_PREFIX)
