@@ -64,7 +64,7 @@ INSIDE: dict[str, frozenset[str]] = {
     "commands/ring": frozenset({"one_machine", "commands"}),
 }
 """What each package of `ringstead` may import of the others. `errors` all may; `cli`, above them, none."""
-STORE_MAY_IMPORT = frozenset({"proxy.store", "ring", "storage_node"})
+STORE_MAY_IMPORT = frozenset({"proxy.concurrency", "proxy.store", "ring", "storage_node"})
 """What the object store stands on. Identity, access rights and both dialects stand on it."""
 SCHEDULER_MAY_IMPORT = {
     "drivers": frozenset({"errors", "records"}),

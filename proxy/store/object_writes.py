@@ -131,7 +131,7 @@ class Writes:
         self._commits = commits
         self._bodies = BodyCommits(self._cluster, commits)
         self._late_rows = late_rows
-        self._pending = PendingWrites(containers, late_rows)
+        self._pending = PendingWrites(self._cluster, containers.catalogs.pending, late_rows.add)
         self._expiry_queue = expiry_queue
         self._leftover_segments = leftover_segments
         self._versions = versions

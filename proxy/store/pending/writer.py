@@ -17,17 +17,17 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
 from proxy.store.cache import remember
-from proxy.store.catalogs import ROW_SUCCESS
-from proxy.store.containers import Containers
-from proxy.store.late_rows import LateRows
 from proxy.store.names import CONTAINER, ObjectName, container_key, internal
 from proxy.store.pending.entries import LEASE_S, PendingEntry, pending_row, removal_of
-from proxy.store.replicas.quorum import WriteResult, start_write
+from proxy.store.pending.reader import PendingReader
+from proxy.store.replicas.cluster import Cluster
+from proxy.store.replicas.quorum import ROW_SUCCESS, WriteResult, start_write
 from storage_node.wire.codec import SINCE
 from storage_node.wire.fields import ROW_PAYLOAD_BYTES_MAX
 from storage_node.wire.operations import PENDING_PREFIX, PutRows, Row, Status
@@ -44,11 +44,12 @@ _STORED: Final = frozenset((Status.APPLIED,))
 
 
 class PendingWrites:
-    """The pending rows of one process."""
+    """The pending rows of one process. `list_later` gets the key of an object whose row could not be written."""
 
-    def __init__(self, containers: Containers, late_rows: LateRows) -> None:
-        self._containers = containers
-        self._late_rows = late_rows
+    def __init__(self, cluster: Cluster, reader: PendingReader, list_later: Callable[[bytes], None]) -> None:
+        self._cluster = cluster
+        self._reader = reader
+        self._list_later = list_later
         self._writers: dict[tuple[str, bytes], _Writer] = {}
 
     def begin(self, target: ObjectName) -> PendingWrite | None:
@@ -62,9 +63,9 @@ class PendingWrites:
         if writer is None or writer.failed:
             if internal(target.container):
                 return
-            writer = _Writer(self._containers, self._late_rows, target, timestamp)
+            writer = _Writer(self._cluster, self._reader, self._list_later, target, timestamp)
             remember(self._writers, target[:2], writer)
-        writer.active_s = self._containers.cluster.monotonic()
+        writer.active_s = self._cluster.monotonic()
 
 
 class PendingWrite:
@@ -120,10 +121,17 @@ class _Round:
 class _Writer:
     """One pending row."""
 
-    def __init__(self, containers: Containers, late_rows: LateRows, first: ObjectName, timestamp: int) -> None:
-        self._cluster = cluster = containers.cluster
-        self._reader = containers.catalogs.pending
-        self._late_rows = late_rows
+    def __init__(
+        self,
+        cluster: Cluster,
+        reader: PendingReader,
+        list_later: Callable[[bytes], None],
+        first: ObjectName,
+        timestamp: int,
+    ) -> None:
+        self._cluster = cluster
+        self._reader = reader
+        self._list_later = list_later
         self._key = container_key(first.account, first.container)
         self._placement, self._ring_changes = cluster.place(self._key), cluster.changes
         # No other process has written this object with this timestamp.
@@ -186,7 +194,7 @@ class _Writer:
             self.failed |= result.degraded
             for row in confirmed:
                 if result.degraded:
-                    self._late_rows.add(self._key + b"/" + row.name)
+                    self._list_later(self._key + b"/" + row.name)
                 else:
                     self.drop(row[:2])
             if round_ is not None:

@@ -287,7 +287,7 @@ async def test_no_query_shows_a_pending_row() -> None:
 async def test_several_writes_wait_for_one_pending_row() -> None:
     """The objects' devices can answer before the container's."""
     async with begun() as burst:
-        writes = writer.PendingWrites(burst.store.containers, burst.store.late_rows)
+        writes = writer.PendingWrites(burst.store.cluster, burst.pending, burst.store.late_rows.add)
         writes.note_listed(ObjectName(*PLACE, b"first"), 1)
 
         async def write(name: bytes) -> None:
