@@ -131,7 +131,7 @@ class Writes:
         self._commits = commits
         self._bodies = BodyCommits(self._cluster, commits)
         self._late_rows = late_rows
-        self._pending = PendingWrites(self._cluster, containers.catalogs.pending, late_rows.add)
+        self.pending = PendingWrites(self._cluster, containers.catalogs.pending, late_rows.add)
         self._expiry_queue = expiry_queue
         self._leftover_segments = leftover_segments
         self._versions = versions
@@ -486,7 +486,7 @@ class Writes:
         noted = await self._leftover_segments.before_put(target)
         stored = data if key is None else key.encrypt(data)
         # Versions and the queue for another site need a second round anyway.
-        pending = None if settings.versioning or settings.links else self._pending.begin(target)
+        pending = None if settings.versioning or settings.links else self.pending.begin(target)
         try:
             on_sent = pending.announce if pending is not None else None
             timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions, on_sent=on_sent)
@@ -587,7 +587,7 @@ class Writes:
                 plain_row_sent = True
                 row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
                 if not row_degraded:
-                    self._pending.note_listed(target, timestamp)
+                    self.pending.note_listed(target, timestamp)
         except NoSuchContainer:
             # A deletion of the container that is about to be undone looks the same. So a write that has replaced
             # something stays: if the container is really gone, the auditor removes it. So does a degraded write,

@@ -104,6 +104,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         ssl_context=client_context(config.cluster_key_file),
     )
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
+    store.writes.pending.enabled = True
     tracing = load_tracing(config, store)
     store.reads.source = ReadThrough(store, key)
 

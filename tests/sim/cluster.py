@@ -357,6 +357,7 @@ class SimCluster:
                     await follower.catch_up((cluster,), sources)
                     nursery.start_soon(follower.run, (cluster,), sources)
                 store = ObjectStore(cluster, master_keys=lambda: self.master_keys)
+                store.writes.pending.enabled = True
                 store.keys._cache._stale_s = self.shape.stale_s
                 self.proxies[number] = Proxy(process, cluster, store, nursery)
                 await trio.sleep_forever()

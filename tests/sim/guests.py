@@ -36,6 +36,7 @@ class Guest(Proxy):
         }
         cluster._placements, cluster.all_local = {}, False
         store = ObjectStore(cluster, master_keys=lambda: site.master_keys)
+        store.writes.pending.enabled = True
         store.keys._cache._stale_s = site.shape.stale_s
         super().__init__(host.process, cluster, store, host._nursery)
 

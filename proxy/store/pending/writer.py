@@ -51,6 +51,8 @@ class PendingWrites:
         self._reader = reader
         self._list_later = list_later
         self._writers: dict[tuple[str, bytes], _Writer] = {}
+        self.enabled = False
+        """Proxies set it. A command or a script would exit before the rows of its last writes are sent."""
 
     def begin(self, target: ObjectName) -> PendingWrite | None:
         """For an unconditional write to a container without versions. None: it has to take two rounds."""
@@ -61,7 +63,7 @@ class PendingWrites:
         """A write has ended well in two rounds. It may be the first of a burst."""
         writer = self._writers.get(target[:2])
         if writer is None or writer.failed:
-            if internal(target.container):
+            if not self.enabled or internal(target.container):
                 return
             writer = _Writer(self._cluster, self._reader, self._list_later, target, timestamp)
             remember(self._writers, target[:2], writer)

@@ -52,6 +52,7 @@ class Burst:
 
     def __init__(self, small: SmallCluster) -> None:
         self.store, self.other = small.store, ObjectStore(small.cluster)
+        self.store.writes.pending.enabled = True
         self.pending = self.other.catalogs.pending
         placement = small.cluster.place(KEY)
         self.replicas, self.hash = placement.primaries, placement.hash
@@ -217,6 +218,7 @@ async def test_totals_are_exact_with_more_entries_than_one_question_holds(monkey
     async with begun() as burst:
         for name in (b"a", b"b", b"c"):
             burst.store = ObjectStore(burst.store.cluster)
+            burst.store.writes.pending.enabled = True
             await burst.put(name, 1)
             await burst.put(name, 5)
         assert await burst.listed() == {b"a": 5, b"b": 5, b"c": 5}
@@ -288,6 +290,7 @@ async def test_several_writes_wait_for_one_pending_row() -> None:
     """The objects' devices can answer before the container's."""
     async with begun() as burst:
         writes = writer.PendingWrites(burst.store.cluster, burst.pending, burst.store.late_rows.add)
+        writes.enabled = True
         writes.note_listed(ObjectName(*PLACE, b"first"), 1)
 
         async def write(name: bytes) -> None:
