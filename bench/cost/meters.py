@@ -62,13 +62,13 @@ class ProfiledRingstead(Ringstead):
 
     def calls(self, processes: Processes, work: Work) -> Counter[Key]:
         """Calls of Python functions, and calls of C functions from Python. Resuming a coroutine is a call."""
-        before = self._totals(processes)
+        self._signal(processes, signal.SIGUSR1)
         work()
-        return self._totals(processes) - before
+        return self._signal(processes, signal.SIGUSR2)
 
-    def _totals(self, processes: Processes) -> Counter[Key]:
+    def _signal(self, processes: Processes, number: int) -> Counter[Key]:
         for pid in processes:
-            os.kill(pid, signal.SIGUSR2)
+            os.kill(pid, number)
         totals: Counter[Key] = Counter()
         deadline_s = time.monotonic() + READY_TIMEOUT_S
         for pid, process in processes.items():

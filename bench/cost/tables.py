@@ -23,7 +23,8 @@ def summary(title: str, ours: Sequence[Costs], other: Sequence[Costs]) -> str:
 
     rows = [[title, *figures], ["---", *["---:"] * len(figures)]]
     for processes in (*([process] for process in sorted({key.process for key in keys})), SERVING):
-        rows.append([" + ".join(processes), *(_cell(ours, other, keys_of(figure, processes)) for figure in figures)])
+        cells = (_cell(ours, other, keys_of(figure, processes)) for figure in figures)
+        rows.append([" + ".join(processes), *cells])
     if len(ours) > 1:
         rows.append(["spread", *(_spread(ours, keys_of(figure, SERVING)) for figure in figures)])
     return _table(rows)

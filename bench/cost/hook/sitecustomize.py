@@ -1,8 +1,8 @@
 """Counts function calls inside a service. Python imports this file at start-up when its folder is on PYTHONPATH.
 
-On SIGUSR2 the process writes its totals to $BENCH_CALLS/PID. The main thread starts counting at the first signal, so
-start-up is not slowed down. Python 3.11 cannot attach a profiler to another thread, so those count from their start.
-Later versions have one profiler for all threads.
+SIGUSR1 starts counting from zero, and SIGUSR2 stops it. The process confirms each by writing its counts to
+$BENCH_CALLS/PID. Python 3.11 cannot attach a profiler to another thread, so each thread gets one when it starts. Later
+versions have one profiler for all threads.
 
 The service may belong to another checkout, so this file imports nothing from `bench`.
 """
@@ -26,7 +26,14 @@ def _count_thread(*_: object) -> None:
     profile.enable()
 
 
-def _write_totals(*_: object) -> None:
+def _start(*_: object) -> None:
+    for profile in (_main, *_profiles):
+        profile.clear()
+    _write({})
+    _main.enable()
+
+
+def _stop(*_: object) -> None:
     _main.disable()
     totals: dict[str, int] = {}
     for profile in (_main, *_profiles):
@@ -34,14 +41,18 @@ def _write_totals(*_: object) -> None:
             code = entry.code
             name = code if isinstance(code, str) else f"{code.co_filename}:{code.co_qualname}"
             totals[name] = totals.get(name, 0) + entry.callcount
+    _write(totals)
+
+
+def _write(totals: dict[str, int]) -> None:
     path = f"{os.environ['BENCH_CALLS']}/{os.getpid()}"
     with open(f"{path}.new", "wb") as file:
         marshal.dump(totals, file)
     os.rename(f"{path}.new", path)
-    _main.enable()
 
 
 if "BENCH_CALLS" in os.environ:
-    signal.signal(signal.SIGUSR2, _write_totals)
+    signal.signal(signal.SIGUSR1, _start)
+    signal.signal(signal.SIGUSR2, _stop)
     if sys.version_info < (3, 12):
         threading.setprofile(_count_thread)
