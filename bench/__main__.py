@@ -3,11 +3,12 @@
     python -m bench                             the standard suite, ours beside every peer that is installed
     python -m bench --systems ringstead         ours alone
     python -m bench --suite matrix --only GET   part of a suite
+    python -m bench --against CHECKOUT          with another version of Ringstead
     python -m bench --list                      what there is
 
 Results go to a folder: report.json, report.md, rate.svg, cpu.svg. The other benchmarks, each with its own --help:
 `python -m bench.wire`, `bench.ring`, `bench.replication`, `bench.placement`, `bench.growth`, `bench.soak`,
-`bench.erasure`.
+`bench.erasure`, `bench.cost`.
 """
 
 from __future__ import annotations
@@ -25,12 +26,13 @@ from typing import Any
 from bench.endings import unwind_on_signals
 from bench.limits import all_limits
 from bench.load import WrongAnswerError
-from bench.measure import Series, Subject, compare, say
+from bench.measure import Series, Subject, compare, measure_idle, say
 from bench.others import run_parts
 from bench.plots import draw
 from bench.report import OURS, OURS_CODED, against_limits, machine, markdown, ratios
 from bench.systems.base import NotInstalled, SystemFailed
-from bench.systems.registry import CODED, SYSTEMS
+from bench.systems.registry import OTHERS, SYSTEMS, VARIANTS, make_system
+from bench.systems.ringstead import checkout_path
 from bench.workloads import SUITES, Workload
 
 
@@ -43,7 +45,7 @@ def main() -> int:
         for suite, members in SUITES.items():
             print(f"{suite}:")
             print("".join(f"    {workload.title}\n" for workload in members), end="")
-        print("systems:", ", ".join(SYSTEMS))
+        print("systems:", ", ".join((*SYSTEMS, *OTHERS)))
         return 0
     if not workloads:
         sys.exit(f"no workload of suite {arguments.suite} has {arguments.only!r} in its title; see --list")
@@ -53,7 +55,7 @@ def main() -> int:
     if arguments.folder is not None:
         _make_folder(arguments.folder)
     with tempfile.TemporaryDirectory(prefix="ringstead-bench-", dir=arguments.folder) as folder:
-        report = run(Path(folder), workloads, arguments)
+        report = run(Path(folder).resolve(), workloads, arguments)
         # Before the data is removed and the parts run: a signal during either must not lose it.
         _write(report, arguments.output)
     if arguments.parts and not report["exit_code"]:
@@ -84,6 +86,7 @@ def _arguments() -> argparse.Namespace:
         prog="python -m bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--systems", default="all", help="which, with commas; those not installed are left out")
+    parser.add_argument("--against", type=checkout_path, metavar="CHECKOUT", help="runs as the system `other`")
     parser.add_argument("--suite", default="standard", choices=sorted(SUITES))
     parser.add_argument("--only", default="", help="workloads whose title holds this text")
     parser.add_argument("--seconds", type=float, default=10.0, help="of one run")
@@ -96,11 +99,17 @@ def _arguments() -> argparse.Namespace:
     if arguments.seconds < 1 or arguments.rounds < 1:
         parser.error("a run takes a second at least, and there is one at least")
     asked = (
-        [name for name in SYSTEMS if name not in CODED] if arguments.systems == "all" else arguments.systems.split(",")
+        [name for name in SYSTEMS if name not in VARIANTS]
+        if arguments.systems == "all"
+        else arguments.systems.split(",")
     )
     if arguments.suite == "targets" and OURS in asked:
         asked.insert(asked.index(OURS) + 1, OURS_CODED)
-    if unknown := [name for name in asked if name not in SYSTEMS]:
+    if not any(name in OTHERS for name in asked):
+        asked += ["other"] if arguments.against else []
+    elif not arguments.against:
+        parser.error("the systems of another checkout need --against")
+    if unknown := [name for name in asked if name not in (*SYSTEMS, *OTHERS)]:
         parser.error(f"no such system: {unknown[0]!r}; there are {', '.join(SYSTEMS)}")
     arguments.systems = list(dict.fromkeys(asked))
     return arguments
@@ -117,15 +126,15 @@ def run(folder: Path, workloads: list[Workload], arguments: argparse.Namespace) 
             place = folder / name
             place.mkdir()
             try:
-                subject = Subject(stack.enter_context(SYSTEMS[name](place)))
+                subject = Subject(stack.enter_context(make_system(name, place, arguments.against)))
                 say(f"{name} {subject.system.version} runs; does it answer right?")
                 subject.check(workloads)
             except (NotInstalled, SystemFailed, WrongAnswerError) as error:
                 say(f"{name} takes no part: {error}")
                 absent[name] = str(error)
                 continue
-            subject.measure_idle()
             subjects.append(subject)
+        measure_idle(subjects)
         found: dict[str, dict[str, Series]] = {}
         systems: dict[str, Any] = {}
         after, exit_code = before, None

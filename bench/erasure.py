@@ -37,7 +37,7 @@ from bench.systems.ringstead import Ringstead
 from bench.systems.swift import CodedSwift
 from bench.systems.usage import disk_use
 from bench.verify import ask
-from bench.workloads import MIB, TARGETS, Names, Workload, in_s3, of_size
+from bench.workloads import MIB, SMALL, Names, Workload, in_s3, of_size
 
 OURS, REPLICATED, BEFORE, MINIO = CodedRingstead.name, Ringstead.name, "before", Minio.name
 PARTS: Final = ("disk", "get", "rebuild", "put", "small")
@@ -45,7 +45,6 @@ PARTS: Final = ("disk", "get", "rebuild", "put", "small")
 PUT_1: Final = in_s3(of_size("PUT", "1 MiB", 8))
 PUT_64: Final = in_s3(of_size("PUT", "64 MiB", 2))
 GET_64: Final = in_s3(of_size("GET", "64 MiB", 2))
-SMALL: Final = tuple(workload for workload in TARGETS if workload.size_bytes < MIB)
 LARGE_UPLOAD_COUNT: Final = 6
 """In one run of PUT 64 MiB."""
 REBUILD_S_MAX: Final = 180.0

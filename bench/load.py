@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 import select
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
@@ -210,22 +211,24 @@ def _run_heads(port: int, plan: Plan, *, connections: int, seconds: float) -> Re
     )
 
 
-def send_each(port: int, requests: Iterable[bytes], connections: int = 32) -> int:
+def send_each(port: int, requests: Iterable[bytes], connections: int = 32, tls: ssl.SSLContext | None = None) -> int:
     """Send each request once; how many there were. Raises WrongAnswerError for an answer that is not 2xx, or for none."""
     try:
-        return trio.run(_send_each, port, iter(requests), connections)
+        return trio.run(_send_each, port, iter(requests), connections, tls)
     except* (WrongAnswerError, OSError, trio.BrokenResourceError) as errors:
         first = errors.exceptions[0]
     # The whole run would end by a group that nobody expects; one system's wrong answer is only that system's problem.
     raise first if isinstance(first, WrongAnswerError) else WrongAnswerError(f"the connection broke: {first!r}")
 
 
-async def _send_each(port: int, requests: Iterator[bytes], connections: int) -> int:
+async def _send_each(port: int, requests: Iterator[bytes], connections: int, tls: ssl.SSLContext | None) -> int:
     sent = 0
 
     async def one_connection() -> None:
         nonlocal sent
-        stream = await trio.open_tcp_stream("127.0.0.1", port)
+        stream: trio.abc.Stream = await trio.open_tcp_stream("127.0.0.1", port)
+        if tls:
+            stream = trio.SSLStream(stream, tls, server_hostname="127.0.0.1", https_compatible=True)
         async with stream:
             for request in requests:
                 await stream.send_all(request)
@@ -238,7 +241,7 @@ async def _send_each(port: int, requests: Iterator[bytes], connections: int) -> 
     return sent
 
 
-async def _read_success(stream: trio.SocketStream, request: bytes) -> None:
+async def _read_success(stream: trio.abc.Stream, request: bytes) -> None:
     received = b""
     while b"\r\n\r\n" not in received:
         piece = await stream.receive_some(65536)

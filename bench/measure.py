@@ -29,7 +29,7 @@ from bench.load import NothingAnsweredError, Result, WrongAnswerError, run_plan,
 from bench.plan import listed_name, make_plan, object_name
 from bench.systems.base import NotSupported, System, SystemFailed, wait_s
 from bench.systems.usage import disk_written_bytes
-from bench.verify import ask, verify, verify_coded
+from bench.verify import Answer, ask, verify, verify_coded
 from bench.workloads import KIB, MIB, Names, Workload, in_s3, with_s3
 
 WARM_UP_S: Final = 2.0
@@ -113,10 +113,9 @@ class Subject:
     def check(self, workloads: Iterable[Workload]) -> None:
         """Verify every dialect that may be used: S3 too, which peers may be compared in. Raises WrongAnswerError."""
         for dialect in sorted({"s3", *(workload.dialect for workload in workloads)}):
-            try:
-                verify(self.system.port, dialect_of(self.system, dialect))
-            except NotSupported:
-                continue
+            with suppress(NotSupported), self.system.entered():
+                verify(self.system.port, dialect_of(self.system, dialect), self.system.tls)
+        self.system.check()
         if self.system.coded:
             verify_coded(self.system.port, dialect_of(self.system, "s3"), self.system.folder)
 
@@ -125,15 +124,11 @@ class Subject:
         """Whether it has no other dialect."""
         return self.system.swift is None and self.system.s3 is not None
 
-    def measure_idle(self) -> None:
-        """What it costs while nobody asks it anything."""
-        before = self.system.cpu_s()
-        wait_s(IDLE_S)
-        self.idle_cores = (self.system.cpu_s() - before) / IDLE_S
-
     def prepare(self, workload: Workload) -> None:
         """Put there what the workload reads. Raises NotSupported."""
         dialect_of(self.system, workload.dialect)
+        if workload.method == "HEAD" and self.system.tls:
+            raise NotSupported("the generator for HEAD does not speak TLS")
         self._make_container(container_of(workload))
         if workload.names is not None and workload.names not in self._filled:
             self._make_container(workload.names.container)
@@ -168,13 +163,14 @@ class Subject:
             self._next[container] = first + count
         written_before = disk_written_bytes(self.system.folder)
         cpu_before = self.system.cpu_s()
-        result = run_plan(
-            self.system.base_url,
-            plan,
-            connections=workload.connections,
-            seconds=seconds,
-            head=workload.method == "HEAD",
-        )
+        with self.system.entered():
+            result = run_plan(
+                self.system.base_url,
+                plan,
+                connections=workload.connections,
+                seconds=seconds,
+                head=workload.method == "HEAD",
+            )
         cpu_s = self.system.cpu_s() - cpu_before
         written_after = disk_written_bytes(self.system.folder)
         if not result.requests:
@@ -190,9 +186,13 @@ class Subject:
     def _dialect(self) -> Dialect:
         return dialect_of(self.system, "swift" if self.system.swift is not None else "s3")
 
+    def _ask(self, request: bytes) -> Answer:
+        with self.system.entered():
+            return ask(self.system.port, request, tls=self.system.tls)
+
     def _make_container(self, name: str) -> None:
         if name not in self._containers:
-            answer = ask(self.system.port, self._dialect().head("PUT", name))
+            answer = self._ask(self._dialect().head("PUT", name))
             if answer.status not in (200, 201, 202):
                 raise WrongAnswerError(f"{self.name}: container {name}: {answer.status} {answer.body[:200]!r}")
             self._containers.add(name)
@@ -207,7 +207,8 @@ class Subject:
             for number, name in enumerate(names):
                 yield dialect.head("PUT", container, name, body_bytes=bodies.size_bytes) + bodies.body(number)
 
-        send_each(self.system.port, requests(), 32 if bodies.size_bytes <= 1 << 20 else 2)
+        with self.system.entered():
+            send_each(self.system.port, requests(), 32 if bodies.size_bytes <= 1 << 20 else 2, self.system.tls)
 
     def _list_names(self, container: str, count: int) -> None:
         try:
@@ -215,7 +216,7 @@ class Subject:
         except NotSupported:
             self._put_names_by_requests(container, count)
         dialect = self._dialect()
-        answer = ask(self.system.port, dialect.head("GET", container, query=dialect.page_query("", 1000)))
+        answer = self._ask(dialect.head("GET", container, query=dialect.page_query("", 1000)))
         if answer.status != 200 or answer.body.count(b"n00000") < min(count, 1000):
             raise WrongAnswerError(f"{self.name}: names put there are not listed: {answer.status}")
 
@@ -231,6 +232,14 @@ class Subject:
                     f"{self.name}: names can only be made by requests, and {count:,} would take {all_s:,.0f} s "
                     f"(more than {LISTED_BY_REQUESTS_S_MAX:.0f})"
                 )
+
+
+def measure_idle(subjects: Sequence[Subject]) -> None:
+    """What each costs while nobody asks it anything."""
+    before = [subject.system.cpu_s() for subject in subjects]
+    wait_s(IDLE_S)
+    for subject, before_s in zip(subjects, before, strict=True):
+        subject.idle_cores = (subject.system.cpu_s() - before_s) / IDLE_S
 
 
 def _median_or_none(values: list[float | None]) -> float | None:
@@ -308,7 +317,7 @@ def _compare_one(
             series[subject.name].runs.append(run)
             result = run.result
             say(
-                f"  {workload.title:40} {subject.name:13} {result.rate:10,.1f}/s"
+                f"  {workload.title:40} {subject.name:15} {result.rate:10,.1f}/s"
                 f"  {run.cpu_us:9,.0f} us of CPU each  p99 {result.p99_ms:8.2f} ms  errors {result.errors}"
             )
     if condition == "node-dead":

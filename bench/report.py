@@ -35,7 +35,8 @@ AIMS: Final[dict[str, dict[str, float]]] = {
     "PUT 1 MiB (8)": {"swift": 2.5},
     "GET 1 MiB (8)": {"swift": 4},
     "S3 GET 4 KiB (32)": {"minio": 4, "swift": 40},
-    "S3 PUT 4 KiB (32)": {"minio": 8, "swift": 50},
+    "S3 PUT 4 KiB (1)": {"minio": 1.5},
+    "S3 PUT 4 KiB (32)": {"minio": 6, "swift": 50},
     "S3 PUT 1 MiB (8)": {"minio": 1.2},
     "S3 PUT 64 MiB (2)": {"minio": 1.2},
 }
@@ -170,20 +171,20 @@ def ratios(report: dict[str, Any]) -> dict[str, dict[str, dict[str, float]]]:
     """
     found: dict[str, dict[str, dict[str, float]]] = {}
     for title, by_system in report["workloads"].items():
-        name = _ours(title, by_system)
-        ours = by_system.get(name, {})
-        if not _is_result(ours):
-            continue
-        found[title] = {
-            peer: {"rate": ours["rate_per_s"] / theirs["rate_per_s"], "cpu": theirs["cpu_us"] / ours["cpu_us"]}
-            for peer, theirs in by_system.items()
-            if peer not in (OURS, OURS_CODED) and _is_result(theirs)
-        }
+        for peer in by_system:
+            ours, theirs = by_system.get(_ours(title, by_system, peer), {}), by_system[peer]
+            if _is_result(ours):
+                by_peer = found.setdefault(title, {})
+                if not peer.startswith(OURS) and _is_result(theirs):
+                    rate, cpu = ours["rate_per_s"] / theirs["rate_per_s"], theirs["cpu_us"] / ours["cpu_us"]
+                    by_peer[peer] = {"rate": rate, "cpu": cpu}
     return found
 
 
-def _ours(title: str, by_system: dict[str, Any]) -> str:
-    """Which of our clusters stands for us in a workload."""
+def _ours(title: str, by_system: dict[str, Any], peer: str = "") -> str:
+    """Which of our clusters stands for us in a workload. HTTPS and nodes are compared only with their like."""
+    if peer.endswith(("-https", "-nodes")):
+        return f"{OURS}-{peer.rpartition('-')[2]}"
     return OURS_CODED if OURS_CODED in by_system and (title in UNDER_4_2 or OURS not in by_system) else OURS
 
 
@@ -193,13 +194,13 @@ def _is_result(row: dict[str, Any]) -> bool:
 
 
 def _ratios(report: dict[str, Any]) -> str:
-    peers = [name for name in report["systems"] if name not in (OURS, OURS_CODED)]
+    peers = [name for name in report["systems"] if not name.startswith(OURS)]
     if len(peers) in (0, len(report["systems"])):
         return ""
     columns = " | ".join(f"rate / {peer} | CPU each, {peer} / ours" for peer in peers)
     lines = [f"| workload | {columns} | aim |", "| --- |" + " --- |" * (2 * len(peers) + 1)]
     for title, by_peer in ratios(report).items():
-        cells = [f"{by_peer[p]['rate']:.1f} | {by_peer[p]['cpu']:.1f}" if p in by_peer else " | " for p in peers]
+        cells = [f"{by_peer[p]['rate']:.2f} | {by_peer[p]['cpu']:.2f}" if p in by_peer else " | " for p in peers]
         policy = ", under 4+2" if _ours(title, report["workloads"][title]) == OURS_CODED else ""
         lines.append(f"| {title}{policy} | {' | '.join(cells)} | {_aim(title, report['workloads'])} |")
     return "\n".join([_about_ratios(report), "", *lines])
@@ -223,6 +224,8 @@ def _about_ratios(report: dict[str, Any]) -> str:
 def _aim(title: str, workloads: dict[str, Any]) -> str:
     by_system = workloads[title]
     said, ours = [], _ours(title, by_system)
+    if not _is_result(by_system.get(ours, {})):
+        return ""
     for peer, times in AIMS.get(title, {}).items():
         if _is_result(by_system.get(peer, {})):
             reached = by_system[ours]["rate_per_s"] >= times * by_system[peer]["rate_per_s"]

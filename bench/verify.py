@@ -11,6 +11,9 @@ import json
 import os
 import re
 import socket
+import ssl
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -34,40 +37,41 @@ class Answer:
         self.body = body
 
 
-def verify(port: int, dialect: Dialect) -> None:
+def verify(port: int, dialect: Dialect, tls: ssl.SSLContext | None = None) -> None:
     """Raises WrongAnswerError."""
-    _expect(ask(port, dialect.head("PUT", CONTAINER)), (200, 201, 202), "PUT of a container")
+    send = partial(ask, port, tls=tls)
+    _expect(send(dialect.head("PUT", CONTAINER)), (200, 201, 202), "PUT of a container")
     for size_bytes in SIZES:
         for _ in range(2):
-            _put_and_get(port, dialect, f"of-{size_bytes}", os.urandom(size_bytes))
-    names = _listed(ask(port, dialect.head("GET", CONTAINER, query=dialect.page_query("", 1000))))
+            _put_and_get(send, dialect, f"of-{size_bytes}", os.urandom(size_bytes))
+    names = _listed(send(dialect.head("GET", CONTAINER, query=dialect.page_query("", 1000))))
     expected = sorted(f"of-{size_bytes}" for size_bytes in SIZES)
     if names != expected:
         raise WrongAnswerError(f"{dialect.name}: the listing is {names}, not {expected}")
     for size_bytes in SIZES:
-        _expect(ask(port, dialect.head("DELETE", CONTAINER, f"of-{size_bytes}")), (200, 204), "DELETE")
-        _expect(ask(port, dialect.head("GET", CONTAINER, f"of-{size_bytes}")), (404,), "GET of what was deleted")
+        _expect(send(dialect.head("DELETE", CONTAINER, f"of-{size_bytes}")), (200, 204), "DELETE")
+        _expect(send(dialect.head("GET", CONTAINER, f"of-{size_bytes}")), (404,), "GET of what was deleted")
 
 
 def verify_coded(port: int, dialect: Dialect, folder: Path) -> None:
     """After `verify`: a large object takes what 4+2 takes of the disk below `folder`. Raises WrongAnswerError."""
     before = set(disk_use(folder))
-    _put_and_get(port, dialect, "coded", os.urandom(CODED_PROBE_BYTES))
+    _put_and_get(partial(ask, port), dialect, "coded", os.urandom(CODED_PROBE_BYTES))
     overhead = sum(used for path, used in disk_use(folder).items() if path not in before) / CODED_PROBE_BYTES
     if not CODED_OVERHEAD[0] <= overhead <= CODED_OVERHEAD[1]:
         raise WrongAnswerError(f"a large object takes {overhead:.2f} times its size, so it is not stored as 4+2")
 
 
-def _put_and_get(port: int, dialect: Dialect, name: str, data: bytes) -> None:
+def _put_and_get(send: Callable[..., Answer], dialect: Dialect, name: str, data: bytes) -> None:
     head = dialect.head("PUT", CONTAINER, name, body_bytes=len(data))
-    _expect(ask(port, head + data), (200, 201), "PUT")
-    got = _expect(ask(port, dialect.head("GET", CONTAINER, name)), (200,), "GET")
+    _expect(send(head + data), (200, 201), "PUT")
+    got = _expect(send(dialect.head("GET", CONTAINER, name)), (200,), "GET")
     md5 = hashlib.md5(data, usedforsecurity=False).hexdigest()
     if got.body != data or got.headers.get("etag", "").strip('"') != md5:
         raise WrongAnswerError(
             f"{dialect.name}: {name} came back as other bytes or with ETag {got.headers.get('etag')}"
         )
-    seen = _expect(ask(port, dialect.head("HEAD", CONTAINER, name), bodiless=True), (200,), "HEAD")
+    seen = _expect(send(dialect.head("HEAD", CONTAINER, name), bodiless=True), (200,), "HEAD")
     if seen.headers.get("content-length") != str(len(data)):
         raise WrongAnswerError(f"{dialect.name}: HEAD of {name} says {seen.headers.get('content-length')} bytes")
 
@@ -85,16 +89,19 @@ def _expect(answer: Answer, statuses: tuple[int, ...], what: str) -> Answer:
     return answer
 
 
-def ask(port: int, request: bytes, *, bodiless: bool = False) -> Answer:
+def ask(port: int, request: bytes, *, bodiless: bool = False, tls: ssl.SSLContext | None = None) -> Answer:
     """One request on a connection of its own. Raises WrongAnswerError where there is no whole answer."""
     try:
-        return _ask(port, request, bodiless=bodiless)
+        return _ask(port, request, bodiless=bodiless, tls=tls)
     except (OSError, IndexError, ValueError) as error:
         raise WrongAnswerError(f"{request[:80]!r} got no whole answer: {error!r}") from error
 
 
-def _ask(port: int, request: bytes, *, bodiless: bool) -> Answer:
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
+def _ask(port: int, request: bytes, *, bodiless: bool, tls: ssl.SSLContext | None) -> Answer:
+    with (
+        socket.create_connection(("127.0.0.1", port), timeout=60) as plain,
+        tls.wrap_socket(plain, server_hostname="127.0.0.1") if tls else plain as connection,
+    ):
         connection.sendall(request)
         with connection.makefile("rb") as file:
             status = int(file.readline().split()[1])

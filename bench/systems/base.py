@@ -16,6 +16,7 @@ import re
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import threading
 import time
@@ -23,7 +24,7 @@ import urllib.error
 import urllib.request
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -81,6 +82,8 @@ class System(ABC):
         self.port = free_port()
         self.swift: SwiftAccess | None = None
         self.s3: S3Access | None = None
+        self.tls: ssl.SSLContext | None = None
+        """What its clients connect with, if it is asked over HTTPS."""
         self._processes: list[subprocess.Popen[bytes]] = []
         self._logs: list[IO[bytes]] = []
         self._log_of: dict[subprocess.Popen[bytes], Path] = {}
@@ -88,7 +91,7 @@ class System(ABC):
     @property
     def base_url(self) -> str:
         """Where it answers."""
-        return f"http://127.0.0.1:{self.port}"
+        return f"{'https' if self.tls else 'http'}://127.0.0.1:{self.port}"
 
     @property
     @abstractmethod
@@ -98,6 +101,13 @@ class System(ABC):
     @abstractmethod
     def start(self) -> None:
         """Begin, on what its folder holds. Returns when it answers. Raises NotInstalled, SystemFailed."""
+
+    def entered(self) -> AbstractContextManager[None]:
+        """Within this, the calling thread and the processes that it starts can reach the system's port."""
+        return nullcontext()
+
+    def check(self) -> None:  # noqa: B027 (most systems have nothing to check)
+        """After the first requests: raises SystemFailed unless it runs as its description says."""
 
     def kill_node(self) -> None:
         """kill -9 of one storage node, which stays away. Raises NotSupported."""
@@ -193,7 +203,10 @@ class System(ABC):
                 if process.poll() is not None:
                     said = self._log_of[process].read_text(errors="replace")[-_LOG_TAIL_CHARACTERS:]
                     raise SystemFailed(f"{self.name}: {process.args!r} ended with {process.returncode}:\n{said}")
-            if _status(f"http://127.0.0.1:{port or self.port}{path}", headers or {}) in accepted:
+            if (
+                _status((f"http://127.0.0.1:{port}" if port else self.base_url) + path, headers or {}, self.tls)
+                in accepted
+            ):
                 return
             wait_s(POLL_S)
         raise SystemFailed(f"{self.name}: no answer to {path} within {READY_TIMEOUT_S:.0f} s: see {self.folder}")
@@ -251,9 +264,11 @@ def _kill_trees(roots: Iterable[int]) -> None:
             os.kill(process, signal.SIGKILL)
 
 
-def _status(url: str, headers: Mapping[str, str]) -> int:
+def _status(url: str, headers: Mapping[str, str], tls: ssl.SSLContext | None) -> int:
     try:
-        with urllib.request.urlopen(urllib.request.Request(url, headers=dict(headers)), timeout=5) as answer:
+        with urllib.request.urlopen(
+            urllib.request.Request(url, headers=dict(headers)), timeout=5, context=tls
+        ) as answer:
             return int(answer.status)
     except urllib.error.HTTPError as error:
         error.close()

@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from bench.systems.base import S3Access, System, free_port, program
+from bench.systems.certificate import issue
+from bench.systems.network import ADDRESSES, Networked
 
 ACCESS_KEY, SECRET_KEY = "bench", "bench-secret-key"
 DRIVES: Final = 4
@@ -45,17 +47,25 @@ class Minio(System):
         drives = [self.folder / f"drive{number}" for number in range(1, self.drive_count + 1)]
         for drive in drives:
             drive.mkdir(exist_ok=True)
+        self._serve("127.0.0.1", list(map(str, drives)), "minio")
+        self._await_quorum()
+
+    def _serve(self, address: str, drives: list[str], log_name: str) -> None:
         environment = {
             "MINIO_ROOT_USER": ACCESS_KEY,
             "MINIO_ROOT_PASSWORD": SECRET_KEY,
             "MINIO_STORAGE_CLASS_STANDARD": "EC:2",
             "MINIO_BROWSER": "off",
             "MINIO_UPDATE": "off",
+            "MINIO_CALLHOME_ENABLE": "off",
             "MINIO_CI_CD": "1",
         }
-        addresses = ["--address", f"127.0.0.1:{self.port}", "--console-address", f"127.0.0.1:{free_port()}"]
-        self.spawn([self._program, "server", *addresses, *map(str, drives)], "minio", environment)
-        self.wait_http("/minio/health/ready")
+        addresses = ["--address", f"{address}:{self.port}", "--console-address", f"127.0.0.1:{free_port()}"]
+        certificates = ["--certs-dir", str(self.folder)]
+        self.spawn([self._program, "server", *addresses, *certificates, *drives], log_name, environment)
+
+    def _await_quorum(self) -> None:
+        self.wait_http("/minio/health/cluster")
         self.s3 = S3Access(ACCESS_KEY, SECRET_KEY)
 
 
@@ -66,6 +76,37 @@ class CodedMinio(Minio):
     answers_when = "6 of 6 drives (4 data, 2 parity: EC:2; 4 suffice where some fail) have their fdatasynced part"
     coded = True
     drive_count = 6
+
+
+class HttpsMinio(Minio):
+    """MinIO, asked over HTTPS."""
+
+    name = "minio-https"
+
+    def start(self) -> None:
+        """It serves HTTPS when it finds these two files."""
+        self.tls = issue(self.folder / "public.crt", self.folder / "private.key")
+        super().start()
+
+
+class MinioNodes(Networked, Minio):
+    """Distributed MinIO: four servers with a drive each, which talk plain HTTP.
+
+    It has no server without drives, so one drive is local to the server that is asked.
+    """
+
+    name = "minio-nodes"
+
+    def start(self) -> None:
+        """See System."""
+        self.make_machines()
+        drives = [f"http://{address}:{self.port}{self.folder}/drive{n}" for n, address in enumerate(ADDRESSES)]
+        for machine in range(len(ADDRESSES)):
+            with self.entered(machine):
+                self._serve("", drives, f"minio-{machine}")
+        for machine in range(len(ADDRESSES)):
+            with self.entered(machine):
+                self._await_quorum()
 
 
 def version_in(said: str) -> str:

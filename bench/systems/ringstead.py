@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import os
 import shlex
+import signal
 import subprocess
 import sys
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from bench.systems.base import POLL_S, READY_TIMEOUT_S, S3Access, System, SystemFailed, swift_token, wait_s
+from bench.systems.certificate import issue
 from bench.systems.usage import tree_of
 from ringstead.processes.control import ask, control_path
 
@@ -38,10 +42,11 @@ class Ringstead(System):
 
     @property
     def version(self) -> str:
-        """Of the package."""
-        from importlib.metadata import version
-
-        return version("ringstead")
+        """The commit of its checkout; outside a repository, what it says itself."""
+        if (self.checkout / ".git").exists():
+            command = ["git", "-C", str(self.checkout), "describe", "--always", "--dirty"]
+            return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+        return self._run(["--version"], self.environment).strip().removeprefix("ringstead ")
 
     @property
     def environment(self) -> dict[str, str]:
@@ -75,8 +80,12 @@ class Ringstead(System):
             command.append("--no-api")
         self.spawn([*command, *self.options], "up", self.environment)
         self.wait_http("/healthcheck")
+        self._log_in()
+
+    def _log_in(self) -> None:
         credentials = self._credentials()
-        self.swift = swift_token(credentials["ST_AUTH"], credentials["ST_USER"], credentials["ST_KEY"])
+        url = f"http://127.0.0.1:{self.port}/auth/v1.0"
+        self.swift = swift_token(url, credentials["ST_USER"], credentials["ST_KEY"])
         self.s3 = S3Access(credentials["AWS_ACCESS_KEY_ID"], credentials["AWS_SECRET_ACCESS_KEY"])
 
     def _credentials(self) -> dict[str, str]:
@@ -104,10 +113,15 @@ class Ringstead(System):
 
     def command(self, *words: str) -> None:
         """Run `ringstead WORDS` on this cluster. Raises SystemFailed."""
-        command = [sys.executable, "-m", "ringstead", *words, "--data", str(self.data)]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        self._run((*words, "--data", str(self.data)), self.environment)
+
+    def _run(self, words: Sequence[str], variables: Mapping[str, str]) -> str:
+        command = [sys.executable, "-m", "ringstead", *words]
+        environment = {**os.environ, "RINGSTEAD_ISOLATED": "1", **variables}
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         if done.returncode:
             raise SystemFailed(f"{' '.join(command)}: {done.stderr}")
+        return done.stdout
 
     def put_names(self, container: str, count: int) -> None:
         """Rows written into the devices while the cluster is down (see offline.py)."""
@@ -124,3 +138,22 @@ class Ringstead(System):
 
     def _ask(self, operation: str, **arguments: object) -> dict[str, list[dict[str, object]]]:
         return ask(control_path(self.data / "run", "supervisor"), operation, timeout_s=60.0, **arguments)
+
+
+class HttpsRingstead(Ringstead):
+    """The same cluster, asked over HTTPS."""
+
+    name = "ringstead-https"
+
+    def start(self) -> None:
+        """`ringstead up` writes the proxies' settings at its first start. They take the certificate on SIGHUP."""
+        super().start()
+        if self.tls is None:
+            self._ask("wait", within_s=55.0)
+            certificate, key = self.folder / "https.pem", self.folder / "https.key"
+            self.tls = issue(certificate, key)
+            for path in self.data.glob("config/proxy-*.toml"):
+                path.write_text(f'{path.read_text()}tls_certificate_file = "{certificate}"\ntls_key_file = "{key}"\n')
+            self._processes[0].send_signal(signal.SIGHUP)
+            for _ in range(16):  # each connection reaches only one of the workers
+                self.wait_http("/healthcheck")

@@ -1,9 +1,9 @@
 """SeaweedFS, where `weed` is on the path: a master, three volume servers, a filer with its S3 gateway; three copies.
 
 Replication 002 means two more copies on other servers of the same rack; a write waits for all three. Nothing is synced by
-default: a rule of the filer (`fs.configure -fsync`) has each chunk synced on each of its volume servers before it
-is acknowledged, requests of one volume in batches, and the row in the filer's leveldb after it. The filer is one, with one
-database: its rows are not replicated. A DELETE is answered when the row is gone; the chunks go later.
+default, so a rule of the filer (`fs.configure -fsync`) asks for it. Version 4.18 stores that rule but syncs no S3 upload,
+as a trace of its system calls shows. The filer is one, with one database: its rows are not replicated. A DELETE is
+answered when the row is gone; the chunks go later.
 
 Its gRPC ports are ten thousand above the others: the gateway inside the filer assumes so. Telemetry, the Iceberg and the
 Lance port are off.
@@ -34,7 +34,7 @@ class Seaweedfs(System):
     """SeaweedFS."""
 
     name = "seaweedfs"
-    answers_when = "3 of 3 volume servers have it fsynced, and the one filer its row (switched on: not its default)"
+    answers_when = "3 of 3 volume servers have it, and the one filer its row (fsync is on, but 4.18 does not sync)"
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -61,6 +61,12 @@ class Seaweedfs(System):
         if fresh:
             self._configure()
         self.s3 = S3Access(ACCESS_KEY, SECRET_KEY)
+
+    def stop(self) -> None:
+        """Volume servers are killed: they would wait half a minute for each other's idle connections."""
+        for volume in self._volumes.values():
+            volume.kill()
+        super().stop()
 
     def kill_node(self) -> None:
         """One volume server. A write that finds fewer than three is refused: SeaweedFS has no quorum."""
@@ -94,7 +100,8 @@ class Seaweedfs(System):
         config.write_text(json.dumps({"identities": [identity]}))
         where = ["-master", f"127.0.0.1:{self._master}", "-defaultStoreDir", str(self.folder / "filer")]
         gateway = ["-s3", "-s3.port", str(self.port), "-s3.port.grpc", str(free_port()), "-s3.config", str(config)]
-        others = ["-s3.port.iceberg", "0", "-s3.port.lance", "0"]
+        usage = subprocess.run([self._program, "filer", "-h"], capture_output=True, text=True, check=False)
+        others = ports_off(usage.stdout + usage.stderr)
         self.spawn([self._program, "filer", *HERE, "-port", str(self._filer), *where, *gateway, *others], "filer")
 
     def _wait_for_volumes(self, count: int) -> None:
@@ -126,6 +133,11 @@ class Seaweedfs(System):
 def version_in(said: str) -> str:
     """Of what `weed version` prints: "version 30GB 4.53 COMMIT linux amd64"."""
     return said.split()[2]
+
+
+def ports_off(usage: str) -> list[str]:
+    """Flags that close the catalogs' ports. A version refuses to start with a flag that its usage does not list."""
+    return [f"{flag}=0" for flag in ("-s3.port.iceberg", "-s3.port.lance") if flag in usage.split()]
 
 
 def nodes_in(status: dict[str, Any]) -> int:

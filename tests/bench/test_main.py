@@ -37,6 +37,12 @@ def test_a_system_that_is_not_known() -> None:
     assert "no such system: 'nosuch'; there are ringstead, swift" in complaint("--systems", "ringstead,nosuch")
 
 
+def test_another_version_needs_a_checkout(tmp_path: Path) -> None:
+    """Otherwise this version would be compared with itself."""
+    assert "is not a checkout" in complaint("--against", str(tmp_path))
+    assert "need --against" in complaint("--systems", "other-nodes")
+
+
 def test_a_text_that_no_title_holds() -> None:
     """And where to look."""
     assert "see --list" in complaint("--only", "nothing like it")

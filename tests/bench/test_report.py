@@ -46,7 +46,7 @@ def a_report() -> dict[str, Any]:
 def test_ratios_and_aims_are_worked_out():
     """Fifty times the rate is an aim of forty reached; the processor's ratio stands beside it."""
     text = markdown(a_report())
-    assert "| GET 4 KiB (32) | 50.0 | 50.0 | 40 x swift: reached |" in text
+    assert "| GET 4 KiB (32) | 50.00 | 50.00 | 40 x swift: reached |" in text
 
 
 def test_large_uploads_are_judged_under_4_2() -> None:
@@ -55,8 +55,22 @@ def test_large_uploads_are_judged_under_4_2() -> None:
     rows = {"ringstead": row(50, 20), "ringstead-4+2": row(130, 10), "minio": row(100, 10)}
     report["systems"] = dict.fromkeys(rows, report["systems"]["swift"])
     report["workloads"] = {"S3 PUT 1 MiB (8)": rows, "S3 PUT 4 KiB (1)": rows}
-    assert "| S3 PUT 1 MiB (8), under 4+2 | 1.3 | 1.0 | 1.2 x minio: reached |" in markdown(report)
-    assert "| S3 PUT 4 KiB (1) | 0.5 | 0.5 |" in markdown(report)
+    assert "| S3 PUT 1 MiB (8), under 4+2 | 1.30 | 1.00 | 1.2 x minio: reached |" in markdown(report)
+    assert "| S3 PUT 4 KiB (1) | 0.50 | 0.50 |" in markdown(report)
+
+
+def test_https_and_nodes_are_compared_with_their_like() -> None:
+    """Another checkout is a peer. A variant without ours beside it has no ratio."""
+    report = a_report()
+    rates = {"ringstead": 300, "other": 150, "minio": 200, "ringstead-https": 120, "minio-https": 100, "minio-nodes": 9}
+    rows = {name: row(rate, 10) for name, rate in rates.items()}
+    report["systems"] = dict.fromkeys(rows, report["systems"]["swift"])
+    report["workloads"] = {"S3 PUT 4 KiB (1)": rows}
+    found = {peer: ratio["rate"] for peer, ratio in ratios(report)["S3 PUT 4 KiB (1)"].items()}
+    assert found == {"other": 2, "minio": 1.5, "minio-https": 1.2}
+    assert "1.5 x minio: reached" in markdown(report)
+    del rows["ringstead"]
+    assert "x minio" not in markdown(report)
 
 
 def test_ratios_and_shares_of_limits_are_there_for_machines() -> None:

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
-from bench.systems.seaweedfs import nodes_in, syncs_everything, version_in
+from bench.systems.seaweedfs import nodes_in, ports_off, syncs_everything, version_in
 
 
 def test_the_version_is_the_number_behind_the_size_limit() -> None:
     """With a commit and without."""
     assert version_in("version 30GB 4.53  linux amd64\n") == "4.53"
     assert version_in("version 30GB 3.80 7b3d8d1 linux amd64\n") == "3.80"
+
+
+def test_only_flags_of_this_version_are_passed() -> None:
+    """4.18 has no Lance port."""
+    usage = "  -s3.port.iceberg int\n    \tIceberg port\n"
+    assert ports_off(usage) == ["-s3.port.iceberg=0"]
+    assert ports_off(usage + "  -s3.port.lance int\n") == ["-s3.port.iceberg=0", "-s3.port.lance=0"]
 
 
 def test_volume_servers_are_counted_over_racks() -> None:
