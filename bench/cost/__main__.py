@@ -14,6 +14,8 @@ import argparse
 import sys
 import tempfile
 from contextlib import ExitStack
+from copy import deepcopy
+from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -34,55 +36,48 @@ KERNEL_METERS: Final[dict[str, meters.Meter]] = {
 PERF_EVENTS: Final = {"syscalls": meters.SYSTEM_CALL_EVENT, "instructions": meters.INSTRUCTIONS}
 METERS: Final = ("calls", *KERNEL_METERS)
 
-Passes = list[tuple[Client, meters.Meter]]
+Rounds = dict[Workload, list[Costs]]
 
 
 def main() -> None:
     """Measure, and print a table for each case."""
     arguments = _arguments()
     unwind_on_signals()
-    with ExitStack() as stack:
-        ours = _start(stack, Ringstead.checkout, arguments)
-        other = _start(stack, arguments.against, arguments) if arguments.against else []
-        for workload in arguments.workloads:
-            our_rounds: list[Costs] = []
-            other_rounds: list[Costs] = []
-            for _ in range(arguments.rounds):
-                our_rounds.append(_round(ours, workload, arguments.requests))
-                if other:
-                    other_rounds.append(_round(other, workload, arguments.requests))
-            print(tables.summary(workload.title, our_rounds, other_rounds), end="\n\n", flush=True)
-            if arguments.top:
-                print(tables.top(our_rounds, other_rounds, arguments.top), end="\n\n")
-
-
-def _round(passes: Passes, workload: Workload, request_count: int) -> Costs:
-    costs: Costs = {}
-    for client, meter in passes:
-        costs |= client.measure(meter, workload, request_count)
-    return costs
-
-
-def _start(stack: ExitStack, checkout: Path, arguments: argparse.Namespace) -> Passes:
-    """A cluster for counting calls, and an untouched one for the kernel's meters."""
-    options = ("--devices-per-zone", "1", "--workers", str(arguments.workers))
-
-    def folder() -> Path:
-        return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringstead-cost-")))
-
-    def started(system: Ringstead, used: list[meters.Meter]) -> Passes:
-        system.checkout = checkout
-        stack.enter_context(system)
-        client = Client(system)
-        return [(client, meter) for meter in used]
-
-    passes = []
+    ours: Rounds = {workload: [{} for _ in range(arguments.rounds)] for workload in arguments.workloads}
+    other: Rounds = deepcopy(ours) if arguments.against else {}
+    versions = [(Ringstead.checkout, ours), *([(arguments.against, other)] if other else [])]
+    # One kind of cluster at a time: on a busy machine, idle ones take CPU time from the one that is measured.
     if "calls" in arguments.meters:
-        profiled = meters.ProfiledRingstead(folder(), *options)
-        passes.extend(started(profiled, [profiled.calls]))
-    if used := [meter for name, meter in KERNEL_METERS.items() if name in arguments.meters]:
-        passes.extend(started(Ringstead(folder(), *options), used))
-    return passes
+        _measure(meters.ProfiledRingstead, versions, arguments)
+    if arguments.meters != {"calls"}:
+        _measure(Ringstead, versions, arguments)
+    for workload, rounds in ours.items():
+        print(tables.summary(workload.title, rounds, other.get(workload, [])), end="\n\n")
+        if arguments.top:
+            print(tables.top(rounds, other.get(workload, []), arguments.top), end="\n\n")
+
+
+def _measure(kind: type[Ringstead], versions: list[tuple[Path, Rounds]], arguments: argparse.Namespace) -> None:
+    """Start a cluster of each checkout, and add its counts to its rounds. The checkouts take turns."""
+    with ExitStack() as stack:
+        clients = []
+        for checkout, rounds in versions:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringstead-cost-")))
+            system = kind(folder, "--devices-per-zone", "1", "--workers", str(arguments.workers))
+            system.checkout = checkout
+            stack.enter_context(system)
+            clients.append((Client(system), rounds))
+        for workload in arguments.workloads:
+            say(workload.title)
+            for index, (client, rounds) in product(range(arguments.rounds), clients):
+                for meter in _meters_of(client.system, arguments.meters):
+                    rounds[workload][index] |= client.measure(meter, workload, arguments.requests)
+
+
+def _meters_of(system: Ringstead, names: set[str]) -> list[meters.Meter]:
+    if isinstance(system, meters.ProfiledRingstead):
+        return [system.calls]
+    return [meter for name, meter in KERNEL_METERS.items() if name in names]
 
 
 def _arguments() -> argparse.Namespace:
