@@ -4,8 +4,8 @@
     python -m bench.cost --against CHECKOUT              each cell reads "that version -> this one"
     python -m bench.cost --only GET --meters calls --top 30
 
-Figures are for one request, as medians of the rounds. "storage" is the sum of three processes. The daemons' work is
-mostly timers, so it stays out of the sum. System calls and instructions need perf, and usually root.
+Figures are for one request, as lower quartiles of the rounds. "storage" is the sum of three processes. The daemons'
+work is mostly timers, so it stays out of the sum. System calls and instructions need perf, and usually root.
 """
 
 from __future__ import annotations

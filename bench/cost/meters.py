@@ -88,7 +88,10 @@ def scheduling(processes: Processes, work: Work) -> Counter[Key]:
     """CPU time and wake-ups (voluntary context switches). The wake-ups of a thread that ends meanwhile are lost."""
     before = _scheduling_totals(processes)
     work()
-    return _scheduling_totals(processes) - before
+    counts: Counter[Key] = Counter()
+    for key, count in (_scheduling_totals(processes) - before).items():
+        counts[Key(key.figure, key.process)] += count
+    return counts
 
 
 def _scheduling_totals(processes: Processes) -> Counter[Key]:

@@ -1,7 +1,7 @@
 """A pass: a fixed number of requests under one meter, and its counts for each request.
 
 Requests go out in waves, one on each connection, which keeps batch sizes alike. Passes are short, so a timer fires in
-few of them and the median leaves it out. Subtracting the idle cluster's rate was rejected: timers come in bursts.
+few of them and the lower quartile leaves it out. Subtracting the idle rate was rejected: timers come in bursts.
 """
 
 from __future__ import annotations

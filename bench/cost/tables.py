@@ -1,4 +1,4 @@
-"""The rounds of one case as Markdown: medians by process, their spread, and the most frequent calls."""
+"""The rounds of one case as Markdown: costs by process, their spread, and the most frequent calls."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def top(ours: Sequence[Costs], other: Sequence[Costs], row_count: int) -> str:
 
 
 def _typical(rounds: Sequence[Costs], keys: Sequence[Key]) -> float:
-    """The sum of each key's median. A median of sums would be noisier: nearly every round holds some timer."""
-    return sum(median(costs.get(key, 0.0) for costs in rounds) for key in keys) if rounds else 0.0
+    """The sum of each key's lower quartile. Timers only add, and on a busy machine most rounds hold some."""
+    return sum(sorted(costs.get(key, 0.0) for costs in rounds)[len(rounds) // 4] for key in keys) if rounds else 0.0
 
 
 def _cell(ours: Sequence[Costs], other: Sequence[Costs], keys: Sequence[Key]) -> str:
