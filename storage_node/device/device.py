@@ -147,7 +147,7 @@ class Device:
         self._buffers = BufferPool(parts.settings.inline_bytes_max)
         self._trimmed_at_ms = now_ms()
         self._batch: Batch | None = None
-        self._closed = False
+        self._closed = self._working = False
         self._room_now = ROOM_FOR_ALL
         self._room_at_ms = -ROOM_CHECK_MS
         self._room_bytes = 0
@@ -376,8 +376,7 @@ class Device:
     def _put_recent(self, writes: dict[bytes, bytes]) -> None:
         txn = self._parts.recent_env.env.begin(write=True)
         try:
-            with txn.cursor() as cursor:
-                cursor.putmulti(writes.items())
+            txn.cursor().putmulti(writes.items())
         except BaseException:
             txn.abort()
             raise
@@ -626,7 +625,14 @@ class Device:
         if now - self._trimmed_at_ms >= TRIM_BUFFERS_MS:
             self._trimmed_at_ms = now
             self._buffers.trim()
-        return self._upkeep.next_work()
+        work = self._upkeep.next_work()
+        self._working = work is not None
+        return work
+
+    @property
+    def working(self) -> bool:
+        """Whether next_work() gave something the last time."""
+        return self._working
 
     def checkpoint(self) -> bool:
         """Bring the index up to date, in one blocking call; whether that went well. Not with a batch under way."""

@@ -46,8 +46,8 @@ from storage_node.wire.remembered import is_old_copy
 from storage_node.wire.settings import ServerSettings
 from storage_node.wire.transport import Transport
 
-RECEIVE_BYTES = 64 * 1024
-"""Requests that are taken in at a time: some hundreds of rows, a dozen small objects."""
+RECEIVE_BYTES = 128 * 1024
+"""Requests that are taken in at a time: some hundreds of rows, two dozen small objects."""
 SLICE_S = 0.005
 """How long reads of one client are answered before others get their turn."""
 _LISTED = frozenset((PutObject, DeleteObject, DeleteReleased, UpdateObject, UpdateHeldObject))

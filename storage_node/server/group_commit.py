@@ -36,7 +36,7 @@ _WEIGHT = 0.2
 """Of the latest duration in the moving average."""
 _AT_ONCE = 10.0
 """One wait this many times over the limit is enough to move the next into a thread."""
-_WATCHED_SYNCS = 100
+_WATCHED_SYNCS = 8
 """After a sync that seemed slow, so many are timed with the stopwatch, which takes two system calls."""
 
 
@@ -133,6 +133,10 @@ class GroupCommit:
         """Writes that wait for the next group."""
         return len(self._operations)
 
+    def needs_event_loop(self) -> bool:
+        """Whether the device has more to do than what the hub can commit in place."""
+        return not self.policy.inline or bool(self._operations) or self._device.working
+
     def submit(self, operation: DeviceWrite, sink: Sink, token: int) -> bool:
         """Queue a write; its answer goes to `sink` with `token`. False: not taken, too much waits or the disk hangs."""
         operations = self._operations
@@ -223,7 +227,10 @@ class GroupCommit:
             took_s = perf_counter() - began_s
             if took_s > self.policy.inline_s_max:
                 self._watched_syncs = _WATCHED_SYNCS
-                took_s = took_s if watch is None else watch.blocked_s()
+                if watch is not None:
+                    took_s = watch.blocked_s()
+                elif took_s < _AT_ONCE * self.policy.inline_s_max:  # it may only have waited for a processor
+                    took_s = self.policy.inline_s_max
             elif watch is not None:
                 self._watched_syncs -= 1
             self.policy.record(took_s)
@@ -235,7 +242,8 @@ class GroupCommit:
         self.group_count += 1
         self.operation_count += len(operations)
         self._under_way = [], []
-        self._answer(sinks, answers)
+        for (sink, token), answer in zip(sinks, answers, strict=True):
+            sink.answer(token, answer)
         if self._published:
             self._published.unpark_all()
 
@@ -250,13 +258,6 @@ class GroupCommit:
             self.policy.record(await trio.to_thread.run_sync(sync, limiter=self._limiter))
         finally:
             self._thread_since_s = 0.0
-
-    @staticmethod
-    def _answer(sinks: list[tuple[Sink, int]], answers: list[Written | Locked]) -> None:
-        if len(sinks) != len(answers):
-            raise AssertionError(f"{len(answers)} answers to {len(sinks)} writes")
-        for (sink, token), answer in zip(sinks, answers, strict=True):
-            sink.answer(token, answer)
 
     def _take(self) -> tuple[list[DeviceWrite], list[tuple[Sink, int]]]:
         """The next group."""

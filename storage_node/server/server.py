@@ -94,6 +94,7 @@ class StorageServer:
     those of the peers (when they connect, and when they ask for rings), and `rings` answers those who ask for the rings
     themselves (and must not raise). `housekeeping` False leaves checkpoints and compaction to the caller.
     `hub` serves the connections. `version_min` and `version_max` limit the protocol version of a device, by its name.
+    `owns_process`: the other tasks of this process can wait for some milliseconds (see EpollHub).
 
     Devices and listeners may come and go while it serves: `add_device`, `remove_device`, `add_listener`.
     """
@@ -113,6 +114,7 @@ class StorageServer:
         hub: Hub | None = None,
         version_max: Callable[[str], int | None] = lambda _: None,
         version_min: Callable[[str], int | None] = lambda _: None,
+        owns_process: bool = False,
     ) -> None:
         self._devices = dict(devices)
         self._key = check_key(cluster_key)
@@ -125,7 +127,7 @@ class StorageServer:
         self._version_min = version_min
         self._random_bytes = random_bytes
         self._housekeeping = housekeeping
-        self._hub = hub or EpollHub()
+        self._hub = hub or EpollHub(self._only_commits if owns_process else None)
         self._hub_scope = trio.CancelScope(shield=True)
         self._committers = {name: self._committer_of(device) for name, device in self._devices.items()}
         self._scopes: dict[str, trio.CancelScope] = {}
@@ -152,6 +154,13 @@ class StorageServer:
         # Syncs in place stand in each other's way: with several devices they have to be quicker to be worth it.
         inline_s_max = min(self._settings.inline_s_max, 2 * self._settings.inline_s_max / max(1, len(self._devices)))
         return GroupCommit(device, self._settings, inline_s_max, self._hub)
+
+    def _only_commits(self) -> bool:
+        """Whether no transfer, handshake, sync or background work needs the event loop."""
+        for committer in self._committers.values():
+            if committer.needs_event_loop():
+                return False
+        return not self._bulk and not self._strangers
 
     def add_device(self, name: str, device: Device) -> None:
         """Serve one more device, open and used by nobody else, from now on."""

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import select
 from collections.abc import Callable
+from time import monotonic
 from typing import Protocol
 
 import trio
@@ -34,6 +35,8 @@ TICK_S = 0.05
 """How often on_tick callbacks run: the precision of time-outs on the wire."""
 _REST_S = 1.0
 """How often a hub looks after itself while nobody wants to be called."""
+STAY_S = 0.015
+"""The longest that a hub waits for further writes without giving the event loop a turn."""
 _EVENTS_MAX = 64
 """Sockets served before the rest of the process gets its turn."""
 
@@ -101,9 +104,14 @@ class Hub(Protocol):
 
 
 class EpollHub(trio.abc.Instrument):
-    """The kernel's sockets, by epoll. See Hub."""
+    """The kernel's sockets, by epoll. See Hub.
 
-    def __init__(self) -> None:
+    A turn of the event loop costs a sixth of a lone commit. So after a commit the hub waits for the next one in its own
+    epoll, while `may_stay` says that nothing else in the process is urgent. Timers and new connections wait up to STAY_S.
+    """
+
+    def __init__(self, may_stay: Callable[[], bool] | None = None) -> None:
+        self._may_stay = may_stay
         self._epoll = select.epoll()
         self._handlers: dict[int, Handler] = {}
         self._later: list[Callable[[], None]] = []
@@ -187,19 +195,27 @@ class EpollHub(trio.abc.Instrument):
                 function()
 
     async def _serve(self) -> None:
-        epoll, handlers = self._epoll, self._handlers
-        fd = epoll.fileno()
+        poll, fd = self._epoll.poll, self._epoll.fileno()
         while True:
             await trio.lowlevel.wait_readable(fd)
-            after_input = self._after_input = []
-            for ready_fd, events in epoll.poll(0, _EVENTS_MAX):
-                handler = handlers.get(ready_fd)
-                if handler is not None:
-                    handler.on_ready(events if events in (READABLE, WRITABLE) else _plain(events))
-            self._after_input = None
-            for function in after_input:
-                function()
-                self._run_later()
+            committed = self._handle(poll(0, _EVENTS_MAX))
+            if committed and self._may_stay is not None and not trio.lowlevel.current_statistics().tasks_runnable:
+                until_s = monotonic() + STAY_S
+                while committed and (left_s := until_s - monotonic()) > 0 and self._may_stay():
+                    committed = self._handle(poll(left_s, _EVENTS_MAX))
+
+    def _handle(self, ready: list[tuple[int, int]]) -> bool:
+        """Serve these sockets; whether a handler asked for a call after the input."""
+        after_input = self._after_input = []
+        for fd, events in ready:
+            handler = self._handlers.get(fd)
+            if handler is not None:
+                handler.on_ready(events if events in (READABLE, WRITABLE) else _plain(events))
+        self._after_input = None
+        for function in after_input:
+            function()
+            self._run_later()
+        return bool(after_input)
 
     async def _tick(self) -> None:
         while True:

@@ -87,6 +87,7 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
             version_min=lambda name: PROTOCOL_OF_FRAGMENTS if name in devices and devices[name].has_fragments else None,
             version_max=lambda name: PROTOCOLS[devices[name].format] if name in devices else None,
             on_peer_epoch=(lambda _: None) if following is None else following.hear,
+            owns_process=True,
         )
         async with trio.open_nursery() as nursery:
             await nursery.start(server.serve, listeners.open(addresses.values()))

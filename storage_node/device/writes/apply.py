@@ -20,6 +20,7 @@ from storage_node.device.files.index import (
     BLOB_REFERENCE,
     BLOB_TAG,
     DEAD_ROW_BIT,
+    DEAD_ROW_TAGS,
     ENTRY_BYTES,
     FORGET_TAG,
     FORGOTTEN,
@@ -53,6 +54,8 @@ class Applier:
     def __init__(self, view: View) -> None:
         self.view = view
         self.batch = Batch(0)
+        self._last_catalog: tuple[bytes, LoadedCatalog] | None = None
+        """The last one that was written, with its value: the next batch often has rows for it too."""
 
     def lookup(self, key: bytes) -> bytes | None:
         """The newest value of an index key, None if there is none."""
@@ -124,9 +127,13 @@ class Applier:
             value = self.lookup(index_key)
             if value is None:
                 return None
-            found = decode_catalog(value)
-            digest = catalog_digest(hash_, found.created, found.deleted, found.digest, found.meta)
-            loaded = LoadedCatalog(found, space, hash_, index_key, digest)
+            last, self._last_catalog = self._last_catalog, None
+            if last is not None and last[0] == value and last[1].index_key == index_key:
+                loaded = last[1]
+            else:
+                found = decode_catalog(value)
+                digest = catalog_digest(hash_, found.created, found.deleted, found.digest, found.meta)
+                loaded = LoadedCatalog(found, space, hash_, index_key, digest)
             self.batch.catalogs[index_key] = loaded
         if not loaded.catalog.key:
             loaded.catalog.key = key
@@ -159,12 +166,15 @@ class Applier:
             found = loaded.catalog
             digest = catalog_digest(loaded.hash, found.created, found.deleted, found.digest, found.meta)
             batch.toggles.append((loaded.space, loaded.hash[0] << 8 | loaded.hash[1], digest ^ loaded.digest_before))
-            batch.writes[loaded.index_key] = found.encode()
-            change = found.live - loaded.live_before
-            if loaded.space == Space.CONTAINER:
-                batch.counters.containers += change
-            else:
-                batch.counters.accounts += change
+            value = batch.writes[loaded.index_key] = found.encode()
+            live = found.live
+            if change := live - loaded.live_before:
+                if loaded.space == Space.CONTAINER:
+                    batch.counters.containers += change
+                else:
+                    batch.counters.accounts += change
+            loaded.digest_before, loaded.live_before, loaded.changed = digest, live, False
+            self._last_catalog = value, loaded
         batch.catalogs = {}
 
     # -------------------------------------------------------------------------------------------------------------- rows
@@ -172,12 +182,13 @@ class Applier:
     def find_row(self, space: int, hash_: bytes, name: bytes) -> tuple[bytes, bytes | None]:
         """Where a row is kept and its value; the key that it would have as a live one, and None, if there is none."""
         if len(name) <= rows.PIECE_BYTES:
-            index_key = ROW_TAGS[space] + hash_ + name
+            place = hash_ + name
+            index_key, dead_key = ROW_TAGS[space] + place, DEAD_ROW_TAGS[space] + place
         else:
             index_key = rows.row_key(rows.row_base(space, hash_), name)
+            dead_key = rows.row_twin(index_key)
         value = self.lookup(index_key)
         if value is None:
-            dead_key = rows.row_twin(index_key)
             value = self.lookup(dead_key)
             if value is not None:
                 return dead_key, value

@@ -512,7 +512,7 @@ class Decider(Applier):
                     answer = Written(Status.NEWER, old_timestamp)
                     continue
                 if not old_flags & FLAG_DELETED:
-                    answer = Written(Status.APPLIED, old_timestamp)
+                    answer = tuple.__new__(Written, (_APPLIED.status, old_timestamp, "", None))
             flags = (FLAG_DELETED if deleted else 0) | space << SPACE_SHIFT
             record = batch.append(
                 ROW,

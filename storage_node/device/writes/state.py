@@ -57,7 +57,7 @@ class State:
             live[segment] = live.get(segment, 0) + change
         if batch.segment >= 0:
             self.size[batch.segment] = batch.offset
-            self.position = Position(batch.segment, batch.offset)
+            self.position = tuple.__new__(Position, (batch.segment, batch.offset))
         digests = self.digests
         for space, bucket, digest in batch.toggles:
             digests[space].toggle(bucket, digest)
