@@ -12,7 +12,7 @@ LIBVIRT_STAMP := $(VENV)/.ringstead-libvirt-setup
 LIBVIRT ?= $(if $(shell pkg-config --exists libvirt 2>/dev/null && echo yes),yes,no)
 LIBVIRT_PIN := /^libvirt-python==/,/\# via/
 PACKAGES := old_imports ring storage_node replicator proxy scheduler ringstead
-SOURCES := $(wildcard $(PACKAGES) tests bench docs)
+SOURCES := $(wildcard $(PACKAGES) tests bench docs packaging)
 ARGS ?=
 SEED ?= 1
 JOBS ?= 2
@@ -21,7 +21,7 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images 
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup dev libvirt clients swift run test test-all as-user boot packages interop long sim check check-shell check-javascript docs lock clean bench
+.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user boot packages interop long sim check check-shell check-javascript docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
@@ -41,6 +41,7 @@ help:
 	@echo "make bench [ARGS=…]  the benchmarks"
 	@echo "make clients         the clients of the first steps, aws and swift, in the virtual environment"
 	@echo "make setup           the virtual environment, from the lock file (the others do it)"
+	@echo "make extensions      the C extensions, in place (the others do it)"
 	@echo "make dev             the same with what tests and lint need"
 	@echo "make libvirt         the binding that real guests need (make dev adds it where libvirt-dev is installed)"
 	@echo "make swift           OpenStack Swift and memcached, for the differential test"
@@ -49,7 +50,16 @@ help:
 
 setup: $(STAMP)
 
-$(STAMP): requirements.lock pyproject.toml
+# Compiles only what has changed. Other targets go on after a failure: the Python version then runs.
+BUILD_EXTENSIONS = $(or $(wildcard $(BIN)/python),$(PYTHON),python3) storage_node/native/extensions.py
+extensions:
+	@$(BUILD_EXTENSIONS)
+
+.PHONY: try-extensions
+try-extensions:
+	@$(BUILD_EXTENSIONS) || true
+
+$(STAMP): requirements.lock pyproject.toml | try-extensions
 	@test -n "$(PYTHON)" || { echo "no Python 3.11 or later with venv found; name one with PYTHON=…" >&2; exit 1; }
 	@echo "setting up $(VENV), once; this takes a minute"
 	@$(PYTHON) -m venv $(VENV)
@@ -253,4 +263,5 @@ lock: $(DEV_STAMP)
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis *.egg-info build dist .ci/javascript/node_modules
+	find $(PACKAGES) -name '*.abi3.so' -delete
 	find $(SOURCES) -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -8,6 +8,8 @@ what llhttp leaves to the application: versions, transfer codings, repeated head
 given to the parser, so that bodies do not pass through it and one parser serves all connections of a process, one head
 after the other. After a malformed head the connection is closed, since it is not certain where the next request begins.
 
+The usual head is parsed by _head.c instead, which accepts a subset of what llhttp accepts.
+
 Rejected: feeding the parser what arrives, as it arrives. Bodies would be copied by its callbacks, pipelined heads would
 need a pause that httptools does not offer, and each connection would hold a parser while it idles.
 
@@ -20,11 +22,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import httptools
 
 from proxy.http.limits import HttpLimits
+from storage_node.native import extensions
+
+if TYPE_CHECKING:
+    from proxy.http import _head as _compiled
+else:
+    _compiled = extensions.load("proxy.http._head")
 
 HEAD_END: Final = b"\r\n\r\n"
 
@@ -88,7 +96,8 @@ class HeadParser:
 
     def __init__(self, limits: HttpLimits) -> None:
         self._limits = limits
-        self._small_bytes = min(limits.header_bytes_max, 4 * limits.header_count_max, limits.request_line_bytes_max)
+        self._line_bytes_max = min(limits.header_bytes_max, limits.request_line_bytes_max)
+        self._small_bytes = min(self._line_bytes_max, 4 * limits.header_count_max)
         """A head no longer than this can break none of the limits."""
         self._parser = httptools.HttpRequestParser(self)
         self._target = b""
@@ -120,8 +129,15 @@ class HeadParser:
 
     def parse(self, head: bytes) -> RequestHead:
         """The head that `head` is, from the method to the blank line inclusive. Raises `HttpError`."""
+        limits = self._limits
+        if _compiled and (
+            usual := _compiled.parse(
+                head, self._line_bytes_max, limits.header_count_max, limits.body_bytes_max, RequestHead
+            )
+        ):
+            return usual
         if len(head) > self._small_bytes:
-            check_limits(head, self._limits)
+            check_limits(head, limits)
         headers: dict[bytes, bytes] = {}
         self._headers = headers
         self._complete = False

@@ -24,15 +24,17 @@ is ever raised, whatever the bytes are.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgpack
 
+from storage_node.native import extensions
 from storage_node.wire.fields import (
     ARRAY_COUNT_MAX,
     DECODERS,
     GROWN,
     META_ITEMS_MAX,
+    PACKED_RULES,
     VALIDATORS,
     Ping,
     PutBlobHeader,
@@ -88,6 +90,11 @@ from storage_node.wire.operations import (
     UpdateObject,
     Written,
 )
+
+if TYPE_CHECKING:
+    from storage_node.wire import _codec as _compiled
+else:
+    _compiled = extensions.load("storage_node.wire._codec")
 
 VERSION: Final = 5
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
@@ -159,6 +166,8 @@ ROUTES: dict[type, Route] = {
 _REQUEST_DECODERS: dict[int, Callable[[object], Operation | Ping | GetRings]] = {
     route.opcode: DECODERS[operation] for operation, route in ROUTES.items()
 }
+_LAYOUTS = tuple((operation, PACKED_RULES[operation], DECODERS[operation]) for operation in ROUTES)
+"""What _codec.c needs to decode each opcode."""
 READS: frozenset[type] = frozenset(
     {GetObject, GetNewest, GetCatalog, ListRows, GetRows, GetDigests, ListEntries, GetStatistics, CheckProgress}
 )
@@ -206,6 +215,8 @@ def refusal(operation: Operation | Ping | GetRings) -> str:
 def pack_for_all(operation: Operation) -> bytes:
     """A request behind its id, checked and packed once for all replicas; empty if it breaks a limit."""
     route = ROUTES[type(operation)]
+    if _compiled and (packed := _compiled.pack_for_all(route.opcode, operation, PACKED_RULES[type(operation)])):
+        return packed
     return pack(route.opcode) + pack(operation) if route.valid(operation) else b""
 
 
@@ -226,6 +237,8 @@ def _unpack(payload: Buffer, array_count_max: int) -> object:
 
 def decode_requests(payload: Buffer) -> list[tuple[int, Any]]:
     """The (request id, Operation or Ping) pairs of one frame of a client. Raises ProtocolError."""
+    if _compiled and (decoded := _compiled.decode_requests(payload, BATCH_COUNT_MAX, _LAYOUTS)):
+        return decoded
     requests: list[tuple[int, Any]] = []
     decoders = _REQUEST_DECODERS
     try:
@@ -246,6 +259,8 @@ def decode_answers(payload: Buffer) -> list[tuple[int, object]]:
 
     Raises ProtocolError.
     """
+    if _compiled and (decoded := _compiled.decode_answers(payload, ARRAY_COUNT_MAX)):
+        return decoded
     answers: list[tuple[int, object]] = []
     try:
         messages: tuple[Any, ...] = an_array(_unpack(payload, ARRAY_COUNT_MAX))
@@ -263,6 +278,8 @@ def encode_answer(request_id: int, answer: Answer, version: int = VERSION) -> by
 
     A page too long for a message is cut short and says `truncated`; else REFUSED takes its place.
     """
+    if _compiled and version > 1 and (packed := _compiled.encode_answer(request_id, answer, MESSAGE_BYTES_MAX)):
+        return packed
     packed = pack((request_id, answer if version > 1 else spoken(answer, version)))
     while len(packed) > MESSAGE_BYTES_MAX:
         if isinstance(answer, FoundRows) and len(answer.items) > 1:

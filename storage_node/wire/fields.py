@@ -7,6 +7,7 @@ more than the device's work.
 Idea: one table says, for each NamedTuple of operations.py, what each field must be, as a Python expression. From it one
 checker for each type is generated when this module is loaded (as `namedtuple` and `dataclass` make their methods): a
 straight line of `type(x) is int and 0 <= x <= ...`. A test holds the table against the types' own fields.
+The same table gives _codec.c its rules.
 
 Rejected: pydantic and msgspec structs (another description beside operations.py, and no faster than this).
 
@@ -16,7 +17,9 @@ else, whatever it is given.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Mapping
+from enum import IntFlag
 from typing import Any, NamedTuple
 
 from storage_node.timestamp import TIMESTAMP_MAX
@@ -140,30 +143,61 @@ class TransferEnd(NamedTuple):
 # In these expressions {0} is the field.
 
 
-def _int(low: int, high: int) -> str:
-    return f"(type({{0}}) is int and {low} <= {{0}} <= {high})"
+class _Accepts(IntFlag):
+    """Kinds of values, numbered as in _codec.c."""
+
+    NONE = 1
+    BOOL = 2
+    INT = 4
+    ENUM = 8
+    BYTES = 16
+    EMPTY = 32
 
 
-def _space(low: int, high: int) -> str:
+class _Rule(str):
+    """An expression that _codec.c can check too. The bounds are those of an integer, or of the length of bytes."""
+
+    accepts: _Accepts
+    bounds: tuple[int, int]
+
+    def __new__(cls, expression: str, accepts: _Accepts, low: int = 0, high: int = 0) -> _Rule:
+        rule = super().__new__(cls, expression)
+        rule.accepts, rule.bounds = accepts, (max(low, 0), high)  # negative numbers are left to Python
+        return rule
+
+    def packed(self) -> bytes:
+        return struct.pack("=3Q", self.accepts, *self.bounds)
+
+
+def _int(low: int, high: int) -> _Rule:
+    return _Rule(f"(type({{0}}) is int and {low} <= {{0}} <= {high})", _Accepts.INT, low, high)
+
+
+def _space(low: int, high: int) -> _Rule:
     """A Space, as the enumeration's member (callers have that) or as its number (the wire has that)."""
-    return (
-        f"(isinstance({{0}}, int) and {{0}} is not True and {{0}} is not False and {int(low)} <= {{0}} <= {int(high)})"
-    )
+    test = f"(isinstance({{0}}, int) and {{0}} is not True and {{0}} is not False and {low:d} <= {{0}} <= {high:d})"
+    return _Rule(test, _Accepts.INT | _Accepts.ENUM, low, high)
 
 
-def _bytes(length_max: int, length_min: int = 0) -> str:
+def _bytes(length_max: int, length_min: int = 0) -> _Rule:
     if length_min == length_max:
-        return f"(type({{0}}) is bytes and len({{0}}) == {length_max})"
-    if length_min == 0:
-        return f"(type({{0}}) is bytes and len({{0}}) <= {length_max})"
-    return f"(type({{0}}) is bytes and {length_min} <= len({{0}}) <= {length_max})"
+        test = f"len({{0}}) == {length_max}"
+    elif length_min == 0:
+        test = f"len({{0}}) <= {length_max}"
+    else:
+        test = f"{length_min} <= len({{0}}) <= {length_max}"
+    return _Rule(f"(type({{0}}) is bytes and {test})", _Accepts.BYTES, length_min, length_max)
 
 
-def _optional(expression: str) -> str:
-    return f"({{0}} is None or {expression})"
+def _optional(rule: _Rule) -> _Rule:
+    return _Rule(f"({{0}} is None or {rule})", rule.accepts | _Accepts.NONE, *rule.bounds)
 
 
-_BOOL = "({0} is True or {0} is False)"
+def _empty_or(rule: _Rule) -> _Rule:
+    return _Rule(f"({{0}} == b'' or {rule})", rule.accepts | _Accepts.EMPTY, *rule.bounds)
+
+
+_BOOL = _Rule("({0} is True or {0} is False)", _Accepts.BOOL)
 _TIMESTAMP = _int(0, TIMESTAMP_MAX)
 _COUNT = _int(0, _U63_MAX)
 _SIGNED = _int(-_U63_MAX, _U63_MAX)
@@ -271,7 +305,7 @@ _FIELDS: dict[type, dict[str, str]] = {
         "key": _KEY,
         "versions": _KEY,
         "data": _BOOL,
-        "behind": f"({{0}} == b'' or {_HASH})",
+        "behind": _empty_or(_HASH),
     },
     GetCatalog: {"space": _CATALOG_SPACE, "hash": _HASH, "key": _KEY},
     ListRows: {
@@ -379,7 +413,7 @@ _FIELDS: dict[type, dict[str, str]] = {
         "status": _STATUS,
         "timestamp": _TIMESTAMP,
         "detail": _DETAIL,
-        "replaced_manifest": _optional(f"(type({{0}}) is bytes and len({{0}}) <= {MESSAGE_BYTES_MAX})"),
+        "replaced_manifest": _optional(_bytes(MESSAGE_BYTES_MAX)),
     },
     Locked: {"status": _STATUS, "timestamp": _TIMESTAMP, "entry": "True", "detail": _DETAIL},
     Found: {
@@ -551,6 +585,13 @@ def _generate() -> dict[str, Any]:
     return space
 
 
+def _packed_rules(kind: type) -> bytes | None:
+    rules = [rule.packed() for rule in _FIELDS[kind].values() if isinstance(rule, _Rule)]
+    return b"".join(rules) if len(rules) == len(_FIELDS[kind]) and kind not in _CONVERSIONS else None
+
+
+PACKED_RULES: dict[type, bytes | None] = {kind: _packed_rules(kind) for kind in _FIELDS}
+"""The rules of each type's fields for _codec.c; None if only Python can check one of them."""
 _GENERATED = _generate()
 DECODERS: dict[type, Callable[[object], Any]] = {kind: _GENERATED[f"decode_{kind.__name__}"] for kind in _FIELDS}
 VALIDATORS: dict[type, Callable[[Any], bool]] = {kind: _GENERATED[f"valid_{kind.__name__}"] for kind in _FIELDS}

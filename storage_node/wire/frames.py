@@ -25,9 +25,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from xxhash import xxh3_64, xxh3_64_intdigest
+
+from storage_node.native import extensions
+
+if TYPE_CHECKING:
+    from storage_node.wire import _frames as _compiled
+else:
+    _compiled = extensions.load("storage_node.wire._frames")
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -85,6 +92,8 @@ class FrameReader:
             if len(self._held) < self._need_bytes:
                 return []
             data, self._held = self._held, bytearray()
+        elif _compiled and (whole := _compiled.payloads(data, self.payload_bytes_max, xxh3_64_intdigest)):
+            return whole
         view = memoryview(data)
         payloads: list[memoryview] = []
         position, end = 0, len(view)
@@ -135,6 +144,8 @@ def check_payload(word: int, checksum: int, payload: Buffer) -> None:
 
 def batch_frame(messages: Sequence[bytes]) -> bytes:
     """One frame of packed messages, as an array of them."""
+    if _compiled and (made := _compiled.batch_frame(messages, xxh3_64_intdigest)):
+        return made
     payload = b"".join((_ARRAY_32, len(messages).to_bytes(4, "big"), *messages))
     word = len(payload)
     return HEADER.pack(word, xxh3_64_intdigest(payload, word)) + payload

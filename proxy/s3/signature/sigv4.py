@@ -27,7 +27,7 @@ import re
 from binascii import hexlify
 from collections.abc import Mapping
 from time import gmtime, strftime
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -49,6 +49,12 @@ from proxy.s3.signature.sigv4_claim import (
     only_one_mechanism,
     parse_claim,
 )
+from storage_node.native import extensions
+
+if TYPE_CHECKING:
+    from proxy.s3.signature import _sigv4 as _compiled
+else:
+    _compiled = extensions.load("proxy.s3.signature._sigv4")
 
 __all__ = [
     "PAYLOAD_KINDS",
@@ -108,6 +114,20 @@ def canonical_request(claim: Claim, method: str, path: bytes, query: bytes, head
     return b"\n".join(lines)
 
 
+def _checked_canonical_request(
+    claim: Claim, method: str, path: bytes, query: bytes, headers: Mapping[bytes, bytes]
+) -> bytes:
+    """Raises AccessDenied where a header that must be signed is not."""
+    if _compiled and (
+        canonical := _compiled.canonical_request(
+            method, path, query and canonical_query(query), headers, claim.signed_headers, claim.payload
+        )
+    ):
+        return canonical
+    check_signed_headers(claim, headers)
+    return canonical_request(claim, method, path, query, headers)
+
+
 def string_to_sign(claim: Claim, canonical: bytes) -> bytes:
     """Date, scope and the hash of the canonical request."""
     return f"AWS4-HMAC-SHA256\n{claim.amz_date}\n{claim.scope}\n{hashlib.sha256(canonical).hexdigest()}".encode("ascii")
@@ -165,8 +185,7 @@ class Verifier:
             if claim.expires_s is not None:
                 raise bad_query(f"Error parsing the X-Amz-Credential parameter; {message}")
             raise malformed(message, fields=(("Region", self._region),))
-        check_signed_headers(claim, headers)
-        canonical = canonical_request(claim, method, path, query, headers)
+        canonical = _checked_canonical_request(claim, method, path, query, headers)
         to_sign = string_to_sign(claim, canonical)
         name = (secret, claim.date, claim.region, claim.service)
         key, keyed = self._keys.get(name) or self._derive(name)

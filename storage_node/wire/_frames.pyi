@@ -1,0 +1,6 @@
+from collections.abc import Callable, Sequence
+
+def payloads(
+    data: bytes | bytearray | memoryview, payload_bytes_max: int, xxh3: Callable[[memoryview, int], int], /
+) -> list[memoryview] | None: ...
+def batch_frame(messages: Sequence[bytes], xxh3: Callable[[memoryview, int], int], /) -> bytes | None: ...
