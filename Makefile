@@ -35,6 +35,7 @@ help:
 	@echo "make kubernetes      Cluster API, the cloud provider and Cinder CSI against real guests; for root, needs Go"
 	@echo "make packer          Packer builds an image from a real guest; for root, needs Go and micromamba"
 	@echo "make long            client and fault tests and crash points at full size"
+	@echo "make fuzz [ARGS=…]   the C extensions under libFuzzer, ASan and UBSan; needs clang"
 	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
 	@echo "make docs            the pages on settings and commands, from the code"
@@ -195,8 +196,11 @@ build/s3-tests/$(S3_TESTS_COMMIT): tests/conformance/requirements.txt
 s3-tests: $(DEV_STAMP) build/s3-tests/$(S3_TESTS_COMMIT)
 	$(BIN)/python -m tests.conformance $(ARGS)
 
-# Only `make long` tests with Ceph, IPMI, iperf3 and Tempest, so `.ci/install` leaves them out.
-.PHONY: ceph ipmitool iperf3 ping
+# Only `make long` tests with Ceph, IPMI, iperf3, clang and Tempest, so `.ci/install` leaves them out.
+.PHONY: ceph clang ipmitool iperf3 ping
+clang:
+	@ls "$$(clang -print-runtime-dir)"/*fuzzer* >/dev/null 2>&1 || apt-get install -y --no-install-recommends clang libclang-rt-dev
+
 ping:
 	@command -v ping >/dev/null || apt-get install -y --no-install-recommends iputils-ping
 
@@ -212,7 +216,7 @@ ceph:
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
+long: $(DEV_STAMP) libvirt swift ceph clang ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
 		build/kubernetes-clients/providers build/packer/installed build/terraform/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible RINGSTEAD_TERRAFORM=$(CURDIR)/build/terraform \
@@ -221,10 +225,14 @@ long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen
 		RINGSTEAD_LIBVIRT_TESTS=all RINGSTEAD_ALERTS=1 RINGSTEAD_CONSOLE_ACTIONS=1 RINGSTEAD_BENCH_RUN=1 RINGSTEAD_NEW_EXAMPLES=1 \
 		RINGSTEAD_ACCESS_TESTS=all RINGSTEAD_IMPORT_SEEDS=1-40 RINGSTEAD_SEQUENCES=1-200 $(BIN)/python -m pytest $(ARGS)
 	[ "$$(id -u)" != 0 ] || LIBVIRT=yes RINGSTEAD_LIBVIRT_TESTS=all .ci/as-user tests/guests/test_first_server.py
+	$(MAKE) fuzz ARGS=
 	$(MAKE) interop ARGS=
 	$(MAKE) sim SEED=1 COUNT=1000 PROCESSES=$(JOBS)
 	$(MAKE) sim SEED=1001 COUNT=100 PROCESSES=$(JOBS) ARGS="--seconds 200"
 	RINGSTEAD_OPERATOR_STEPS=10000 $(BIN)/python -m pytest --timeout=0 tests/scheduler/xen/test_operators.py $(ARGS)
+
+fuzz: $(DEV_STAMP)
+	$(BIN)/python -m tests.native.fuzz $(ARGS)
 
 # Each seed is a few virtual minutes and a few CPU seconds; PROCESSES=2 uses two processors.
 sim: $(DEV_STAMP)

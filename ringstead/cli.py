@@ -154,9 +154,14 @@ def cli(ctx: click.Context) -> None:
 
 
 @cli.command()
-def version() -> None:
+@click.option("--verbose", is_flag=True, help="Also say whether the request path is compiled.")
+def version(verbose: bool = False) -> None:
     """Print the version."""
     _print_version()
+    if verbose:
+        from storage_node.native import extensions
+
+        click.echo(f"request path: {extensions.status()}")
 
 
 @cli.command()

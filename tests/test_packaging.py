@@ -1,11 +1,15 @@
 """What a user gets who installs the wheel, beside other projects whose packages have the same names as ours."""
 
+import os
 import subprocess
 import sys
 import sysconfig
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
+
+from storage_node.native import extensions
 
 pytestmark = pytest.mark.slow
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet")
@@ -14,13 +18,16 @@ SAME_NAMES = ("ring", "proxy", "scheduler")
 """Top-level packages of other projects on PyPI: ring, proxy.py, scheduler."""
 
 
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("wheel")
+def build_wheel(folder: Path, **variables: str) -> Path:
     build = [*PIP, "wheel", str(CHECKOUT), "--no-deps", "--no-build-isolation", "--wheel-dir", str(folder)]
-    subprocess.run(build, check=True, capture_output=True)
+    subprocess.run(build, check=True, capture_output=True, env=os.environ | variables)
     (built,) = folder.glob("*.whl")
     return built
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build_wheel(tmp_path_factory.mktemp("wheel"))
 
 
 @pytest.fixture
@@ -52,6 +59,14 @@ def test_scripts_import_our_packages_from_the_wheel(python: Path) -> None:
     assert run(python, "-c", "import ring.topology; print(ring.__file__)") == str(folder / "ring" / "__init__.py")
 
 
+def test_a_wheel_without_a_compiler(tmp_path: Path) -> None:
+    """It is pure Python, and takes no binary from the checkout."""
+    built = build_wheel(tmp_path, CC="/nonexistent/cc")
+    assert built.name.endswith("py3-none-any.whl")
+    with ZipFile(built) as archive:
+        assert not [name for name in archive.namelist() if name.endswith(".so")]
+
+
 def test_other_projects_with_the_same_names(python: Path) -> None:
     """Packages of the same names stay whole and are what scripts import; the command runs with its own."""
     others = [site_packages(python) / name / "__init__.py" for name in SAME_NAMES]
@@ -64,3 +79,5 @@ def test_other_projects_with_the_same_names(python: Path) -> None:
     assert 'service = "proxy"' in run(python, "-m", "ringstead", "config", "show", "proxy")
     command = str(python.with_name("ringstead"))
     assert "rebalance" in run(python, command, "ring", "--help")
+    if extensions.status() == "compiled":
+        assert run(python, command, "version", "--verbose").endswith("request path: compiled")

@@ -48,8 +48,10 @@ def run_process(
     logs.set_up(config.title, config.log_level, config.log_file, config.log_file_bytes_max)
     import structlog
 
+    from storage_node.native import extensions
+
     log = structlog.get_logger("ringstead.services")
-    log.info("starting")
+    log.info("starting", request_path=extensions.status())
 
     def announce() -> None:
         settle()

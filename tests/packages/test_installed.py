@@ -26,6 +26,7 @@ pytestmark = [
     ),
 ]
 ROUND_TRIP = f"-I -c {shlex.quote(Path(__file__).with_name('round_trip.py').read_text())}"
+IS_COMPILED = "ringstead version --verbose | grep 'path: compiled'"
 INIT = "ringstead node init --address 127.0.0.1 --zone z1 --workers 1 --allow-folders"
 
 
@@ -59,6 +60,7 @@ def test_installed_by_pip(source: str) -> None:
     """A node starts, with its controller and console, and stores an object."""
     environment = prepared(f"home/{source}")
     script = f"""
+        {IS_COMPILED}
         cd; mkdir disk; {INIT} disk
         python {ROUND_TRIP} .local/state/ringstead
         ringstead flavor list; ringstead node stop
@@ -75,6 +77,7 @@ def test_the_container(root: Path) -> None:
     script = f"""
         cd {image["WORKDIR"]}; export {image["ENV"]}; mkdir disk
         {shlex.join(json.loads(image["ENTRYPOINT"]) + json.loads(image["CMD"]))} >/tmp/out 2>&1 &
+        {IS_COMPILED}
         {INIT} --no-start disk
         until grep 'serves at' /tmp/out; do kill -0 $! || {{ cat /tmp/out; exit 1; }}; sleep 0.2; done
         /usr/lib/ringstead/bin/python {ROUND_TRIP} state
@@ -94,7 +97,7 @@ def test_the_debian_package(root: Path) -> None:
         test -z "$(systemd-analyze verify ringstead.service ringstead-network.service 2>&1 | tee /dev/stderr)"
         mkdir /srv/disk; {INIT} /srv/disk
         runuser -u ringstead -- /usr/lib/ringstead/bin/python {ROUND_TRIP} /var/lib/ringstead
-        ringstead status
+        ringstead status; {IS_COMPILED}
         logrotate --force /etc/logrotate.d/ringstead; zcat /var/log/ringstead/proxy-1.log-*.gz | grep ready
         ringstead backup cluster /root/backup; ringstead node stop
         rm -r /etc/ringstead/* /var/lib/ringstead/*

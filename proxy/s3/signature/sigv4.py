@@ -9,7 +9,8 @@ looks the access key up; `Verifier.verify` then rebuilds the canonical request f
 raw path and query, each name and value decoded once and encoded again by S3's rules, and compares in constant time.
 Signing keys are kept (bounded), for they change once a day and cost four HMACs.
 
-Rejected: taking the path as it came. A client that sends `~` as `%7E` signs `~`.
+Rejected: taking the path as it came. A client that sends `~` as `%7E` signs `~`. The HMAC of `cryptography`: it brings
+a second OpenSSL into the processor's caches, which costs a lone request 20 us.
 
 Source: "Authenticating Requests (AWS Signature Version 4)" in the Amazon S3 API Reference.
 
@@ -24,14 +25,10 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from binascii import hexlify
 from collections.abc import Mapping
 from time import gmtime, strftime
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote_from_bytes, unquote_to_bytes
-
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.hmac import HMAC
 
 from proxy.forwarding import host_advice, other_ports
 from proxy.s3.errors import CODES, S3Error
@@ -74,6 +71,8 @@ SKEW_S_MAX: Final = 15 * 60
 KEYS_KEPT_MAX: Final = 4096
 
 _PLAIN_PATH: Final = re.compile(rb"[A-Za-z0-9/._~-]*")
+_SHA256: Final = hashlib.sha256()
+"""Only ever copied: for a new one, OpenSSL looks the algorithm up."""
 
 
 class ChunkSigning(NamedTuple):
@@ -130,7 +129,13 @@ def _checked_canonical_request(
 
 def string_to_sign(claim: Claim, canonical: bytes) -> bytes:
     """Date, scope and the hash of the canonical request."""
-    return f"AWS4-HMAC-SHA256\n{claim.amz_date}\n{claim.scope}\n{hashlib.sha256(canonical).hexdigest()}".encode("ascii")
+    return _string_to_sign(claim.amz_date, claim.scope, canonical)
+
+
+def _string_to_sign(amz_date: str, scope: str, canonical: bytes) -> bytes:
+    digest = _SHA256.copy()
+    digest.update(canonical)
+    return f"AWS4-HMAC-SHA256\n{amz_date}\n{scope}\n{digest.hexdigest()}".encode()
 
 
 def signing_key(secret: str, date: str, region: str, service: str = "s3") -> bytes:
@@ -150,19 +155,19 @@ class Verifier:
     def __init__(self, region: str | None = None, keys_kept_max: int = KEYS_KEPT_MAX) -> None:
         self._region = region
         self._keys_kept_max = keys_kept_max
-        self._keys: dict[tuple[str, str, str, str], tuple[bytes, HMAC]] = {}
-        """Each with an HMAC that is set up with it: a copy costs a third of a new one."""
+        self._keys: dict[tuple[str, str, str, str], tuple[bytes, hmac.HMAC]] = {}
+        """Each with an HMAC that is set up with it: a copy costs less than a new one."""
 
     def signing_key(self, secret: str, date: str, region: str, service: str = "s3") -> bytes:
         """Like the function, remembered."""
         name = (secret, date, region, service)
         return (self._keys.get(name) or self._derive(name))[0]
 
-    def _derive(self, name: tuple[str, str, str, str]) -> tuple[bytes, HMAC]:
+    def _derive(self, name: tuple[str, str, str, str]) -> tuple[bytes, hmac.HMAC]:
         key = signing_key(*name)
         if len(self._keys) >= self._keys_kept_max:
             del self._keys[next(iter(self._keys))]  # the oldest
-        derived = self._keys[name] = key, HMAC(key, SHA256())
+        derived = self._keys[name] = key, hmac.new(key, digestmod="sha256")
         return derived
 
     def verify(
@@ -186,7 +191,8 @@ class Verifier:
                 raise bad_query(f"Error parsing the X-Amz-Credential parameter; {message}")
             raise malformed(message, fields=(("Region", self._region),))
         canonical = _checked_canonical_request(claim, method, path, query, headers)
-        to_sign = string_to_sign(claim, canonical)
+        scope = claim.scope
+        to_sign = _string_to_sign(claim.amz_date, scope, canonical)
         name = (secret, claim.date, claim.region, claim.service)
         key, keyed = self._keys.get(name) or self._derive(name)
         if not _signs(keyed, to_sign, claim):
@@ -197,13 +203,13 @@ class Verifier:
                     break
             else:
                 raise does_not_match(claim.access_key, claim.signature, to_sign, canonical, headers)
-        return ChunkSigning(key, claim.signature, claim.amz_date, claim.scope)
+        return tuple.__new__(ChunkSigning, (key, claim.signature, claim.amz_date, scope))
 
 
-def _signs(keyed: HMAC, to_sign: bytes, claim: Claim) -> bool:
+def _signs(keyed: hmac.HMAC, to_sign: bytes, claim: Claim) -> bool:
     mac = keyed.copy()
     mac.update(to_sign)
-    return hmac.compare_digest(hexlify(mac.finalize()), claim.signature)
+    return hmac.compare_digest(mac.hexdigest().encode(), claim.signature)
 
 
 def check_time(claim: Claim, now_s: float) -> None:

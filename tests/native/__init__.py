@@ -1,0 +1,1 @@
+"""The C extensions, compared with the Python versions."""
