@@ -1,7 +1,7 @@
 /* The messages of codec.py that hold only nil, booleans, unsigned integers, bytes, strings and arrays.
  *
- * This file knows no operation. It checks fields against the packed rules of fields.py, and calls the Python decoder of
- * an operation that has none.
+ * This file knows no operation. It checks fields against the layouts of fields.py, and calls the Python decoder where
+ * a layout does not accept them.
  *
  * Invariants: the bytes and values are those of the msgpack library. No array is allocated before the input has proved
  * to be long enough for it.
@@ -137,14 +137,24 @@ static PyObject *pack_message(Span prefix, PyObject *number, PyObject *fields, u
 
 /* -------------------------------------------------------------------------------------------------------- checking */
 
-/* `_Rule.packed` of fields.py. The bounds are those of an integer, or of the length of bytes. */
+/* `Layout` of fields.py. */
+enum { KIND, RULES, DECODER, ITEMS, LAYOUT_SIZE };
+
+/* `_Rule.packed` of fields.py. The bounds are those of an integer, or of a length. */
 typedef struct {
     uint64_t accepts, low, high;
 } Rule;
 
-enum { ACCEPTS_NONE = 1, ACCEPTS_BOOL = 2, ACCEPTS_INT = 4, ACCEPTS_ENUM = 8, ACCEPTS_BYTES = 16, ACCEPTS_EMPTY = 32 };
+enum {
+    ACCEPTS_NONE = 1, ACCEPTS_BOOL = 2, ACCEPTS_INT = 4, ACCEPTS_ENUM = 8, ACCEPTS_BYTES = 16, ACCEPTS_EMPTY = 32,
+    ACCEPTS_ARRAY = 64,
+};
 
-static bool obeys(PyObject *value, Rule rule) {
+static bool is_layout(PyObject *layout) { return PyTuple_Check(layout) && PyTuple_Size(layout) == LAYOUT_SIZE; }
+
+static bool all_obey(PyObject *fields, PyObject *layout);
+
+static bool obeys(PyObject *value, Rule rule, PyObject *layout) {
     Span content;
     uint64_t number;
     if (value == Py_None) return rule.accepts & ACCEPTS_NONE;
@@ -153,20 +163,41 @@ static bool obeys(PyObject *value, Rule rule) {
         if (content.size == 0 && rule.accepts & ACCEPTS_EMPTY) return true;
         return rule.accepts & ACCEPTS_BYTES && rule.low <= content.size && content.size <= rule.high;
     }
+    if (PyTuple_CheckExact(value)) {
+        number = PyTuple_Size(value);
+        if (!(rule.accepts & ACCEPTS_ARRAY) || number < rule.low || number > rule.high) return false;
+        while (number--)
+            if (!all_obey(PyTuple_GetItem(value, number), PyTuple_GetItem(layout, ITEMS))) return false;
+        return true;
+    }
     return rule.accepts & (PyLong_CheckExact(value) ? ACCEPTS_INT : ACCEPTS_ENUM) && number_of(value, &number) &&
            rule.low <= number && number <= rule.high;
 }
 
-static bool all_obey(PyObject *fields, PyObject *packed_rules) {
+static bool all_obey(PyObject *fields, PyObject *layout) {
     Span rules, next;
-    if (!span_of(packed_rules, &rules) || !PyTuple_Check(fields) || PyTuple_Size(fields) * sizeof(Rule) != rules.size)
+    if (!is_layout(layout) || !span_of(PyTuple_GetItem(layout, RULES), &rules) || !PyTuple_Check(fields) ||
+        PyTuple_Size(fields) * sizeof(Rule) != rules.size)
         return false;
     for (Py_ssize_t i = 0; take(&rules, sizeof(Rule), &next); i++) {
         Rule rule;
         memcpy(&rule, next.data, sizeof rule);
-        if (!obeys(PyTuple_GetItem(fields, i), rule)) return false;
+        if (!obeys(PyTuple_GetItem(fields, i), rule, layout)) return false;
     }
     return true;
+}
+
+/* Fields that were just unpacked and obey their layout, as its type. Their arrays are converted in place. */
+static PyObject *typed(PyObject *fields, PyObject *layout) {
+    PyObject *items = PyTuple_GetItem(layout, ITEMS);
+    for (Py_ssize_t i = 0; items != Py_None && i < PyTuple_Size(fields); i++) {
+        PyObject *array = PyTuple_GetItem(fields, i);
+        for (Py_ssize_t j = 0; PyTuple_CheckExact(array) && j < PyTuple_Size(array); j++) {
+            PyObject *item = typed(PyTuple_GetItem(array, j), items);
+            if (!item || PyTuple_SetItem(array, j, item) < 0) return NULL;
+        }
+    }
+    return named_tuple(PyTuple_GetItem(layout, KIND), fields);
 }
 
 /* -------------------------------------------------------------------------------------------------------- messages */
@@ -175,13 +206,13 @@ static PyObject *take_operation(Span *input, uint64_t count_max, PyObject *layou
     uint64_t opcode;
     if (!expect(input, UINT_64, &opcode) || opcode >= (uint64_t)PyTuple_Size(layouts)) return NULL;
     PyObject *layout = PyTuple_GetItem(layouts, opcode), *operation = NULL;
-    if (!PyTuple_Check(layout) || PyTuple_Size(layout) != 3) return NULL;
+    if (!is_layout(layout)) return NULL;
     PyObject *fields = unpack(input, count_max, 0);
     if (!fields) return NULL;
-    if (all_obey(fields, PyTuple_GetItem(layout, 1))) {
-        operation = named_tuple(PyTuple_GetItem(layout, 0), fields);
+    if (all_obey(fields, layout)) {
+        operation = typed(fields, layout);
     } else {
-        operation = PyObject_CallFunctionObjArgs(PyTuple_GetItem(layout, 2), fields, NULL);
+        operation = PyObject_CallFunctionObjArgs(PyTuple_GetItem(layout, DECODER), fields, NULL);
         if (!operation && PyErr_ExceptionMatches(PyExc_Exception)) PyErr_Clear(); /* codec.py chooses the error */
     }
     Py_DECREF(fields);

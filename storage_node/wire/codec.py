@@ -33,8 +33,8 @@ from storage_node.wire.fields import (
     ARRAY_COUNT_MAX,
     DECODERS,
     GROWN,
+    LAYOUTS,
     META_ITEMS_MAX,
-    PACKED_RULES,
     VALIDATORS,
     Ping,
     PutBlobHeader,
@@ -166,8 +166,7 @@ ROUTES: dict[type, Route] = {
 _REQUEST_DECODERS: dict[int, Callable[[object], Operation | Ping | GetRings]] = {
     route.opcode: DECODERS[operation] for operation, route in ROUTES.items()
 }
-_LAYOUTS = tuple((operation, PACKED_RULES[operation], DECODERS[operation]) for operation in ROUTES)
-"""What _codec.c needs to decode each opcode."""
+_REQUEST_LAYOUTS = tuple(LAYOUTS[operation] for operation in ROUTES)
 READS: frozenset[type] = frozenset(
     {GetObject, GetNewest, GetCatalog, ListRows, GetRows, GetDigests, ListEntries, GetStatistics, CheckProgress}
 )
@@ -215,7 +214,7 @@ def refusal(operation: Operation | Ping | GetRings) -> str:
 def pack_for_all(operation: Operation) -> bytes:
     """A request behind its id, checked and packed once for all replicas; empty if it breaks a limit."""
     route = ROUTES[type(operation)]
-    if _compiled and (packed := _compiled.pack_for_all(route.opcode, operation, PACKED_RULES[type(operation)])):
+    if _compiled and (packed := _compiled.pack_for_all(route.opcode, operation, LAYOUTS[type(operation)])):
         return packed
     return pack(route.opcode) + pack(operation) if route.valid(operation) else b""
 
@@ -237,7 +236,7 @@ def _unpack(payload: Buffer, array_count_max: int) -> object:
 
 def decode_requests(payload: Buffer) -> list[tuple[int, Any]]:
     """The (request id, Operation or Ping) pairs of one frame of a client. Raises ProtocolError."""
-    if _compiled and (decoded := _compiled.decode_requests(payload, BATCH_COUNT_MAX, _LAYOUTS)):
+    if _compiled and (decoded := _compiled.decode_requests(payload, BATCH_COUNT_MAX, _REQUEST_LAYOUTS)):
         return decoded
     requests: list[tuple[int, Any]] = []
     decoders = _REQUEST_DECODERS

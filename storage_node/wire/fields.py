@@ -152,10 +152,11 @@ class _Accepts(IntFlag):
     ENUM = 8
     BYTES = 16
     EMPTY = 32
+    ARRAY = 64
 
 
 class _Rule(str):
-    """An expression that _codec.c can check too. The bounds are those of an integer, or of the length of bytes."""
+    """An expression that _codec.c can check too. The bounds are those of an integer, or of a length."""
 
     accepts: _Accepts
     bounds: tuple[int, int]
@@ -210,6 +211,7 @@ _NAME = _bytes(ROW_NAME_BYTES_MAX)
 _META = _bytes(META_BYTES_MAX)
 _DETAIL = f"(type({{0}}) is str and len({{0}}) <= {DETAIL_CHARS_MAX})"
 _ITEMS = "(type({0}) is dict and are_items({0}))"
+_ROWS = _Rule("(type({0}) is tuple and are_rows({0}))", _Accepts.ARRAY, 0, NAMED_ROWS_MAX)
 _LOCK = _optional(_TIMESTAMP)
 
 _FIELDS: dict[type, dict[str, str]] = {
@@ -270,7 +272,7 @@ _FIELDS: dict[type, dict[str, str]] = {
         "payload": _bytes(ROW_PAYLOAD_BYTES_MAX),
         "replica": _BOOL,
     },
-    PutRows: {"space": _CATALOG_SPACE, "hash": _HASH, "rows": "(type({0}) is tuple and are_rows({0}))"},
+    PutRows: {"space": _CATALOG_SPACE, "hash": _HASH, "rows": _ROWS},
     GetRows: {"space": _CATALOG_SPACE, "hash": _HASH, "key": _KEY, "names": "(type({0}) is tuple and are_names({0}))"},
     JoinCatalog: {
         "space": _CATALOG_SPACE,
@@ -458,6 +460,9 @@ To add a field: put it at the end of its type, with a default, and name the type
 message without it, and the default takes its place in what such a peer sends.
 """
 
+_ARRAYS: dict[type, type] = {PutRows: Row}
+"""Types whose only conversion is that of an array's items, which _codec.c can do too."""
+
 _CONVERSIONS: dict[type, dict[str, str]] = {
     PutRows: {"rows": "tuple([new(Row, row) for row in {0}])"},
     Locked: {"entry": "None if {0} is None else decode_Entry({0})"},
@@ -585,13 +590,6 @@ def _generate() -> dict[str, Any]:
     return space
 
 
-def _packed_rules(kind: type) -> bytes | None:
-    rules = [rule.packed() for rule in _FIELDS[kind].values() if isinstance(rule, _Rule)]
-    return b"".join(rules) if len(rules) == len(_FIELDS[kind]) and kind not in _CONVERSIONS else None
-
-
-PACKED_RULES: dict[type, bytes | None] = {kind: _packed_rules(kind) for kind in _FIELDS}
-"""The rules of each type's fields for _codec.c; None if only Python can check one of them."""
 _GENERATED = _generate()
 DECODERS: dict[type, Callable[[object], Any]] = {kind: _GENERATED[f"decode_{kind.__name__}"] for kind in _FIELDS}
 VALIDATORS: dict[type, Callable[[Any], bool]] = {kind: _GENERATED[f"valid_{kind.__name__}"] for kind in _FIELDS}
@@ -599,3 +597,24 @@ _FIELD_TESTS: dict[str, dict[str, Callable[[object], bool]]] = {
     kind.__name__: {field: eval(f"lambda value: {test.format('value')}", _GENERATED) for field, test in fields.items()}
     for kind, fields in _FIELDS.items()
 }
+
+
+class Layout(NamedTuple):
+    """A type, described for _codec.c."""
+
+    kind: type
+    rules: bytes | None
+    """None if only Python can check or convert one of its fields."""
+    decoder: Callable[[object], Any]
+    items: Layout | None
+    """Of the items of its array."""
+
+
+def _layout(kind: type) -> Layout:
+    rules = [rule.packed() for rule in _FIELDS[kind].values() if isinstance(rule, _Rule)]
+    items = _layout(_ARRAYS[kind]) if kind in _ARRAYS else None
+    complete = len(rules) == len(_FIELDS[kind]) and (items is not None or kind not in _CONVERSIONS)
+    return Layout(kind, b"".join(rules) if complete else None, DECODERS[kind], items)
+
+
+LAYOUTS: dict[type, Layout] = {kind: _layout(kind) for kind in _FIELDS}

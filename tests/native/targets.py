@@ -5,6 +5,7 @@ Invariant tested: with the extension and without it, the result or the error is 
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import ModuleType
@@ -16,8 +17,20 @@ from proxy.http import head
 from proxy.http.limits import HttpLimits
 from proxy.s3.errors import S3Error
 from proxy.s3.signature import sigv4
+from storage_node.device.files import record
 from storage_node.wire import codec, frames
-from storage_node.wire.operations import Entry, Found, GetNewest, PutObject, PutRow, Space, Status, Written
+from storage_node.wire.operations import (
+    Entry,
+    Found,
+    GetNewest,
+    PutObject,
+    PutRow,
+    PutRows,
+    Row,
+    Space,
+    Status,
+    Written,
+)
 
 REFUSALS = (head.HttpError, S3Error, frames.ProtocolError)
 LIMITS = HttpLimits(request_line_bytes_max=1000, header_bytes_max=900, header_count_max=14, body_bytes_max=10**12)
@@ -37,7 +50,7 @@ def outcome(function: Callable[..., object], *arguments: object) -> str:
     """As text, where True differs from 1 and a named tuple from a plain one."""
     try:
         return repr(function(*arguments))
-    except (*REFUSALS, OverflowError, UnicodeEncodeError) as error:
+    except (*REFUSALS, struct.error, OverflowError, UnicodeEncodeError) as error:
         return repr((error, vars(error)))
 
 
@@ -78,12 +91,19 @@ def frames_there_and_back(data: bytes) -> object:
 def encode(data: bytes) -> object:
     """`data` is [opcode, fields] in msgpack. The fields are packed as a request and as an answer."""
     try:
-        opcode, fields = msgpack.unpackb(data, use_list=False)
+        opcode, fields = msgpack.unpackb(data, use_list=False, ext_hook=lambda *_: None)  # no message has these
         operation = KINDS[opcode](*fields)
         codec.pack((opcode, operation))
     except (ValueError, TypeError, IndexError):
         return None
     return codec.pack_for_all(operation), codec.encode_answer(opcode, operation)
+
+
+def pack_record(data: bytes) -> object:
+    """`data` is numbers and bytes in the order of `record.encode`, separated by "|"."""
+    parts = (data + b"|" * 12).split(b"|")
+    numbers = [int.from_bytes(part) for part in parts]
+    return record.encode(*numbers[:5], parts[5], *numbers[6:10], *parts[10:13])
 
 
 class Target(NamedTuple):
@@ -109,6 +129,7 @@ _OPERATIONS = [
     for operation in (
         PutObject(bytes(16), b"/a/c/o", 1 << 60, b"meta", bytes(300)),
         PutRow(Space.CONTAINER, bytes(16), b"name", 1 << 60, 1 << 20, False, 1, 4096, b"row"),
+        PutRows(Space.CONTAINER, bytes(16), (Row(b"name", 1 << 60, 0, False, 1, 4096, b"row"),) * 2),
         GetNewest(bytes(16), b"/a/c/o", b"/a/v/o", True),
     )
 ]
@@ -121,6 +142,9 @@ TARGETS = {
     "batches": Target(frames, frames_there_and_back, [b"\xffone,two|three"]),
     "requests": Target(codec, codec.decode_requests, [codec.pack([(1000, *each)] * 2) for each in _OPERATIONS]),
     "answers": Target(codec, codec.decode_answers, [codec.pack([(1000, each)] * 2) for each in _ANSWERS]),
+    "records": Target(
+        record, pack_record, [b"the seed|offs|dura|k|f|0123456789abcdef|time one|time two|size|extra|k|me|data"]
+    ),
     "encoding": Target(codec, encode, [codec.pack(each) for each in _OPERATIONS]),
 }
 WORDS = [

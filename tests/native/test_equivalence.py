@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 
 from proxy.http import head
 from proxy.s3.signature import sigv4
+from storage_node.device.files import record
 from storage_node.native import extensions
 from storage_node.wire import codec, fields, frames
-from storage_node.wire.operations import Space
+from storage_node.wire.operations import Row, Space
 from tests.native import targets
 from tests.native.targets import TARGETS, WORDS, compare, outcome, using
 from tests.storage_node.strategies import answers, operations, plain_values
@@ -138,6 +139,13 @@ def test_widths_of_msgpack(bits: int) -> None:
             compare(codec, codec.decode_answers, codec.pack([(1, (value,))]))
 
 
+@given(st.tuples(*[numbers] * 5), st.sampled_from([0, 1, 65535, 65536]), st.binary(), st.binary())
+def test_records(wide: tuple[int, ...], key_bytes: int, meta: bytes, data: bytes) -> None:
+    """A record has the same bytes, and a key that is too long is not cut."""
+    seed, *rest = wide
+    compare(record, record.encode, seed, seed >> 32, seed >> 40, 1, 2, bytes(16), *rest, b"k" * key_bytes, meta, data)
+
+
 def test_limits_of_frames() -> None:
     """A payload that is too long or raw, and a batch of too many requests, are refused alike."""
     for stream in (frames.frame(bytes(301)), frames.raw_header(b"data") + b"data"):
@@ -147,13 +155,20 @@ def test_limits_of_frames() -> None:
 
 def test_rules_at_their_bounds() -> None:
     """Each rule of an operation accepts in C exactly what its expression accepts."""
-    rules = {rule for kind in codec.ROUTES for rule in fields._FIELDS[kind].values() if isinstance(rule, fields._Rule)}
+    rules = {
+        rule
+        for kind in (*codec.ROUTES, Row)
+        for rule in fields._FIELDS[kind].values()
+        if isinstance(rule, fields._Rule)
+    }
     for rule in rules:
         near = {max(0, bound + step) for bound in (0, *rule.bounds) for step in (-1, 0, 1)}
         sized = [bytes(size) for size in near if size < 1 << 25]
-        for value in (None, True, False, -1, "", 1.0, (), *Space, *near, *sized):
-            accepted = codec._compiled.pack_for_all(0, (value,), rule.packed()) is not None
-            assert accepted == eval(rule.format("value"), {"value": value}), (rule, value)
+        sized += [(Row(b"a", 1, 1, False, 1, 1, b""),) * size for size in near if size < 5000]
+        layout = fields.Layout(tuple, rule.packed(), tuple, fields.LAYOUTS[Row])
+        for value in (None, True, False, -1, "", 1.0, ((),), (1,), *Space, *near, *sized):
+            accepted = codec._compiled.pack_for_all(0, (value,), layout) is not None
+            assert accepted == eval(rule.format("value"), fields._GENERATED, {"value": value}), (rule, value)
 
 
 @each_target

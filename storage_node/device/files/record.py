@@ -30,9 +30,16 @@ rewrites with the same bytes loses at most records that replicas hold).
 from __future__ import annotations
 
 from struct import Struct
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from xxhash import xxh3_64_intdigest
+
+from storage_node.native import extensions
+
+if TYPE_CHECKING:
+    from storage_node.device.files import _record as _compiled
+else:
+    _compiled = extensions.load("storage_node.device.files._record")
 
 MAGIC = b"RSR\x01"
 PREFIX = Struct("<4sQ")
@@ -80,6 +87,8 @@ class Record(NamedTuple):
 
 def pack(seed: int, record: Record) -> bytes:
     """The bytes of a record that will stand at its `offset` of the segment with `seed`."""
+    if _compiled and (packed := _compiled.pack(seed, record, xxh3_64_intdigest)):
+        return packed
     offset, length, durable, kind, flags, timestamp, timestamp_2, size, extra, hash_, key, meta, data = record
     body = (
         _pack_body(

@@ -1,0 +1,3 @@
+from collections.abc import Callable
+
+def pack(seed: int, record: tuple[int | bytes, ...], xxh3: Callable[[memoryview, int], int], /) -> bytes | None: ...
