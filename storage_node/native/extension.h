@@ -12,6 +12,13 @@
 #include <stdint.h>
 #include <string.h>
 
+/* The running interpreter counts references: the inline code of 3.11 would change the immortal objects of later versions. */
+#undef Py_NewRef
+#undef Py_DECREF
+#undef Py_XDECREF
+#define Py_DECREF Py_DecRef
+#define Py_XDECREF Py_DecRef
+
 /* Borrowed bytes. Reading takes from the front. */
 typedef struct {
     const uint8_t *data;
