@@ -95,10 +95,11 @@ class ClientSocket:
         self.expired = False
         self.timeout = ClientTimeout()
 
-    async def wait_request(self) -> None:
-        """Until the next request begins, or the end. Raises `TooSlow`."""
+    async def wait_request(self, crowded: bool = False) -> None:
+        """Until the next request begins, or the end. `crowded`: a cohort is likely. Raises `TooSlow`."""
         waits = self.waits
-        if waits.count != self._waits_before:
+        if waits.count != self._waits_before and not crowded:
+            waits.in_cohort = False
             await self.wait_readable(Wait.REQUEST)
         else:
             if self.expired:

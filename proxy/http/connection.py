@@ -24,6 +24,7 @@ from typing import Final, TypeAlias
 import structlog
 import trio
 
+from proxy.http import stages
 from proxy.http.body import NO_BODY, ChunkedBody, LengthBody, NoBody
 from proxy.http.client_socket import HEAD_READ_BYTES, ClientGone, ClientSocket, ReadsTooSlowly, TooSlow
 from proxy.http.head import HEAD_END, HttpError, RequestHead, check_partial
@@ -133,16 +134,20 @@ class Connection:
         stamps = service.stamps
         has_log = service.access_log is not None
         scheme, tls_version = wire.scheme, wire.tls_version
-        goes_on = True
+        goes_on, crowded = True, False
         while goes_on:
             if wire.buffer or not wire.requests:
                 head_bytes = await self._read_head()
             else:
                 # Who has just got a response has hardly sent the next request yet: don't ask in vain, wait.
-                await wire.wait_request()
+                await wire.wait_request(crowded)
                 head_bytes = self._take_head() or await self._read_head()
             if not head_bytes:
                 return
+            in_cohort = service.cohorts and wire.waits.in_cohort
+            if in_cohort:
+                await stages.enter(stages.PARSE)
+            events_before = service.request_events = service.request_events + 1
             if has_log:
                 started_s = time.perf_counter()
                 sent_before = wire.sent_bytes
@@ -150,11 +155,14 @@ class Connection:
             wire.requests += 1
             wire.budget -= REQUEST_BUDGET_BYTES
             body = self._body(head) if head.content_length or head.chunked else NO_BODY
+            transaction_id = stamps.transaction_id()
             request = Request(
-                head.method, head.target, head.headers, body, wire.client, stamps.transaction_id(), scheme, tls_version
+                head.method, head.target, head.headers, body, wire.client, transaction_id, scheme, tls_version, in_cohort
             )
             status = CLIENT_GONE
             try:
+                if in_cohort:
+                    await stages.enter(stages.AUTHENTICATE)
                 response = await handler(request)
                 content = response.body
                 status = response.status
@@ -176,9 +184,13 @@ class Connection:
                     else:
                         length_line = b"Content-Length: %d\r\n" % len(content)
                         data = render_head(response, length_line, b"", stamps, request.transaction_id) + content
+                    if in_cohort:
+                        await stages.enter(stages.SEND)
                     sent = wire.give(data)
                     if sent < len(data):
                         await wire.send_rest(data, sent)
+                    if in_cohort:
+                        await stages.enter(stages.ACCOUNT)
                 else:
                     goes_on = await self._respond(request, head, body, response)
             except (ClientGone, TooSlow, ResponseBroken):
@@ -186,6 +198,8 @@ class Connection:
             except Exception as error:
                 status, goes_on = await self._respond_to_failure(request, head, body, error)
             finally:
+                service.request_events += 1
+                crowded = service.cohorts and service.request_events - events_before > 2 * stages.COHORT_MIN
                 if has_log:
                     self._log_access(
                         head.method,

@@ -79,6 +79,7 @@ class Request:
         "client",
         "form_key",
         "headers",
+        "in_cohort",
         "method",
         "path",
         "query",
@@ -98,6 +99,7 @@ class Request:
         transaction_id: str,
         scheme: str = "http",
         tls_version: str = "",
+        in_cohort: bool = False,
     ) -> None:
         self.method = method
         self.target = target
@@ -113,6 +115,8 @@ class Request:
         self.scheme = scheme
         self.tls_version = tls_version
         """Of the connection to this server, such as "1.3"; empty without TLS."""
+        self.in_cohort = in_cohort
+        """Its handler should announce the stages that it enters (see `stages`)."""
         self.caller: Caller | None = None
         """Set by the dialect once it has authenticated the request."""
         self.account = ""

@@ -79,7 +79,8 @@ class HttpServer:
 
     `handler` is awaited once per request. `render_error` makes the responses to requests that
     never reach it and to its failures; `access_log` is called once per response, `rejection_log` once per error. `clock`
-    gives seconds since 1970. With `tls` it serves HTTPS too, at the same sockets.
+    gives seconds since 1970. With `tls` it serves HTTPS too, at the same sockets. `cohorts` is for a handler that
+    keeps the invariant of `stages`.
     """
 
     def __init__(
@@ -94,6 +95,7 @@ class HttpServer:
         random_bytes: Callable[[int], bytes] = os.urandom,
         tls: Tls | None = None,
         meter: Meter = no_meter,
+        cohorts: bool = False,
     ) -> None:
         self._limits = limits
         self._connections: dict[Connection, None] = {}
@@ -117,6 +119,7 @@ class HttpServer:
             counters=self._counters,
             rejection_log=rejection_log,
             meter=meter,
+            cohorts=cohorts,
             tls=tls,
         )
 

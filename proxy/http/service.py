@@ -75,3 +75,7 @@ class Service:
     tls: Tls | None = None
     """For connections from now on."""
     meter: Meter = no_meter
+    cohorts: bool = False
+    """Requests that are ready together run in stages (see `stages`)."""
+    request_events: int = 0
+    """How often a request has begun or ended. Its growth during a request tells how many others ran beside it."""

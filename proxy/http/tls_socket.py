@@ -129,10 +129,10 @@ class TlsClientSocket(ClientSocket):
         self.tls_version = self._tls.version.removeprefix("TLSv")
         self.buffer = b""
 
-    async def wait_request(self) -> None:
+    async def wait_request(self, crowded: bool = False) -> None:
         """See `ClientSocket`. A request that came with the last one's body is here already."""
         if not self._rest:
-            await super().wait_request()
+            await super().wait_request(crowded)
         elif self.budget < 0:
             await self.step_back()
 

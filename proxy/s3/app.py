@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping
 
 from proxy.access.authorization import Action, Refused, authorize, owned
 from proxy.access.operations import NEEDS
+from proxy.http import stages
 from proxy.http.message import BodyTimeout, BodyTooLarge, HeaderList, MalformedBody, Request, Response, parse_query
 from proxy.identity.identity import Identity
 from proxy.networks import parse_networks
@@ -212,6 +213,8 @@ class S3App:
         if run is None:
             raise S3Error("NotImplemented", f"{operation} is not implemented.")
         call = await self._authenticator.authenticate(request, operation, bucket, key, parameters, headers)
+        if request.in_cohort:
+            await stages.enter(stages.AUTHORIZE)
         if "versionId" in parameters:
             check_version(call)
         needs = NEEDS[operation]

@@ -168,6 +168,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         access_log=proxy_server.observe,
         rejection_log=Rejections().record,
         meter=counters.count,
+        cohorts=True,
         clock=now_s,
     )
     serve_https(config, server, metrics, stop, now_s)

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from proxy.access.manifests import segment_links
+from proxy.http import stages
 from proxy.http.conditions import if_range_holds
 from proxy.http.message import HeaderList, Response
 from proxy.s3.access import check_segments, may_bypass
@@ -141,6 +142,8 @@ class Objects:
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
         key = customer_key(headers)
+        if call.request.in_cohort:
+            await stages.enter(stages.OPERATE)
         try:
             opened = await self._store.open_object(
                 call.account, call.bucket, call.key, read_conditions(headers), version=call.version, customer_key=key
@@ -148,6 +151,8 @@ class Objects:
         except CustomerKeyRequired as error:
             select(error.info, None, part_number)  # a part that does not exist is reported first
             raise
+        if call.request.in_cohort:
+            await stages.enter(stages.DESCRIBE)
         own = info = opened.info
         account = call.account
         if SYMLINK in info.metadata:
@@ -184,7 +189,11 @@ class Objects:
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
         account, conditions = call.account, read_conditions(headers)
+        if call.request.in_cohort:
+            await stages.enter(stages.OPERATE)
         own = info = await self._store.head_object(account, call.bucket, call.key, conditions, version=call.version)
+        if call.request.in_cohort:
+            await stages.enter(stages.DESCRIBE)
         if SYMLINK in info.metadata:
             account, info = await describe_target(self._store, call, own, conditions)
         info = unlocked(info, customer_key(headers))
@@ -246,7 +255,11 @@ class Objects:
             storage=await requested_storage(self._store.policies, headers) if STORAGE_CLASS in headers else None,
             ciphertext=call.replica.ciphertext,
         )
+        if call.request.in_cohort:
+            await stages.enter(stages.OPERATE)
         info = await self._store.put_object(call.account, call.bucket, call.key, call.body, request)
+        if call.request.in_cohort:
+            await stages.enter(stages.DESCRIBE)
         answer: HeaderList = [(b"etag", b'"' + info.etag.encode() + b'"')]
         if info.metadata:
             answer += checksum_headers(info.metadata)
