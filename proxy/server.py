@@ -19,7 +19,7 @@ Invariant: the hot path pays a few tests for all this.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from proxy.forwarding import UNIX, TrustedProxies, host_of, may_hide_client
 from proxy.http.message import Handler, Refusal, Request, Response
@@ -87,37 +87,41 @@ class ProxyServer:
         self._server_metrics_networks = parse_networks(server_metrics_networks)
         self._proxies = proxies or TrustedProxies()
 
-    async def handle(self, request: Request) -> Response:
-        """Answer a request. A `Handler`."""
+    def handle(self, request: Request) -> Awaitable[Response]:
+        """Answer a request. A `Handler`. It returns the dialect's coroutine, so that no wait passes through here."""
         headers = request.headers
         if b"x-forwarded-for" in headers or b"x-forwarded-proto" in headers or b"x-forwarded-host" in headers:
             self._proxies.restore(request)
         if request.path == b"/" and self._iam is not None and is_iam_request(request):
-            return await self._iam(request)
+            return self._iam(request)
         authorization = headers.get(b"authorization")
         if authorization is not None and authorization.startswith(b"AWS"):
-            return await self._s3(request)
+            return self._s3(request)
         if request.query and any(mark in request.query for mark in _SIGNED):
-            return await self._s3(request)
+            return self._s3(request)
         if self._storage_domains and self._storage_domains.prefix_of(request) and request.path != b"/healthcheck":
-            return await self._storage_domains.handle(request)
+            return self._storage_domains.handle(request)
         if b"x-auth-token" not in headers and self._websites and self._websites[0](request):
-            return await self._websites[1](request)
+            return self._websites[1](request)
         dialect = dialect_of(request.target)
         if dialect == "swift" or (b"x-auth-token" in headers and _MEANT_FOR_SWIFT.match(request.path)):
-            return await self._swift(request)
+            return self._swift(request)
         if dialect == "own":
-            return await self._own_page(request)
+            return self._own_page(request)
         if request.path in minio_probes.PATHS and request.method in ("GET", "HEAD"):
-            return minio_probes.answer(request, self._healthy(), self._cluster_health())
+            return self._probe(request)
         if self._cross_domain_policy and request.path == crossdomain.PATH and request.method == "GET":
-            stored = await self._s3(request)
-            return (
-                crossdomain.policy_page(request, self._cross_domain_policy) if stored.status in (403, 404) else stored
-            )
+            return self._cross_domain_page(request)
         if (b"x-auth-user" in headers or b"x-storage-user" in headers) and request.path.startswith(b"/auth/"):
-            return await self._swift(request)  # without these headers it is an object of the bucket `auth`
-        return await self._s3(request)
+            return self._swift(request)  # without these headers it is an object of the bucket `auth`
+        return self._s3(request)
+
+    async def _probe(self, request: Request) -> Response:
+        return minio_probes.answer(request, self._healthy(), self._cluster_health())
+
+    async def _cross_domain_page(self, request: Request) -> Response:
+        stored = await self._s3(request)
+        return crossdomain.policy_page(request, self._cross_domain_policy) if stored.status in (403, 404) else stored
 
     async def _own_page(self, request: Request) -> Response:
         if request.method not in ("GET", "HEAD"):

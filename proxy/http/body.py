@@ -128,6 +128,10 @@ class LengthBody(_Body):
         left = self._left
         if not left:
             return b""
+        wire = self._wire
+        if len(wire.buffer) == left:  # a small body has come with its head
+            data, wire.buffer, self._left = wire.buffer, b"", 0
+            return data
         data = await self._receive(left if left < PIECE_BYTES_MAX else PIECE_BYTES_MAX)
         self._left = left - len(data)
         return data

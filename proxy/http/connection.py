@@ -242,14 +242,16 @@ class Connection:
             )
 
     def _take_head(self) -> bytes:
-        """What came, if it is one whole head; else b"", and what came is in the buffer."""
+        """The head, if it has come in one piece; else b"". All else that came is in the buffer."""
         wire = self.wire
         try:
             data = wire.take(HEAD_READ_BYTES)
         except BlockingIOError:
             return b""
-        if data.find(HEAD_END) == len(data) - 4 > 0 and data[0] != 13:
-            return data
+        end = data.find(HEAD_END) + 4
+        if end > 4 and data[0] != 13:
+            wire.buffer = data[end:]
+            return data[:end]
         wire.buffer = data
         return b""
 

@@ -15,9 +15,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from email.utils import formatdate
 from http import HTTPStatus
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from proxy.http.message import HeaderList, Response
+from storage_node.native import extensions
+
+if TYPE_CHECKING:
+    from proxy.http import _responses as _compiled
+else:
+    _compiled = extensions.load("proxy.http._responses")
 
 STATUS_LINES: Final = {status.value: f"HTTP/1.1 {status.value} {status.phrase}".encode() for status in HTTPStatus}
 BODILESS: Final = frozenset((*range(100, 200), 204, 304))
@@ -106,9 +112,14 @@ def render_head(
 ) -> bytes:
     """A response's head, blank line included. Raises `HeaderInjection`."""
     headers = response.headers
+    status_line = STATUS_LINES.get(response.status) or b"HTTP/1.1 %d Status" % response.status
+    if _compiled and (
+        usual := _compiled.render_head(status_line, headers, stamps.lines, transaction_id, framing_line, connection_line)
+    ):
+        return usual
     head = b"\r\n".join(
         [
-            STATUS_LINES.get(response.status) or b"HTTP/1.1 %d Status" % response.status,
+            status_line,
             *map(COLON_JOIN, headers),
             b"%b%b\r\n%b%b\r\n" % (stamps.lines, transaction_id.encode(), framing_line, connection_line),
         ]

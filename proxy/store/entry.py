@@ -25,7 +25,7 @@ with inline data has a version of its own, which 0.2 refuses.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import msgpack
@@ -120,20 +120,20 @@ def object_info(
             if version != _ENCRYPTED_META_VERSION:
                 raise CorruptEntry(f"object metadata of version {version}; this proxy knows {_ENCRYPTED_META_VERSION}")
             envelope = unpack_envelope(items.pop(_ENVELOPE, b""))
-        container = items.pop(_CONTAINER, b"") if items else b""
-        metadata: Mapping[str, str] = (
-            {decode_text(name): decode_text(value) for name, value in items.items()} if items else {}
-        )
+        container = items.pop(_CONTAINER, b"")
+        metadata = {}
+        for name in items:
+            metadata[name.decode("utf-8", "surrogateescape")] = items[name].decode("utf-8", "surrogateescape")
         return ObjectInfo(
             entry.timestamp,
             entry.meta_timestamp,
             size_bytes,
             etag,
-            decode_text(content_type),
+            content_type.decode("utf-8", "surrogateescape"),
             metadata,
             manifest,
             consistency,
-            int.from_bytes(container, "big"),
+            int.from_bytes(container),
             version_id,
             envelope,
             storage,

@@ -231,7 +231,7 @@ class Reads:
 
         Raises as `head_object`, EncryptionRefused, Undecryptable.
         """
-        target = ObjectName(account, container, name)
+        target = tuple.__new__(ObjectName, (account, container, name))
         try:
             found, info = await self._find(target, version, data=True, newest=newest, raw_manifest=raw_manifest)
         except NoSuchObject as missing:

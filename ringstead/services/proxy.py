@@ -101,6 +101,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
+        monotonic=trio.lowlevel.current_clock().current_time,  # a third of the cost of trio.current_time
         ssl_context=client_context(config.cluster_key_file),
     )
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)

@@ -27,6 +27,7 @@ from typing import Final
 
 NAMES: Final = (
     "proxy.http._head",
+    "proxy.http._responses",
     "proxy.s3.signature._sigv4",
     "storage_node.device.files._record",
     "storage_node.wire._codec",

@@ -19,12 +19,12 @@ Invariants: digests are raw bytes, big-endian for CRCs and XXHash, here; base64 
 
 from __future__ import annotations
 
-import base64
 import binascii
 import hashlib
 import zlib
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache
 from typing import Final, Protocol
 
 import awscrt.checksums
@@ -133,6 +133,12 @@ def new_checksum(name: str) -> Checksum:
         return Crc(name)
     if name in _XXHASHES:
         return XxHash(name)
+    return _empty_hash(name).copy()
+
+
+@cache
+def _empty_hash(name: str) -> hashlib._Hash:
+    """Copying it costs a fifth of having OpenSSL look up the algorithm."""
     return hashlib.new(name, usedforsecurity=False)
 
 
@@ -145,13 +151,13 @@ def digest(name: str, data: bytes) -> bytes:
 
 def encode(raw_digest: bytes) -> str:
     """The base64 form."""
-    return base64.b64encode(raw_digest).decode("ascii")
+    return binascii.b2a_base64(raw_digest, newline=False).decode("ascii")
 
 
 def decode(name: str, text: str | bytes) -> bytes:
     """The digest that a base64 form stands for. Raises ValueError where it can't be one of that algorithm."""
     try:
-        raw_digest = base64.b64decode(text, validate=True)
+        raw_digest = binascii.a2b_base64(text, strict_mode=True)
     except (binascii.Error, ValueError) as error:
         raise ValueError(f"{text!r} is not base64") from error
     if len(raw_digest) != DIGEST_BYTES[name]:
@@ -202,6 +208,11 @@ class HashLane:
     def __init__(self, executor: ThreadPoolExecutor | None) -> None:
         self._executor = executor
         self._running: Future[None] | None = None
+
+    @property
+    def busy(self) -> bool:
+        """A job was given to a thread, and nobody has waited for it yet."""
+        return self._running is not None
 
     async def run(self, job: Callable[[], None], size_bytes: int) -> None:
         """Run a job that handles so many bytes: at once if they are few; else in a thread, without waiting for its end.

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from proxy.http.message import BodyReader, ClientDisconnected
@@ -26,6 +27,7 @@ from proxy.s3.body.checksums import (
     DIGEST_BYTES,
     FAST_ALGORITHMS,
     S3_ALGORITHMS,
+    THREAD_BYTES_MIN,
     Checksum,
     HashLane,
     HashPool,
@@ -35,6 +37,7 @@ from proxy.s3.body.checksums import (
 )
 from proxy.s3.body.chunked import AwsChunkedDecoder, ChunkEnd, ChunkSignatures, Event, Trailers
 from proxy.s3.errors import S3Error
+from proxy.s3.request.known_headers import USUAL
 from proxy.s3.signature.sigv4 import (
     PAYLOAD_KINDS,
     STREAMING_SIGNED,
@@ -49,8 +52,10 @@ _PREFIX: Final = b"x-amz-checksum-"
 _OTHER_CHECKSUM_HEADERS: Final = frozenset(
     (b"x-amz-checksum-mode", b"x-amz-checksum-type", b"x-amz-checksum-algorithm")
 )
+_NO_CHECKSUMS: Final = frozenset(name for name in USUAL if not name.startswith(_PREFIX)) | _OTHER_CHECKSUM_HEADERS
 _STREAMING: Final = frozenset((STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER))
 _WITH_TRAILER: Final = frozenset((STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER))
+_UNSIGNED: Final = UNSIGNED.encode()
 _NO_METADATA: Final[Metadata] = {}
 
 
@@ -87,15 +92,9 @@ def read_announcement(length: int | None, payload_kind: str, headers: Mapping[by
             raise _more_than_one_checksum()
         algorithm = _announced_trailer(trailer)
     _check_sdk_algorithm(headers, algorithm)
-    return Announcement(
-        length=length,
-        framed=framed,
-        sha256=None if payload_kind in PAYLOAD_KINDS else bytes.fromhex(payload_kind),
-        md5=content_md5(headers),
-        algorithm=algorithm,
-        checksum=checksum,
-        with_trailers=payload_kind in _WITH_TRAILER,
-    )
+    sha256 = None if payload_kind in PAYLOAD_KINDS else bytes.fromhex(payload_kind)
+    with_trailers = payload_kind in _WITH_TRAILER
+    return tuple.__new__(Announcement, (length, framed, sha256, content_md5(headers), algorithm, checksum, with_trailers))
 
 
 def content_md5(headers: Mapping[bytes, bytes]) -> bytes | None:
@@ -132,8 +131,8 @@ def _given_checksum(headers: Mapping[bytes, bytes]) -> tuple[str, bytes | None]:
     """Algorithm and value of the x-amz-checksum-ALGORITHM header; ("", None) without one."""
     algorithm = ""
     checksum = None
-    for name, value in headers.items():
-        if name.startswith(_PREFIX) and name not in _OTHER_CHECKSUM_HEADERS:
+    for name in filterfalse(_NO_CHECKSUMS.__contains__, headers):
+        if name.startswith(_PREFIX):
             if algorithm:
                 raise _more_than_one_checksum()
             algorithm = name[len(_PREFIX) :].decode("latin-1")
@@ -142,7 +141,7 @@ def _given_checksum(headers: Mapping[bytes, bytes]) -> tuple[str, bytes | None]:
                     "InvalidRequest", "The algorithm type you specified in x-amz-checksum- header is invalid."
                 )
             try:
-                checksum = decode(algorithm, value)
+                checksum = decode(algorithm, headers[name])
             except ValueError:
                 raise S3Error("BadDigest", f"Value for {name.decode()} header is invalid.") from None
     return algorithm, checksum
@@ -187,21 +186,21 @@ class _Examiner:
     ) -> None:
         self._announcement = announcement
         self._signatures = signatures
-        self._sha256 = new_checksum("sha256") if announcement.sha256 is not None else None
-        self._md5 = new_checksum("md5") if check_md5 and announcement.md5 is not None else None
-        algorithm = announcement.algorithm or compute
-        self._checksum: Checksum | None = None
-        if algorithm:
-            self._checksum = {"sha256": self._sha256, "md5": self._md5}.get(algorithm) or new_checksum(algorithm)
         self._updates: list[Callable[[bytes], object]] = [] if signatures is None else [signatures.update]
         self.thread_worthy = signatures is not None
         """Hashing takes so long that a thread pays for large pieces; CRCs are done before a thread would begin."""
-        for part in {self._sha256, self._md5, self._checksum}:
-            if part is not None:
-                self._updates.append(part.update)
-                self.thread_worthy |= part.name not in FAST_ALGORITHMS
-        self.is_idle = not self._updates
-        """There is nothing to hash."""
+        self._sha256 = self._begin("sha256") if announcement.sha256 is not None else None
+        self._md5 = self._begin("md5") if check_md5 and announcement.md5 is not None else None
+        self._checksum: Checksum | None = None
+        if algorithm := announcement.algorithm or compute:
+            shared = self._sha256 if algorithm == "sha256" else self._md5 if algorithm == "md5" else None
+            self._checksum = shared or self._begin(algorithm)
+
+    def _begin(self, algorithm: str) -> Checksum:
+        checksum = new_checksum(algorithm)
+        self._updates.append(checksum.update)
+        self.thread_worthy |= algorithm not in FAST_ALGORITHMS
+        return checksum
 
     def take(self, events: list[Event]) -> None:
         """What came next. Raises `S3Error`."""
@@ -316,7 +315,9 @@ class Payload:
             data, self._last = self._last or await self._next(), b""
             self._received += len(data)
             if not data or self._received == self.announced.length:
-                await self._complete()
+                if self._decoder is not None or self._lane.busy:
+                    await self._read_rest()
+                self._verify()
         except Exception as error:
             self._error = error
             raise
@@ -357,29 +358,34 @@ class Payload:
         decoder = self._decoder
         while True:
             raw = await self._source.read()
-            if decoder is None or not raw:
-                if raw and not self._examiner.is_idle:
-                    await self._examine([raw], len(raw))
+            if not raw:
                 return raw
-            events = decoder.feed(raw)
-            await self._examine(events, len(raw))
-            if data := _payload_of(events):
+            events: list[Event] = [raw] if decoder is None else decoder.feed(raw)
+            if len(raw) < THREAD_BYTES_MIN and not self._lane.busy:
+                self._examiner.take(events)
+            else:
+                await self._examine(events, len(raw))
+            if data := raw if decoder is None else _payload_of(events):
                 return data
 
     async def _examine(self, events: list[Event], size_bytes: int) -> None:
         examiner = self._examiner
         await self._lane.run(lambda: examiner.take(events), size_bytes if examiner.thread_worthy else 0)
 
-    async def _complete(self) -> None:
-        """All payload is there: read what framing and trailers are left, and make sure of everything."""
-        trailers: Trailers | None = None
+    async def _read_rest(self) -> None:
+        """All payload is there: read what framing and trailers are left, and wait for the hashes."""
         if self._decoder is not None:
             while raw := await self._source.read():
                 await self._examine(self._decoder.feed(raw), len(raw))
+        await self._lane.wait()
+
+    def _verify(self) -> None:
+        """Compare all that was read with what was announced."""
+        trailers: Trailers | None = None
+        if self._decoder is not None:
             trailers = self._decoder.end()
         elif self.announced.length is not None and self._received != self.announced.length:
             raise ClientDisconnected("the body ended early")
-        await self._lane.wait()
         self._metadata = self._examiner.finish(trailers)
         self._finished = True
 
@@ -406,8 +412,8 @@ def open_payload(
     computes the MD5 anyway and compares it with `Payload.content_md5`. `compute`: a checksum that is wanted even if the
     client gives none.
     """
-    if payload_kind == UNSIGNED:
-        payload_kind = _checked_kind(headers.get(b"x-amz-content-sha256", UNSIGNED.encode()).decode("latin-1"))
+    if payload_kind == UNSIGNED and (given := headers.get(b"x-amz-content-sha256", _UNSIGNED)) != _UNSIGNED:
+        payload_kind = _checked_kind(given.decode("latin-1"))
     announced = read_announcement(source.length, payload_kind, headers)
     signatures = None
     decoder = None

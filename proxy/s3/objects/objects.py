@@ -40,6 +40,7 @@ from proxy.s3.request.encryption import (
     wanted_encryption,
 )
 from proxy.s3.request.headers import (
+    CHECKSUM_HEADERS,
     STORAGE_CLASS,
     VERSION_ID,
     expiration_header,
@@ -352,8 +353,4 @@ def check_length(call: Call) -> None:
 
 def checksum_headers(metadata: Metadata) -> HeaderList:
     """x-amz-checksum-… of an object's metadata."""
-    return [
-        (b"x-amz-checksum-" + name[9:].encode(), value.encode())
-        for name, value in metadata.items()
-        if name[:9] == "checksum:"
-    ]
+    return [(CHECKSUM_HEADERS[name], metadata[name].encode()) for name in metadata if name in CHECKSUM_HEADERS]

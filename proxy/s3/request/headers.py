@@ -16,12 +16,15 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import filterfalse
 from typing import Final
 from urllib.parse import quote
 
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList
+from proxy.s3.body.checksums import S3_ALGORITHMS
 from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3.request.known_headers import USUAL
 from proxy.s3.request.locks import lock_headers
 from proxy.s3.request.replicas import STATUS_HEADER
 from proxy.s3.request.tags import pack_tags, parse_tag_header, unpack_tags
@@ -47,6 +50,8 @@ _STANDARD: dict[bytes, str] = {
     b"expires": "expires",
 }
 _STANDARD_OUT: dict[str, bytes] = {name: header for header, name in _STANDARD.items()}
+CHECKSUM_HEADERS: Final = {f"checksum:{name}": f"x-amz-checksum-{name}".encode() for name in (*S3_ALGORITHMS, "type")}
+"""By the names of their items in an object's metadata."""
 
 OVERRIDES: tuple[tuple[str, bytes], ...] = (
     ("response-cache-control", b"cache-control"),
@@ -81,13 +86,15 @@ _AMZ: dict[bytes, Callable[[bytes, dict[str, str]], None]] = {
     b"x-amz-tagging": _keep_tagging,
     b"x-amz-website-redirect-location": _keep_redirect,
 }
+_NEVER_STORED: Final = USUAL.difference(_STANDARD, _AMZ)
 
 
 def object_metadata(headers: Mapping[bytes, bytes]) -> tuple[str, dict[str, str]]:
     """Content type and metadata of an object whose PUT (or CreateMultipartUpload, or REPLACE copy) has these headers."""
     metadata: dict[str, str] = {}
     user_bytes = 0
-    for header, value in headers.items():
+    for header in filterfalse(_NEVER_STORED.__contains__, headers):
+        value = headers[header]
         if header[:6] == b"x-amz-":
             if header[:11] == b"x-amz-meta-":
                 user_bytes += len(header) - 11 + len(value)
@@ -147,15 +154,14 @@ def written_version(info: ObjectInfo) -> HeaderList:
 def _append_metadata(headers: HeaderList, metadata: Metadata, with_checksums: bool) -> None:
     missing_count = 0
     for name, value in metadata.items():
-        if name[:5] == "meta:":
+        if (header := CHECKSUM_HEADERS.get(name)) is not None:
+            if not with_checksums:
+                continue
+        elif name[:5] == "meta:":
             if not name.isascii():  # set through Swift; S3's clients would stop reading headers at it
                 missing_count += 1
                 continue
             header = b"x-amz-meta-" + name[5:].encode("utf-8")
-        elif name[:9] == "checksum:":
-            if not with_checksums:
-                continue
-            header = b"x-amz-checksum-" + name[9:].encode()
         elif (standard := _STANDARD_OUT.get(name)) is not None:
             header = standard
         elif name == REDIRECT:

@@ -49,7 +49,7 @@ _NEUTRAL: dict[bytes, tuple[bytes, ...]] = {
     b"x-amz-transition-default-minimum-object-size": (b"all_storage_classes_128K", b"varies_by_storage_class"),
 }
 """Headers that are accepted with a value that asks for what is so anyway."""
-_USUAL = _KNOWN | frozenset(
+USUAL = _KNOWN | frozenset(
     (
         b"accept", b"accept-encoding", b"accept-language", b"amz-sdk-invocation-id", b"amz-sdk-request", b"authorization",
         b"cache-control", b"connection", b"content-encoding", b"content-length", b"content-md5", b"content-type", b"date",
@@ -58,11 +58,12 @@ _USUAL = _KNOWN | frozenset(
         b"x-forwarded-for", b"x-forwarded-host", b"x-forwarded-proto", b"x-real-ip",
     )
 )  # fmt: skip
+"""Nearly all names that clients send. Code that searches headers by prefix sorts these out once, at import."""
 
 
 def check_known(headers: Mapping[bytes, bytes], operation: str = "") -> None:
     """Raises NotImplemented for a header that asks for what this store does not do."""
-    if _USUAL.issuperset(headers):
+    if USUAL.issuperset(headers):
         return
     for name, value in headers.items():
         if name.startswith(MINIO_HEADERS):

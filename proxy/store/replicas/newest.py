@@ -108,6 +108,8 @@ async def _find_anywhere(cluster: Cluster, placement: Placement, key: bytes, dat
         return with_data if index == 0 else version_only
 
     answers, degraded = await read(cluster, placement, operation, everyone=newest)
+    if not (newest or degraded or cluster.cautious) and (agreed := _unanimous(placement, key, answers)):
+        return agreed
     found = _found(answers)
     if newest or cluster.cautious or not any(not answer.entry.deleted for _, answer in found if answer.entry):
         asked = {replica for replica, _ in answers}
@@ -116,6 +118,20 @@ async def _find_anywhere(cluster: Cluster, placement: Placement, key: bytes, dat
             asked |= old_copies  # quorum.read could do without them
         found += await _ask_others(placement, version_only, asked, handoffs=newest or cluster.cautious or not found)
     return choose(placement, key, found, degraded)
+
+
+def _unanimous(placement: Placement, key: bytes, answers: Sequence[tuple[Replica, Answer]]) -> Version | None:
+    """What `choose` would give if all answers show the same live entry; else None."""
+    entry = data = None
+    sources = []
+    for replica, answer in answers:
+        if type(answer) is not Found or answer.status != _FOUND or (sources and answer.entry != entry):
+            return None
+        entry = answer.entry
+        if data is None:
+            data = answer.data
+        sources.append(replica)
+    return None if entry is None or entry.deleted else Version(placement, key, entry, data, tuple(sources), False)
 
 
 async def _ask_others(

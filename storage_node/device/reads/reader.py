@@ -179,11 +179,10 @@ class LocalReader:
             return None
         key = b"\x00" + hash_
         try:
-            with parts.recent_env.env.begin() as txn:
-                value = txn.get(key)
+            # A transaction ends with its last reference, at half the cost of a `with` block.
+            value = parts.recent_env.env.begin().get(key)
             if value is None:
-                with parts.index_env.env.begin() as txn:
-                    value = txn.get(key)
+                value = parts.index_env.env.begin().get(key)
         except lmdb.Error:
             return None
         return unpack_timestamps(value) if value else ()
