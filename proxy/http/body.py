@@ -68,6 +68,23 @@ class _Body:
         self._must_continue = expects_continue
         self._broken = False
 
+    @property
+    def awaits_invitation(self) -> bool:
+        """The client waits for 100 Continue."""
+        return self._must_continue and not self._wire.buffer
+
+    async def invite(self) -> None:
+        """Send 100 Continue and park until the body begins.
+
+        This costs less than waiting in `read`, but is allowed only where `stages.enter` is. Raises as `read`.
+        """
+        self._must_continue = False
+        try:
+            await self._wire.send(CONTINUE)
+            await self._wire.park_for_body()
+        except (TooSlow, ClientGone) as error:
+            raise self._break(error) from error
+
     async def _receive(self, size_max: int) -> bytes:
         """At least one byte, at most so many, read-ahead first."""
         wire = self._wire
@@ -81,12 +98,8 @@ class _Body:
                 self._must_continue = False
                 await wire.send(CONTINUE)
             data = await wire.receive(size_max, Wait.BODY)
-        except TooSlow:
-            self._broken = True
-            raise BodyTimeout("the body did not arrive in time") from None
-        except ClientGone as error:
-            self._broken = True
-            raise ClientDisconnected("the connection broke before the body's end") from error
+        except (TooSlow, ClientGone) as error:
+            raise self._break(error) from error
         if not data:
             self._broken = True
             raise ClientDisconnected("the connection ended before the body did")
@@ -105,8 +118,13 @@ class _Body:
         except BlockingIOError:
             return None
         except ClientGone as error:
-            self._broken = True
-            raise ClientDisconnected("the connection broke before the body's end") from error
+            raise self._break(error) from error
+
+    def _break(self, error: TooSlow | ClientGone) -> BodyError:
+        self._broken = True
+        if isinstance(error, TooSlow):
+            return BodyTimeout("the body did not arrive in time")
+        return ClientDisconnected("the connection broke before the body's end")
 
     def fileno(self) -> int:
         """What to wait for when `try_read` gives None."""

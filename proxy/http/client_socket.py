@@ -52,6 +52,7 @@ class ClientSocket:
     __slots__ = (
         "_closed",
         "_fd",
+        "_parked_for_body",
         "_recv",
         "_send",
         "_sendmsg",
@@ -92,6 +93,7 @@ class ClientSocket:
         self._waits_before = 0
         """Waits before the request that is being served: after one that had none the connection is parked."""
         self.waits_for = Wait.NOTHING
+        self._parked_for_body = False
         self.expired = False
         self.timeout = ClientTimeout()
 
@@ -111,6 +113,15 @@ class ClientSocket:
                 raise TooSlow
             self.budget = BUDGET_BYTES
         self._waits_before = waits.count
+
+    async def park_for_body(self) -> None:
+        """Wait for a body with no task, to rejoin a cohort. Only where `stages.enter` is allowed. Raises `TooSlow`."""
+        if not self.expired:
+            self.waits_for, self._parked_for_body = Wait.BODY, True
+            await park()
+            self.waits_for, self._parked_for_body = Wait.NOTHING, False
+        if self.expired:
+            raise TooSlow
 
     async def wait_readable(self, wait: Wait) -> None:
         """Until there is something to read, or the end. Raises `TooSlow`."""
@@ -217,7 +228,7 @@ class ClientSocket:
         """The client's time is up: whoever waits for it gets `TooSlow`, now and ever after."""
         self.expired = True
         trio.lowlevel.notify_closing(self._fd)
-        if self.at_rest:
+        if self.at_rest or self._parked_for_body:
             with contextlib.suppress(OSError):
                 self.socket.shutdown(socket.SHUT_RD)  # so that who is parked is called
 

@@ -136,6 +136,11 @@ class TlsClientSocket(ClientSocket):
         elif self.budget < 0:
             await self.step_back()
 
+    async def park_for_body(self) -> None:
+        """See `ClientSocket`."""
+        if not self._rest:
+            await super().park_for_body()
+
     def _receive_decrypted(self, size_max: int) -> bytes:
         """What `recv` of a socket does."""
         data: bytes | None = self._rest

@@ -22,6 +22,8 @@ from functools import partial
 from itertools import filterfalse
 from typing import Final, NamedTuple
 
+from proxy.http import stages
+from proxy.http.body import ChunkedBody, LengthBody
 from proxy.http.message import BodyReader, ClientDisconnected
 from proxy.s3.body.checksums import (
     DIGEST_BYTES,
@@ -285,7 +287,7 @@ class Payload:
         self._lane = lane
         self._received = 0
         self._last = b""
-        """The last piece, if `try_read` has met it."""
+        """Hashed, and left for `read`: the last piece if `try_read` has met it, or that of `prefetch`."""
         self._finished = False
         self._error: Exception | None = None
         self._metadata: Metadata = _NO_METADATA
@@ -322,6 +324,14 @@ class Payload:
             self._error = error
             raise
         return data
+
+    async def prefetch(self) -> None:
+        """For a request in a cohort: answer `Expect` and take the first piece, together with the others."""
+        source = self._source
+        if isinstance(source, (LengthBody, ChunkedBody)) and source.awaits_invitation:
+            await stages.enter(stages.SEND)
+            await source.invite()
+            self._last = await self._next()
 
     def try_read(self) -> bytes | None:
         """See `SocketBody`."""

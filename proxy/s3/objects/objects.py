@@ -27,6 +27,7 @@ from proxy.http.conditions import if_range_holds
 from proxy.http.message import HeaderList, Response
 from proxy.s3.access import check_segments, may_bypass
 from proxy.s3.acls import ACL_HEADERS, Acls
+from proxy.s3.body.payload import Payload
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
 from proxy.s3.objects.deletes import delete_key
@@ -72,6 +73,7 @@ from proxy.store.streams import looked_up_again
 from proxy.store.upload_names import part_number_of
 from proxy.store.version_names import NULL, parse_id
 
+PREFETCH_BYTES_MAX = 32 * 1024
 DEGRADED = (b"x-ringstead-consistency", b"degraded")
 """Says that fewer than a majority of a name's own devices took part: the answer may be older than the newest write, the
 write lies on stand-ins until its devices are back."""
@@ -257,6 +259,8 @@ class Objects:
             ciphertext=call.replica.ciphertext,
         )
         if call.request.in_cohort:
+            if b"expect" in headers and isinstance(call.body, Payload) and _is_worth_prefetching(call, request):
+                await call.body.prefetch()
             await stages.enter(stages.OPERATE)
         info = await self._store.put_object(call.account, call.bucket, call.key, call.body, request)
         if call.request.in_cohort:
@@ -292,6 +296,11 @@ class Objects:
         if info.consistency.degraded:
             answer.append(DEGRADED)
         return Response(204, answer)
+
+
+def _is_worth_prefetching(call: Call, request: PutObjectRequest) -> bool:
+    """The store is unlikely to refuse the write before it reads the body, and little was sent in vain if it does."""
+    return 0 < (call.body.length or 0) <= PREFETCH_BYTES_MAX and not request.conditions and call.settings.quota is None
 
 
 def _describe(info: ObjectInfo, with_checksums: bool) -> HeaderList:

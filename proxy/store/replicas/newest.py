@@ -21,8 +21,8 @@ from proxy.store.model import Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from proxy.store.replicas.quorum import Gather, read
 from storage_node.device.reads.reader import LocalReader
-from storage_node.fragments import same_data
-from storage_node.wire.operations import Answer, Entry, Found, GetObject, ReadOperation, Status
+from storage_node.fragments import body_id_of, same_data
+from storage_node.wire.operations import SMALL_BYTES_MAX, Answer, Entry, Found, GetObject, ReadOperation, Status
 
 _FOUND = int(Status.FOUND)
 
@@ -109,6 +109,8 @@ async def _find_anywhere(cluster: Cluster, placement: Placement, key: bytes, dat
 
     answers, degraded = await read(cluster, placement, operation, everyone=newest)
     if not (newest or degraded or cluster.cautious) and (agreed := _unanimous(placement, key, answers)):
+        if data and agreed.data is None:
+            agreed.data = await _small_data(agreed, with_data)
         return agreed
     found = _found(answers)
     if newest or cluster.cautious or not any(not answer.entry.deleted for _, answer in found if answer.entry):
@@ -132,6 +134,20 @@ def _unanimous(placement: Placement, key: bytes, answers: Sequence[tuple[Replica
             data = answer.data
         sources.append(replica)
     return None if entry is None or entry.deleted else Version(placement, key, entry, data, tuple(sources), False)
+
+
+async def _small_data(version: Version, operation: GetObject) -> bytes | None:
+    """A small object's bytes, when a majority was quicker than the replica that was asked for them.
+
+    This read travels in a frame with others. A stream, which is what None leads to, takes a connection for itself.
+    """
+    entry = version.entry
+    if entry is None or not 0 < entry.size_bytes <= SMALL_BYTES_MAX or body_id_of(entry.meta):
+        return None
+    gather = Gather(1)
+    gather.ask(version.sources[0], operation)
+    await gather.wait()
+    return next((answer.data for _, answer in _found(gather.answers) if answer.entry == entry), None)
 
 
 async def _ask_others(
