@@ -100,7 +100,8 @@ class ClientSocket:
     async def wait_request(self, crowded: bool = False) -> None:
         """Until the next request begins, or the end. `crowded`: a cohort is likely. Raises `TooSlow`."""
         waits = self.waits
-        if waits.count != self._waits_before and not crowded:
+        waits.expected = waits.count != self._waits_before
+        if waits.expected and not crowded:
             waits.in_cohort = False
             await self.wait_readable(Wait.REQUEST)
         else:

@@ -42,7 +42,7 @@ from typing import Any, Final
 
 import trio
 
-from proxy.http.stages import COHORT_MIN, RECEIVE, STAGE_COUNT
+from proxy.http.stages import COHORT_MIN, OPERATE, RECEIVE, STAGE_COUNT
 
 READY_MAX: Final = 64
 """Connections served before the rest of the process gets its turn."""
@@ -68,12 +68,14 @@ def park() -> Generator[object, None, None]:
 class Waits:
     """How often a coroutine has waited for something of trio's: by that it can tell whether a request did."""
 
-    __slots__ = ("count", "in_cohort")
+    __slots__ = ("count", "expected", "in_cohort")
 
     def __init__(self) -> None:
         self.count = 0
+        self.expected = False
+        """Its last request waited, so the next one probably will."""
         self.in_cohort = False
-        """Enough other connections were ready when it was last unparked."""
+        """Enough other connections were ready when it was last unparked, or will wait together with it."""
 
 
 class PooledConnection:
@@ -150,7 +152,7 @@ class TaskPool:
                     continue
                 if connection.parked:
                     connection.parked = False
-                    connection.waits.in_cohort = in_cohort
+                    connection.waits.in_cohort = in_cohort or connection.waits.expected
                     ready.append(connection)
                 elif connection.watched:  # a task serves it already and reads its socket until it is parked again
                     epoll.unregister(fd)
@@ -164,8 +166,12 @@ class TaskPool:
         stages = self._stages
         while any(stages):
             for ready in filter(None, stages):
+                operating = ready is stages[OPERATE]
                 while ready:
                     connection = ready.popleft()
+                    if operating and connection.waits.expected:
+                        self._assign(connection)  # all start in one turn, so what they send to devices shares a frame
+                        continue
                     try:
                         trap = connection.context.run(connection.coroutine.send, None)
                     except StopIteration:

@@ -239,6 +239,8 @@ class S3App:
         request.account = call.account
         if REPLICA_HEADER in headers:
             return await self._replicas.receive(call, run)
+        if request.in_cohort and operation != "PutObject":  # which has more to do before it calls the store
+            await stages.enter(stages.OPERATE)
         return await run(call)
 
     async def _admit_with_all_keys(self, call: Call) -> None:

@@ -24,6 +24,7 @@ from proxy.access.authorization import Action, Refused, SignedUrl, owned
 from proxy.access.container_acl import owns
 from proxy.access.operations import NEEDS
 from proxy.access.side_permissions import authorize_side, authorize_sides, has_policies
+from proxy.http import stages
 from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
 from proxy.sites.registry import SEALING_PURPOSE
@@ -191,6 +192,8 @@ class SwiftApp:
         call = Call(request, target, user, signed or owns(user, target.account), signed=scope)
         if signed:
             tempurl.restrict(call)
+        if request.in_cohort:
+            await stages.enter(stages.OPERATE)
         try:
             if (user is None or b"x-web-mode" in headers) and static.is_visit(call):
                 response = await static.serve(service, call)

@@ -145,8 +145,6 @@ class Objects:
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
         key = customer_key(headers)
-        if call.request.in_cohort:
-            await stages.enter(stages.OPERATE)
         try:
             opened = await self._store.open_object(
                 call.account, call.bucket, call.key, read_conditions(headers), version=call.version, customer_key=key
@@ -192,8 +190,6 @@ class Objects:
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
         account, conditions = call.account, read_conditions(headers)
-        if call.request.in_cohort:
-            await stages.enter(stages.OPERATE)
         own = info = await self._store.head_object(account, call.bucket, call.key, conditions, version=call.version)
         if call.request.in_cohort:
             await stages.enter(stages.DESCRIBE)
