@@ -144,10 +144,11 @@ class Connection:
                 head_bytes = self._take_head() or await self._read_head()
             if not head_bytes:
                 return
+            events_before = service.request_events
             in_cohort = service.cohorts and wire.waits.in_cohort
             if in_cohort:
                 await stages.enter(stages.PARSE)
-            events_before = service.request_events = service.request_events + 1
+            service.request_events += 1
             if has_log:
                 started_s = time.perf_counter()
                 sent_before = wire.sent_bytes
@@ -157,7 +158,15 @@ class Connection:
             body = self._body(head) if head.content_length or head.chunked else NO_BODY
             transaction_id = stamps.transaction_id()
             request = Request(
-                head.method, head.target, head.headers, body, wire.client, transaction_id, scheme, tls_version, in_cohort
+                head.method,
+                head.target,
+                head.headers,
+                body,
+                wire.client,
+                transaction_id,
+                scheme,
+                tls_version,
+                in_cohort,
             )
             status = CLIENT_GONE
             try:

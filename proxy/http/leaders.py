@@ -12,7 +12,8 @@ leader stays with it until its connection is parked again. Another task becomes 
 connections gets a task of its own at once, so that the requests that they send to devices leave together.
 
 Connections that are ready together form a cohort, and take turns at each stage of their requests (see `stages`). A request
-that has waited rejoins at its next stage: the first task that gets there runs all that were woken in the same turn.
+that has waited rejoins at its next stage: the first task that gets there runs all that were woken in the same turn. If a
+connection's last request waited, it gets a task of its own for the operation, and the leader goes on.
 
 A connection whose last request had to wait, and was nearly alone, is not parked: its next request will probably wait too, so
 its task keeps waiting for it. That saves a single writer the change of leaders.
@@ -162,7 +163,7 @@ class TaskPool:
                 return following
 
     def _run_stages(self) -> Awaitable[None] | None:
-        """Run the ready connections, stage by stage. If one has to wait: what this task must await at once, to stay with it."""
+        """Run the ready connections, stage by stage. If one has to wait, this task must await the result at once."""
         stages = self._stages
         while any(stages):
             for ready in filter(None, stages):

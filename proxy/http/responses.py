@@ -79,7 +79,7 @@ class Stamps:
         self._count += 1
         if self._count > COUNT_MAX:
             self._draw_prefix()
-        return self._prefix + hex(self._count)[2:] + self._suffix
+        return f"{self._prefix}{self._count.to_bytes(4).hex()}{self._suffix}"
 
 
 def has_header(headers: HeaderList, name: bytes) -> bool:
@@ -114,7 +114,9 @@ def render_head(
     headers = response.headers
     status_line = STATUS_LINES.get(response.status) or b"HTTP/1.1 %d Status" % response.status
     if _compiled and (
-        usual := _compiled.render_head(status_line, headers, stamps.lines, transaction_id, framing_line, connection_line)
+        usual := _compiled.render_head(
+            status_line, headers, stamps.lines, transaction_id, framing_line, connection_line
+        )
     ):
         return usual
     head = b"\r\n".join(

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from proxy.http import head
+from proxy.http import head, responses
 from proxy.http.limits import HttpLimits
+from proxy.http.message import Response
 from proxy.s3.errors import S3Error
 from proxy.s3.signature import sigv4
 from storage_node.device.files import record
@@ -32,7 +33,7 @@ from storage_node.wire.operations import (
     Written,
 )
 
-REFUSALS = (head.HttpError, S3Error, frames.ProtocolError)
+REFUSALS = (head.HttpError, responses.HeaderInjection, S3Error, frames.ProtocolError)
 LIMITS = HttpLimits(request_line_bytes_max=1000, header_bytes_max=900, header_count_max=14, body_bytes_max=10**12)
 KINDS = list(codec.ROUTES)
 
@@ -66,6 +67,16 @@ def parse_head(data: bytes) -> object:
         return head.HeadParser(LIMITS).parse(data)
     # The server passes exactly one head, but the extension must decline anything else.
     return head._compiled and head._compiled.parse(data, 1000, 14, 1000, head.RequestHead)
+
+
+def render_head(data: bytes) -> object:
+    """`data` is transaction id|name|value|name|value... The headers are repeated, to reach the extension's limit."""
+    transaction_id, *rest = data.split(b"|")
+    stamps = responses.Stamps(float, bytes)
+    stamps.transaction_id()
+    response = Response(200, list(zip(rest[::2], rest[1::2], strict=False)) * 3)
+    lines = b"Content-Length: 0\r\n", b"Connection: close\r\n"
+    return responses.render_head(response, *lines, stamps, transaction_id.decode("utf-8", "surrogateescape"))
 
 
 def canonical_request(data: bytes) -> object:
@@ -137,6 +148,7 @@ _ANSWERS = [Written(Status.APPLIED, 1 << 60, "größer"), Found(Status.FOUND, En
 
 TARGETS = {
     "head": Target(head, parse_head, _HEADS),
+    "response": Target(responses, render_head, [b'tx1|etag|"0a"|x-amz-meta-a|\xff b|x-empty|', b"tx2"]),
     "signature": Target(sigv4, canonical_request, _SIGNED),
     "frames": Target(frames, read_frames, [frames.frame(b"one") + frames.frame(b"") + frames.frame(bytes(300))]),
     "batches": Target(frames, frames_there_and_back, [b"\xffone,two|three"]),

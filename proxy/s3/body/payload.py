@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from proxy.http import stages
@@ -39,7 +38,6 @@ from proxy.s3.body.checksums import (
 )
 from proxy.s3.body.chunked import AwsChunkedDecoder, ChunkEnd, ChunkSignatures, Event, Trailers
 from proxy.s3.errors import S3Error
-from proxy.s3.request.known_headers import USUAL
 from proxy.s3.signature.sigv4 import (
     PAYLOAD_KINDS,
     STREAMING_SIGNED,
@@ -51,10 +49,11 @@ from proxy.s3.signature.sigv4 import (
 from proxy.store.model import Metadata, SocketBody, as_socket_body
 
 _PREFIX: Final = b"x-amz-checksum-"
+_BEHIND_PREFIX: Final = b"x-amz-checksum."
+"""The names with the prefix sort between the two. Comparing is cheaper than calling `startswith`."""
 _OTHER_CHECKSUM_HEADERS: Final = frozenset(
     (b"x-amz-checksum-mode", b"x-amz-checksum-type", b"x-amz-checksum-algorithm")
 )
-_NO_CHECKSUMS: Final = frozenset(name for name in USUAL if not name.startswith(_PREFIX)) | _OTHER_CHECKSUM_HEADERS
 _STREAMING: Final = frozenset((STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER))
 _WITH_TRAILER: Final = frozenset((STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER))
 _UNSIGNED: Final = UNSIGNED.encode()
@@ -96,7 +95,9 @@ def read_announcement(length: int | None, payload_kind: str, headers: Mapping[by
     _check_sdk_algorithm(headers, algorithm)
     sha256 = None if payload_kind in PAYLOAD_KINDS else bytes.fromhex(payload_kind)
     with_trailers = payload_kind in _WITH_TRAILER
-    return tuple.__new__(Announcement, (length, framed, sha256, content_md5(headers), algorithm, checksum, with_trailers))
+    return tuple.__new__(
+        Announcement, (length, framed, sha256, content_md5(headers), algorithm, checksum, with_trailers)
+    )
 
 
 def content_md5(headers: Mapping[bytes, bytes]) -> bytes | None:
@@ -133,8 +134,8 @@ def _given_checksum(headers: Mapping[bytes, bytes]) -> tuple[str, bytes | None]:
     """Algorithm and value of the x-amz-checksum-ALGORITHM header; ("", None) without one."""
     algorithm = ""
     checksum = None
-    for name in filterfalse(_NO_CHECKSUMS.__contains__, headers):
-        if name.startswith(_PREFIX):
+    for name in headers:
+        if _PREFIX <= name < _BEHIND_PREFIX and name not in _OTHER_CHECKSUM_HEADERS:
             if algorithm:
                 raise _more_than_one_checksum()
             algorithm = name[len(_PREFIX) :].decode("latin-1")

@@ -34,8 +34,9 @@ from proxy.s3.objects.deletes import delete_key
 from proxy.s3.objects.guarded_headers import GUARDED_ITEMS, permitted, without_guarded
 from proxy.s3.objects.replicas import status_header
 from proxy.s3.objects.symlinks import describe_target, link_headers, open_target
-from proxy.s3.request.conditions import read_conditions, write_conditions
+from proxy.s3.request.conditions import READ_CONDITION_HEADERS, read_conditions, write_conditions
 from proxy.s3.request.encryption import (
+    ENCRYPTION_HEADERS,
     customer_key,
     encryption_headers,
     wanted_encryption,
@@ -57,6 +58,7 @@ from proxy.s3.settings import PART_NUMBER_MAX
 from proxy.store.encryption.data_keys import unlocked
 from proxy.store.lifecycle import DAY_US
 from proxy.store.model import (
+    NO_CONDITIONS,
     OBJECT_SIZE_BYTES_MAX,
     SYMLINK,
     CustomerKeyRequired,
@@ -73,6 +75,7 @@ from proxy.store.streams import looked_up_again
 from proxy.store.upload_names import part_number_of
 from proxy.store.version_names import NULL, parse_id
 
+_KEYS_AND_CONDITIONS = ENCRYPTION_HEADERS | READ_CONDITION_HEADERS
 PREFETCH_BYTES_MAX = 32 * 1024
 DEGRADED = (b"x-ringstead-consistency", b"degraded")
 """Says that fewer than a majority of a name's own devices took part: the answer may be older than the newest write, the
@@ -144,10 +147,13 @@ class Objects:
         """The object as it is now. Raises Overwritten."""
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
-        key = customer_key(headers)
+        key, conditions = None, NO_CONDITIONS
+        if not _KEYS_AND_CONDITIONS.isdisjoint(headers):
+            key, conditions = customer_key(headers), read_conditions(headers)
+        version = call.version if call.parameters else None
         try:
             opened = await self._store.open_object(
-                call.account, call.bucket, call.key, read_conditions(headers), version=call.version, customer_key=key
+                call.account, call.bucket, call.key, conditions, version=version, customer_key=key
             )
         except CustomerKeyRequired as error:
             select(error.info, None, part_number)  # a part that does not exist is reported first
@@ -157,12 +163,12 @@ class Objects:
         own = info = opened.info
         account = call.account
         if SYMLINK in info.metadata:
-            (account, _, _), opened = await open_target(self._store, call, own, key, read_conditions(headers))
+            (account, _, _), opened = await open_target(self._store, call, own, key, conditions)
             info = opened.info
         small = opened.small
         range_value = headers.get(b"range")
         if small is not None and range_value is None and not call.parameters and info.envelope is None and own is info:
-            plain = _describe(info, headers.get(b"x-amz-checksum-mode") is not None)
+            plain = _describe(info, b"x-amz-checksum-mode" in headers)
             if call.settings.lifecycle:
                 plain += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
             if call.settings.links:

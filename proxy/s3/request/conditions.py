@@ -21,7 +21,7 @@ from proxy.store.model import NO_CONDITIONS, Conditions
 
 _ETAGS_MAX = 64
 _SIZE, _TIME = b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time"
-_OF_READS = frozenset((b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since"))
+READ_CONDITION_HEADERS = frozenset((b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since"))
 _OF_WRITES = frozenset((b"if-match", b"if-none-match", b"if-unmodified-since", IMPORT, REPLICA_HEADER, _SIZE, _TIME))
 _NEVER = ("",)
 """An etag list that no object matches."""
@@ -29,7 +29,7 @@ _NEVER = ("",)
 
 def read_conditions(headers: Mapping[bytes, bytes]) -> Conditions:
     """The conditions of a GET or HEAD."""
-    if _OF_READS.isdisjoint(headers):
+    if READ_CONDITION_HEADERS.isdisjoint(headers):
         return NO_CONDITIONS
     return _conditions(
         headers.get(b"if-match"),

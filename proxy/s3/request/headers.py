@@ -132,7 +132,7 @@ def _without_aws_chunked(value: bytes) -> bytes:
 def object_headers(info: ObjectInfo, with_checksums: bool) -> HeaderList:
     """The headers of a GET or HEAD of this object, without its length."""
     headers: HeaderList = [
-        (b"etag", b'"' + info.etag.encode() + b'"'),
+        (b"etag", f'"{info.etag}"'.encode()),
         (b"last-modified", http_date(info.modified_us)),
         (b"accept-ranges", b"bytes"),
         (b"content-type", info.content_type.encode("utf-8", "surrogateescape")),

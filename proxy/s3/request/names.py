@@ -38,12 +38,10 @@ def split_target(host: bytes | None, path: bytes, suffixes: tuple[str, ...]) -> 
     bucket = _bucket_of_host(host, suffixes) if host is not None else b""
     if bucket:
         return bucket, decode_key(path[1:])
-    slash = path.find(b"/", 1)
-    if slash < 0:
-        return decode_bucket(path[1:]), b""
-    if slash == 1:
+    bucket, slash, key = path[1:].partition(b"/")
+    if slash and not bucket:
         raise S3Error("InvalidBucketName", fields=(("BucketName", ""),))
-    return decode_bucket(path[1:slash]), decode_key(path[slash + 1 :])
+    return decode_bucket(bucket), decode_key(key)
 
 
 def host_bucket(host: bytes | None, suffixes: tuple[str, ...]) -> bytes | None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 
 import trio
@@ -126,6 +127,15 @@ class Serving:
         async with stream:
             yield Client(stream)
 
+    @asynccontextmanager
+    async def clients(self, count: int) -> AsyncIterator[list[Client]]:
+        """New connections that the server has accepted."""
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(self.client()) for _ in range(count)]
+            while self.server.statistics().connections < count:
+                await trio.lowlevel.checkpoint()
+            yield clients
+
     def small_client_socket(self) -> trio.socket.SocketType:
         """A socket with the smallest of receive buffers, not yet connected."""
         slow = trio.socket.socket()
@@ -152,14 +162,23 @@ async def serving(
     access_log: AccessLog | None = None,
     rejection_log: RejectionLog | None = None,
     tls: Tls | None = None,
+    cohorts: bool = True,
 ) -> AsyncIterator[Serving]:
     """A server for the length of a block."""
     listeners = open_listeners("127.0.0.1", 0)
-    server = HttpServer(handler, limits or HttpLimits(), access_log=access_log, rejection_log=rejection_log, tls=tls)
+    server = HttpServer(
+        handler, limits or HttpLimits(), access_log=access_log, rejection_log=rejection_log, tls=tls, cohorts=cohorts
+    )
     async with trio.open_nursery() as nursery:
         await nursery.start(lambda task_status: server.serve(listeners, task_status=task_status))
         yield Serving(server, listeners[0].getsockname())
         server.stop(5)
+
+
+def send_together(clients: Sequence[Client], requests: Sequence[bytes]) -> None:
+    """Send short requests with no turn of the event loop in between, so that they form a cohort."""
+    for client, request in zip(clients, requests, strict=True):
+        assert os.write(client.stream.socket.fileno(), request) == len(request)
 
 
 class Pieces:

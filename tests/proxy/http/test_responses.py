@@ -108,3 +108,13 @@ def test_a_last_response() -> None:
     text = render_last(Response(400, [], b"bad"), made, made.transaction_id())
     assert text.startswith(b"HTTP/1.1 400 Bad Request\r\n")
     assert text.endswith(b"Content-Length: 3\r\nConnection: close\r\n\r\nbad")
+
+
+def test_long_heads_are_whole() -> None:
+    """Around the size at which the C extension leaves a head to Python, no byte is lost."""
+    stamps = Stamps(float, bytes)
+    transaction_id = stamps.transaction_id()
+    short = render_head(Response(200, [(b"a", b"*")]), b"", b"", stamps, transaction_id)
+    for size in range(3900, 4200):
+        head = render_head(Response(200, [(b"a", b"*" * size)]), b"", b"", stamps, transaction_id)
+        assert head == short.replace(b"*", b"*" * size)
