@@ -125,7 +125,7 @@ async def _find_anywhere(cluster: Cluster, placement: Placement, key: bytes, dat
 def _unanimous(placement: Placement, key: bytes, answers: Sequence[tuple[Replica, Answer]]) -> Version | None:
     """What `choose` would give if all answers show the same live entry; else None."""
     entry = data = None
-    sources = []
+    sources: list[Replica] = []
     for replica, answer in answers:
         if type(answer) is not Found or answer.status != _FOUND or (sources and answer.entry != entry):
             return None
