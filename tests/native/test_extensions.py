@@ -53,7 +53,7 @@ def test_a_stale_or_broken_binary_is_not_used(tree: Path, tmp_path: Path) -> Non
     assert status(tree) == f"partly {NOT_BUILT}"
     assert python(tree, "extensions.py") == ""
     assert status(tree) == "compiled"
-    (binary,) = source.parent.glob("*.so")
+    (binary,) = source.parent.glob("_head.*.so")
     binary.write_text("for another system")
     assert status(tree).startswith("partly Python (cannot load proxy.http._head")
     (tree / "extension.h").write_text("")
