@@ -59,7 +59,7 @@ class LoneWriter(trio.abc.Instrument):
 async def test_a_lone_writer_takes_at_most_one_turn_for_each_write(tmp_path, monkeypatch, mock_clock, stays):
     """A hub that may stay commits all of them in one turn."""
     monkeypatch.setattr(hubs, "STAY_S", 600.0)
-    with closing(open_device(tmp_path)) as device:
+    with closing(open_device(tmp_path / "d")) as device:
         writer = LoneWriter(device, stays)
         await writer.run()
         assert (writer.statuses, device.statistics().syncs) == ([Status.APPLIED] * COUNT, COUNT)
@@ -68,7 +68,7 @@ async def test_a_lone_writer_takes_at_most_one_turn_for_each_write(tmp_path, mon
 
 async def test_a_bug_in_a_commit_is_answered_and_raised(tmp_path):
     """The committer's task raises it, as if it had made the commit itself."""
-    with closing(open_device(tmp_path)) as device:
+    with closing(open_device(tmp_path / "d")) as device:
         device.decide = lambda _: 1 / 0
         writer = LoneWriter(device, stays=False)
         with pytest.RaisesGroup(ZeroDivisionError):
@@ -78,7 +78,7 @@ async def test_a_bug_in_a_commit_is_answered_and_raised(tmp_path):
 
 async def test_background_work_keeps_the_event_loop_turning(tmp_path):
     """Else each step of a checkpoint would wait for the hub."""
-    with closing(open_device(tmp_path)) as device:
+    with closing(open_device(tmp_path / "d")) as device:
         committer = GroupCommit(device, ServerSettings())
         assert not committer.needs_event_loop()
         assert device.next_work() is not None
