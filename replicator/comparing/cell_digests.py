@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
+import trio
 
 from replicator.comparing.differences import Digests, unpack_digests
 from replicator.peers import Peers, submit_all
@@ -45,6 +46,8 @@ class CellDigests:
         self._peers = peers
         self._known: dict[tuple[int, int], Digests] = {}
         """(device, space) -> what it said last."""
+        self._asking_all = trio.Lock()
+        """Answers about all cells take megabytes, so spaces take turns."""
 
     async def refresh(self, space: int, bits: int) -> dict[int, Digests]:
         """The digests of 2**bits cells, of each device that answers."""
@@ -72,7 +75,8 @@ class CellDigests:
                 current[device][question.prefix * width : (question.prefix + 1) * width] = answers[question]
             else:
                 current.pop(device, None)
-        everything = await self._ask(space, [Question(device, fan_out_bits=bits) for device in whole])
+        async with self._asking_all:
+            everything = await self._ask(space, [Question(device, fan_out_bits=bits) for device in whole])
         current |= {question.device: table for question, table in everything.items()}
         for device, table in current.items():
             self._known[device, space] = table
@@ -113,5 +117,5 @@ def _digests_of(answer: Answer, fan_out_bits: int) -> Digests | None:
 
 def fold(table: Digests, bits: int) -> Digests:
     """The digests of 2**bits parts, from those of all cells."""
-    folded: Digests = np.bitwise_xor.reduce(table.reshape(1 << bits, -1, 2), axis=1)
+    folded: Digests = np.bitwise_xor.reduceat(table, np.arange(0, len(table), len(table) >> bits))
     return folded

@@ -118,7 +118,7 @@ class Membership:
             return []
         devices = list(digests)
         table = np.stack([digests[device] for device in devices])
-        holds: NDArray[np.bool_] = np.any(table != 0, axis=2)
+        holds: NDArray[np.bool_] = (table[..., 0] | table[..., 1]) != 0  # any() along so short an axis is slow
         row_of = np.full(max(devices) + 2, -1, dtype=np.int64)
         row_of[devices] = np.arange(len(devices))
         rows = row_of[np.minimum(self._table, max(devices) + 1)]
@@ -161,9 +161,10 @@ def _unequal(table: Digests, rows: NDArray[np.int64]) -> NDArray[np.bool_]:
     cells = np.arange(rows.shape[1])
     answered = rows >= 0
     first = rows[answered.argmax(axis=0), cells]
-    values = table[np.maximum(rows, 0), cells]
-    reference = table[np.maximum(first, 0), cells]
-    result: NDArray[np.bool_] = ((values != reference).any(axis=2) & answered).any(axis=0)
+    flat = table.reshape(-1, 2)
+    values = flat.take(np.maximum(rows, 0) * len(cells) + cells, axis=0)
+    values ^= flat.take(np.maximum(first, 0) * len(cells) + cells, axis=0)
+    result: NDArray[np.bool_] = (((values[..., 0] | values[..., 1]) != 0) & answered).any(axis=0)
     return result
 
 

@@ -6,6 +6,8 @@ compared by the catalog's digest of them all, and only where that differs listed
 
 A catalog that is being written to differs between any two moments at which replicas are asked. It is left alone while its
 latest row is seconds old, unless the difference has lasted: then it is done all the same, row by row, leaving out the young.
+That takes seconds for a large one, so its digests are sampled first: replicas that differ only by writes in flight soon pass
+through the same state.
 
 A device may have the rows of a catalog and have lost the catalog's own record, its name with it, to rot: then it says
 nothing of it, though its digest shows that something is there. It is given the state that the others have; from then on it
@@ -58,6 +60,8 @@ from storage_node.wire.operations import (
 
 ROW_BYTES: Final = 100
 """What a row costs on the wire beside its name and payload, about."""
+DIGEST_SAMPLES: Final = 32
+"""Of a busy catalog, before its rows are listed. All of them cost about as much as a page of rows."""
 
 log = structlog.get_logger("replicator")
 
@@ -91,14 +95,32 @@ class CatalogSettler:
         if plan is None:
             return Outcome()
         found = [catalog for catalog in held.values() if catalog is not None]
-        if not manner.takeover and manner.is_young(max(map(latest_change, found))):
+        young = manner.is_young(max(map(latest_change, found)))
+        if young and not manner.takeover:
             return Outcome(young=1)
-        if not plan.lacking and not plan.rows_differ and not plan.surplus and not nameless:
+        only_rows = not plan.lacking and not plan.surplus and not nameless
+        if only_rows and not plan.rows_differ:
+            return Outcome()
+        if only_rows and young and await self._rows_meet(GetCatalog(space, hash_, key), tuple(held)):
             return Outcome()
         errand = _Errand(self, space, hash_, key, held, concerned, manner, frozenset(nameless))
         if await errand.run(plan):
             return Outcome(settled=1)
         return Outcome(left=1)
+
+    async def _rows_meet(self, question: GetCatalog, devices: tuple[int, ...]) -> bool:
+        """Whether all devices come to show the same digest of rows, each at some moment from now on."""
+        shown: dict[int, set[bytes]] = {device: set() for device in devices}
+        for _ in range(DIGEST_SAMPLES):
+            answers = await gather(self._peers, devices, question)
+            for device in devices:
+                answer = answers.get(device)
+                if not isinstance(answer, FoundCatalog) or answer.catalog is None:
+                    return False
+                shown[device].add(answer.catalog.digest)
+            if set.intersection(*shown.values()):
+                return True
+        return False
 
     async def _judge(
         self,

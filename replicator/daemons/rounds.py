@@ -147,7 +147,7 @@ class Rounds:
         Cells that are held when their turn comes are left as they are. `compared()` is called once differences are known.
         """
         membership = self.membership
-        digests = {space: await self._cells.refresh(space, membership.bits) for space in SPACES}
+        digests = await self._refresh(membership.bits)
         answering = set.intersection(*(set(found) for found in digests.values()))
         self.filled = frozenset(
             Cell(space, number)
@@ -197,6 +197,18 @@ class Rounds:
             self.pending = 0
         silent = tuple(sorted(self.silent))
         return Round(len(SPACES) << membership.bits, len(work), len(answering), silent, tuple(results), elsewhere)
+
+    async def _refresh(self, bits: int) -> dict[Space, dict[int, Digests]]:
+        """The digests of all spaces, asked for at once, so that a device wakes once."""
+        digests: dict[Space, dict[int, Digests]] = {space: {} for space in SPACES}
+
+        async def refresh(space: Space) -> None:
+            digests[space] = await self._cells.refresh(space, bits)
+
+        async with trio.open_nursery() as nursery:
+            for space in SPACES:
+                nursery.start_soon(refresh, space)
+        return digests
 
     def _is_ours(self, difference: Difference) -> bool:
         """Whether a device of this machine is concerned."""
