@@ -13,6 +13,7 @@ from replicator.memory import Memory
 from ring.ring import Ring
 from ring.topology import Device
 from storage_node.device.reads.reader import LocalReader
+from storage_node.polling import ChangeSignal
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.hub import EpollHub, Hub
 from storage_node.wire.operations import (
@@ -106,7 +107,13 @@ class Peers:
         self._address_of = address_of
         self._hub = hub or EpollHub()
         self._cluster_key = cluster_key
-        self._client_options = {"ring_epoch": lambda: self.rings[0].epoch, **client_options}
+        self.connectivity = ChangeSignal()
+        """A device has come or gone, or the rings in force have changed."""
+        self._client_options = {
+            "ring_epoch": lambda: self.rings[0].epoch,
+            "on_change": self.connectivity.notify,
+            **client_options,
+        }
         self._nursery: trio.Nursery | None = None
         self.rings: tuple[Ring, ...] = ()
         """Newest first."""
@@ -185,6 +192,7 @@ class Peers:
             if self._nursery is not None:
                 self._nursery.start_soon(self._keep, peer)
         self.rings = tuple(rings)
+        self.connectivity.notify()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the connections up until cancelled.

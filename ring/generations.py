@@ -114,6 +114,7 @@ class Generations:
     def __init__(self, path: Path) -> None:
         """Load them. Raises OSError, RingFileError."""
         self.path = path
+        self._watched = path, moving_dir(path)
         self._seen: object = None
         self.problem = ""
         """Why the last look changed nothing although something was new there; empty if all was well."""
@@ -157,7 +158,7 @@ class Generations:
     def _signature(self) -> object:
         found = []
         with contextlib.suppress(OSError):
-            for path in (self.path, moving_dir(self.path)):
+            for path in self._watched:
                 stat = path.stat()
                 found.append((stat.st_ino, stat.st_mtime_ns, stat.st_size))
         return found

@@ -106,6 +106,7 @@ class LazyGroup(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in _ELSEWHERE:
+            _prepare_logging(cmd_name)
             name = f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name.replace("-", "_")
             command: click.Command = getattr(importlib.import_module(_ELSEWHERE[cmd_name][0]), name)
             return command
@@ -147,7 +148,12 @@ def _version_asked(ctx: click.Context, _: click.Parameter, asked: bool) -> None:
 @click.pass_context
 def cli(ctx: click.Context) -> None:
     """Ringstead: one ring for a small private cloud."""
-    if ctx.invoked_subcommand in _LOGGING:
+    _prepare_logging(ctx.invoked_subcommand)
+
+
+def _prepare_logging(command: str | None) -> None:
+    """To be called before the command's module is imported."""
+    if command in _LOGGING:
         from ringstead.processes.logs import load_structlog
 
         load_structlog()

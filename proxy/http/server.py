@@ -38,6 +38,7 @@ from proxy.http.responses import Stamps, render_last
 from proxy.http.service import AccessLog, Counters, ErrorRenderer, Meter, RejectionLog, Service, no_meter
 from proxy.http.timeouts import Wait
 from proxy.http.tls_socket import Tls
+from storage_node.polling import next_poll
 
 log = structlog.get_logger("proxy.http")
 
@@ -287,7 +288,7 @@ class HttpServer:
         interval_s = self._limits.sweep_interval_s
         before_s = trio.current_time()
         while True:
-            await trio.sleep(interval_s)
+            await next_poll(interval_s)
             now_s = trio.current_time()
             # A process that was stopped for a while (a debugger, a suspended machine) does not blame its clients.
             self._sweep_once(min(now_s - before_s, 2 * interval_s))

@@ -37,10 +37,13 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from proxy.monitoring.node_metrics import COUNTER, SERVERS_SUFFIX, Family, left_here
+from storage_node.polling import next_poll, next_poll_s
 
 log = structlog.get_logger("proxy.monitoring.metrics")
 
 WRITE_INTERVAL_S: Final = 1.0
+IDLE_WRITE_INTERVAL_S: Final = 5.0
+"""While no request is counted."""
 STALE_S: Final = 15.0
 BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Upper bounds of the duration histogram's buckets, in seconds."""
@@ -149,16 +152,22 @@ class Metrics:
         }
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Leave the counts in the shared folder once a second, until cancelled; then take them away."""
+        """Leave the counts in the shared folder within a second of each change, until cancelled; then take them away."""
         task_status.started()
         try:
             while True:
+                count, due_s = self._request_count(), next_poll_s(IDLE_WRITE_INTERVAL_S)
                 await self._write(self.snapshot())
-                await trio.sleep(WRITE_INTERVAL_S)
+                await next_poll(WRITE_INTERVAL_S)
+                while self._request_count() == count and trio.current_time() < due_s:
+                    await next_poll(WRITE_INTERVAL_S)
         finally:
             if self._folder is not None:
                 with suppress(OSError):
                     self._path(self._folder).unlink()
+
+    def _request_count(self) -> int:
+        return sum(series[_COUNT] for series in self._series.values())
 
     async def page(self, *, legacy: bool = True, servers: bool = False) -> bytes:
         """The exposition of the counts of this worker and the others. `servers` adds the load of projects' servers."""

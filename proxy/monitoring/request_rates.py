@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from proxy.monitoring.metrics import worker_snapshots
+from storage_node.polling import next_poll
 
 INTERVAL_S: Final = 5
 KEPT_S: Final = 3600
@@ -47,7 +48,7 @@ class RequestRates:
         """Take samples until cancelled."""
         while True:
             self.observe(await trio.to_thread.run_sync(worker_snapshots, folder, time.time()), time.time())
-            await trio.sleep(INTERVAL_S)
+            await next_poll(INTERVAL_S)
 
 
 def _totals(snapshot: Mapping[str, Any]) -> tuple[float, ...]:

@@ -31,6 +31,8 @@ class Notifier:
 
     def __init__(self, targets: Targets, cluster_key: bytes) -> None:
         self.targets = targets
+        self.has_targets = True
+        """False if `waiting` last found none in the cluster."""
         self._sealer = Sealer(cluster_key, b"ringstead event targets")
 
     async def register(self, name: str, endpoint: Endpoint, projects: Sequence[str] = ()) -> Target:
@@ -61,7 +63,9 @@ class Notifier:
     async def waiting(self) -> Mapping[str, tuple[int, int]] | None:
         """See Queues."""
         try:
-            names = [name for name in await self.targets.all() if self.targets.queue(name).is_led_here()]
+            targets = await self.targets.all()
+            self.has_targets = bool(targets)
+            names = [name for name in targets if self.targets.queue(name).is_led_here()]
             return {name: backlog for name in names if (backlog := await self.backlog(name))}
         except StoreError:
             return None

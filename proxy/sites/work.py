@@ -59,6 +59,8 @@ class SiteWork:
         self._limit_of = limit_of
         self._schedules: dict[LinkEntry, _Schedule] = {}
         self._run_count = 0
+        self.has_links = True
+        """False if `waiting` last found none in the cluster."""
         self._named: dict[str, LinkEntry] = {}
 
     async def waiting(self) -> Mapping[str, tuple[int, int]] | None:
@@ -67,6 +69,7 @@ class SiteWork:
             links = (await self._sites.registry.read()).links
         except StoreError:
             return None
+        self.has_links = bool(links)
         led = [entry for link_id, entry in links.items() if Ledger(self._store.containers, link_id).queue.is_led_here()]
         self._schedules = {entry: self._schedules.get(entry) or _Schedule() for entry in led}
         for entry, schedule in sorted(self._schedules.items(), key=lambda pair: pair[1].polled_s)[:LINKS_PER_POLL]:

@@ -26,6 +26,7 @@ from proxy.store.model import StoreError
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.stored import JSON, StoredRecords
 from proxy.store.settings import ContainerSettings
+from storage_node.polling import next_poll
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00default-cors", b"rules")
 INTERVAL_S: Final = 2.0
@@ -62,7 +63,7 @@ class DefaultCors:
             await self.read()
         task_status.started()
         while True:
-            await trio.sleep(INTERVAL_S)
+            await next_poll(INTERVAL_S)
             with suppress(StoreError, CorruptEntry):
                 await self.read()
 

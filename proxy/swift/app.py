@@ -18,7 +18,6 @@ import re
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from importlib.metadata import PackageNotFoundError, version
 
 from proxy.access.authorization import Action, Refused, SignedUrl, owned
 from proxy.access.container_acl import owns
@@ -65,6 +64,7 @@ from proxy.swift.settings import SwiftSettings
 from proxy.swift.unsupported import refuse_unsupported
 from proxy.swift.versions.objects import choose_version, with_versions
 from proxy.swift.web import etags, forms, static
+from proxy.version import installed_version
 
 Operation = Callable[[Service, Call], Awaitable[Response]]
 
@@ -145,7 +145,7 @@ class SwiftApp:
         self.sites = self._service.sites = Sites(store, identity.sealer(SEALING_PURPOSE))
         self._quoting_accounts = store.accounts.quoted_etags
         self._with_cors, self._default_cors = store.containers.with_cors, store.default_cors
-        self._version = _version()
+        self._version = installed_version()
 
     async def handle(self, request: Request) -> Response:
         """Answer a request. Raises only for what is a defect of ours."""
@@ -314,10 +314,3 @@ def table_of(target: Target | Call) -> dict[str, Operation]:
 def allow_header(target: Target) -> bytes:
     """The methods that a 405 and OPTIONS name."""
     return ", ".join(sorted((*table_of(target), "OPTIONS"))).encode()
-
-
-def _version() -> str:
-    try:
-        return version("ringstead")
-    except PackageNotFoundError:
-        return "0"

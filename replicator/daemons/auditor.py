@@ -48,6 +48,7 @@ from ring.versions import SHARED_BYTES, VERSIONS_MARK
 from storage_node.device.files.suspects import WRITES_NAME, forget_suspects, has_last_writes, take_suspects
 from storage_node.device.reads.audit import Audited, AuditEntries, AuditRows, Finding
 from storage_node.fragments import is_fragment
+from storage_node.polling import next_poll
 from storage_node.timestamp import FUTURE_US, microseconds, wall_clock_us
 from storage_node.wire.operations import (
     HASH_BYTES,
@@ -238,7 +239,7 @@ class Auditor:
                     await self.look_at_suspects(peer)
                     await self.look_at_last_writes(peer)
                 await self.retry()
-                await trio.sleep(SUSPECTS_LOOK_S)
+                await next_poll(SUSPECTS_LOOK_S)
 
     # ------------------------------------------------------------------------------------------------- what was met
 
@@ -344,7 +345,7 @@ class Auditor:
         if not isinstance(page, Audited):
             if peer.reader.problem:
                 self._unread.setdefault(peer.device.name, trio.current_time())
-            await trio.sleep(SUSPECTS_LOOK_S)  # the device is being made, is gone, or another can't be told from us
+            await next_poll(SUSPECTS_LOOK_S)  # the device is being made, is gone, or another can't be told from us
             return start
         self._unread.pop(peer.device.name, None)
         await self._account(peer, page)

@@ -30,6 +30,7 @@ from replicator.peers import Peers
 from replicator.retries import backoff_s
 from storage_node.device.files.suspects import RELEASED_NAME, forget_suspects, has_overflowed, take_suspects
 from storage_node.fragments import BODY_ID_BYTES
+from storage_node.polling import next_poll
 
 PENDING_MAX: Final = 100_000
 PARALLEL: Final = 16
@@ -161,7 +162,7 @@ class Collector:
             task_status.started()
             while True:
                 await self.look()
-                await trio.sleep(self.settings.interval_s)
+                await next_poll(self.settings.interval_s)
 
     # ------------------------------------------------------------------------------------------------------------- notes
 
@@ -226,7 +227,7 @@ class Collector:
                 await self.sweep()
             elif self._dropped and can_prove:
                 await self.sweep(own_records=True)
-            await trio.sleep(self.settings.interval_s)
+            await next_poll(self.settings.interval_s)
 
     async def sweep(self, *, own_records: bool = False) -> None:
         """Check the bodies on this machine's devices, or on all devices those whose records this machine has."""

@@ -23,6 +23,7 @@ from typing import Any, Protocol
 import trio
 
 from replicator.pace import Pace
+from storage_node.polling import next_poll
 
 
 class DaemonStatistics(Protocol):
@@ -52,7 +53,7 @@ async def look_every(
     task_status.started()
     while True:
         await look()
-        await trio.sleep(interval_s)
+        await next_poll(interval_s)
 
 
 @dataclass(frozen=True)

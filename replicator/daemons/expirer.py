@@ -141,6 +141,10 @@ class Expirer:
         self._retries: Retries[_Place] = Retries(RETRY_FIRST_S, RETRY_MAX_S, FAILING_MAX)
         self._working: dict[bytes, int] = {}
         """Rows of the present page that are not settled yet: name -> due."""
+        self._settling = trio.Lock()
+        """One page is settled at a time."""
+        self._clear: dict[int, range] = {}
+        """By shard: the times up to which it was found empty."""
         self._thorough_at_s = -math.inf
         self._looks = self._deleted = self._dropped = self._early = self._failed = self._leftovers = 0
         self._look_s = 0.0
@@ -187,10 +191,16 @@ class Expirer:
         thorough = began_s >= self._thorough_at_s
         complete = True
         self._early = 0
-        for shard in range(self._queue.shard_count):
-            rank = self._queue.rank(shard)
-            if rank is not None:
-                complete &= await self._look_at(shard, rank, thorough)
+
+        async def look_at(shard: int, rank: int) -> None:
+            nonlocal complete
+            if not await self._look_at(shard, rank, thorough):
+                complete = False
+
+        async with trio.open_nursery() as nursery:  # all at once, so that a device gets the questions in one frame
+            for shard in range(self._queue.shard_count):
+                if (rank := self._queue.rank(shard)) is not None:
+                    nursery.start_soon(look_at, shard, rank)
         self._leftovers = await self._queue.clear_leftovers(self.pace.take)
         if thorough and complete:
             self._thorough_at_s = began_s + THOROUGH_S
@@ -206,18 +216,35 @@ class Expirer:
         start_s = 0 if thorough else max(0, until_s - LOOK_BACK_S)
         marker = b""
         missed = {place for place in self._retries if place.shard == shard and place.due_s >= start_s}
+        if rank and not thorough and not missed and await self._is_clear(shard, start_s, until_s):
+            return True
         while True:
             rows = await self._queue.due(shard, start_s, until_s, marker, PAGE)
             if rows is None:
                 return False
             places = [(_Place(shard, row.due_s, row.name), row) for row in rows]
             missed.difference_update(place for place, _ in places)
-            await self._settle_all([each for each in places if self._retries.may_try(each[0])])
+            if places:
+                async with self._settling:
+                    await self._settle_all([each for each in places if self._retries.may_try(each[0])])
             if len(rows) < PAGE:
                 break
             marker = rows[-1].name
         for place in missed:
             self._retries.forget(place)  # another node has settled it
+        return True
+
+    async def _is_clear(self, shard: int, start_s: int, until_s: int) -> bool:
+        """Whether there is nothing to take over in another node's shard.
+
+        Such rows are there long before their turn. So one question, which reaches further, answers for several looks.
+        """
+        if until_s not in self._clear.get(shard, ()):
+            ahead_s = until_s + int(self.settings.takeover_s / 2)
+            rows = await self._queue.due(shard, start_s, ahead_s, b"", 1)
+            if rows is None or rows:
+                return False
+            self._clear[shard] = range(until_s, ahead_s + 1)
         return True
 
     async def _settle_all(self, rows: Sequence[tuple[_Place, DueRow]]) -> None:

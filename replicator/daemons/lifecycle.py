@@ -42,6 +42,7 @@ from replicator.pace import Pace
 from replicator.peers import Peer, Peers
 from replicator.retries import Retries
 from ring.durable import replace_file
+from storage_node.polling import next_poll
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import Catalog
 
@@ -342,12 +343,12 @@ class Lifecycle:
                     converting = True
                     nursery.start_soon(self._keep_converting)
                 await self._work(self._deleting)
-                await trio.sleep(0 if self._due(self._deleting) else self.settings.interval_s)
+                await next_poll(0 if self._due(self._deleting) else self.settings.interval_s)
 
     async def _keep_converting(self) -> None:
         while True:
             await self._work(self._converting)
-            await trio.sleep(0 if self._due(self._converting) else self.settings.interval_s)
+            await next_poll(0 if self._due(self._converting) else self.settings.interval_s)
 
     async def look(self) -> None:
         """Find new rules, then go on with what is due: to its end, or until it is time to look for rules again."""

@@ -18,9 +18,12 @@ import trio
 from replicator.daemons.daemon import Daemon, Rate
 from replicator.pace import Pace
 from replicator.retries import Retries
+from storage_node.polling import next_poll
 from storage_node.timestamp import wall_clock_us
 
 FAILING_MAX: Final = 50_000
+UNUSED_INTERVALS: Final = 4
+"""Between two looks while the cluster has no queue at all. Only the first queue is found later for it."""
 
 log = structlog.get_logger("replicator.daemons.queue_worker")
 
@@ -63,12 +66,19 @@ class WorkerStatistics(NamedTuple):
 
 
 class QueueWorker:
-    """One node's worker. `now_us` is the wall clock in microseconds."""
+    """One node's worker. `now_us` is the wall clock in microseconds; `in_use` says whether the cluster has queues."""
 
-    def __init__(self, queues: Queues, settings: WorkerSettings, now_us: Callable[[], int] = wall_clock_us) -> None:
+    def __init__(
+        self,
+        queues: Queues,
+        settings: WorkerSettings,
+        now_us: Callable[[], int] = wall_clock_us,
+        in_use: Callable[[], bool] = lambda: True,
+    ) -> None:
         self._queues = queues
         self._settings = settings
         self._now_us = now_us
+        self._in_use = in_use
         self._pace = Pace(settings.units_per_s)
         self._retries: Retries[str] = Retries(settings.interval_s, settings.retry_s_max, FAILING_MAX)
         self._waiting: Mapping[str, tuple[int, int]] = {}
@@ -118,7 +128,7 @@ class QueueWorker:
                     if name not in self._working and self._retries.may_try(name):
                         self._working.add(name)
                         nursery.start_soon(self._work, name, slots)
-                await trio.sleep(self._settings.interval_s)
+                await next_poll(self._settings.interval_s * (1 if self._in_use() else UNUSED_INTERVALS))
 
     async def _work(self, name: str, slots: trio.CapacityLimiter) -> None:
         try:

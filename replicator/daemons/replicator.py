@@ -49,6 +49,7 @@ from replicator.throttle import Throttle
 from ring.generations import Generations
 from ring.moves import MoveOrders
 from ring.ring import Ring
+from storage_node.polling import next_change
 from storage_node.timestamp import Clock, wall_clock_us
 from storage_node.wire.operations import FoundRings, GetRings
 
@@ -56,7 +57,7 @@ MIB: Final = 1024 * 1024
 TAKEOVER_ROUNDS: Final = 3
 """A difference that has lasted for so many rounds is settled by any node that can, and however young its rows are."""
 RETURN_LOOK_S: Final = 0.5
-"""How often to look whether a device has come back."""
+"""How soon a round begins after a device has come back."""
 
 LONG_ROUND_S: Final = 30.0
 """A round that takes longer has more to do than what is being written just now."""
@@ -304,7 +305,7 @@ class Replicator:
             if away - now_away or self._epochs_now() != self._epochs:
                 self.kick()
             away = now_away
-            await trio.sleep(RETURN_LOOK_S)
+            await next_change(self.peers.connectivity.upcoming, RETURN_LOOK_S)
 
     # ----------------------------------------------------------------------------------------------------------- backlog
 

@@ -39,6 +39,7 @@ from replicator.daemons.totals import RowUpdate, decide_update
 from replicator.pace import Pace
 from replicator.peers import Peer, Peers, ask_all
 from replicator.retries import backoff_s
+from storage_node.polling import next_poll
 from storage_node.timestamp import Clock
 from storage_node.wire.operations import (
     Answer,
@@ -185,7 +186,7 @@ class Updater:
             task_status.started()
             while True:
                 self._follow_devices(nursery)
-                await trio.sleep(DEVICES_LOOK_S)
+                await next_poll(DEVICES_LOOK_S)
 
     # -------------------------------------------------------------------------------------------------------- looking
 
@@ -210,7 +211,7 @@ class Updater:
                 await watch.look()
                 self._looks += 1
                 self._look_s = trio.current_time() - began_s
-                await trio.sleep(self._settings.interval_s)
+                await next_poll(self._settings.interval_s)
 
     def _note(self, key: bytes) -> bool:
         """Put a container on the list; False when the list is full."""

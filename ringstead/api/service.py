@@ -1,49 +1,79 @@
 """The service `api`: the HTTP service, put together from its settings.
 
 A controller runs it in its own process, so that a request reaches the cloud service without a hop. On a machine without a
-controller it runs alone and offers users and buckets.
+controller it runs alone and offers users and buckets. Under a supervisor it then loads the APIs and connects to the
+devices only for its first client (port.py), unless it has to keep LDAP users up to date.
 """
 
 from __future__ import annotations
 
-import ssl
-from collections.abc import Callable
+import importlib
+from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
-from proxy.certificates import CertificateError, load_certificate
-from proxy.http.listeners import open_listeners
 from proxy.identity.identity import Identity
 from proxy.migration.read_through import ReadThrough
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
-from ringstead.api.app import make_app
-from ringstead.api.core.backend import Backend
-from ringstead.api.core.server import Server
 from ringstead.api.identity.ldap import ldap_users
-from ringstead.errors import ClusterBusy, ConfigError
+from ringstead.api.port import ApiPort
 from ringstead.processes.control import control_path, serve_control
-from ringstead.processes.life import Stop
+from ringstead.processes.fork_server import loaded_program, stamps
+from ringstead.processes.life import Stop, is_supervised, settle
 from ringstead.processes.neighbours import Neighbours
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
-from ringstead.settings.config import ApiConfig, ProxyConfig
-from ringstead.settings.config_file import load
+from ringstead.settings.config import ApiConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
-from scheduler.service.service import CloudService
 from storage_node.cluster_time import MajorityClock
+
+if TYPE_CHECKING:
+    from scheduler.service.service import CloudService
 
 log = structlog.get_logger("ringstead.api")
 
 
 async def run_api(config: ApiConfig, stop: Stop, ready: Callable[[], None]) -> None:
     """Serve without a controller until told to stop. Raises RingsteadError where it cannot begin."""
-    follower = RingFollower(config)
+    port = ApiPort(config)
+    stop.on_hangup = port.reload
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(port.run)
+        if is_supervised() and not config.ldap_url:
+            nursery.start_soon(_serve_on_demand, port, stop)
+        else:
+            await nursery.start(_serve_alone, port)
+        await nursery.start(serve_control, control_path(config.socket_dir, config.title), {})
+        ready()
+        await stop.wait()
+        nursery.cancel_scope.cancel()
+
+
+async def _serve_on_demand(port: ApiPort, stop: Stop) -> None:
+    program = loaded_program()
+    await port.wait_for_client()
+    if stamps(program) != program:  # what would be imported now does not fit what is loaded
+        log.warning("the program was upgraded; the service ends, to be started again")
+        for listener in port.sockets:
+            listener.close()
+        stop.set()
+        return
+    await trio.to_thread.run_sync(importlib.import_module, "ringstead.api.app")  # the control socket answers meanwhile
+    async with trio.open_nursery() as nursery:
+        await nursery.start(_serve_alone, port)
+        settle()
+
+
+async def _serve_alone(port: ApiPort, task_status: trio.TaskStatus[None]) -> None:
+    config = port.config
+    follower = RingFollower(config, backup=True)
     wire_key = load_wire_key(config.cluster_key_file)
     cluster = Cluster(
         follower.rings,
@@ -57,12 +87,8 @@ async def run_api(config: ApiConfig, stop: Stop, ready: Callable[[], None]) -> N
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)
-        nursery.start_soon(follower.run, (cluster,), sources)
-        await nursery.start(serve_api, config, cluster, None, stop)
-        await nursery.start(serve_control, control_path(config.socket_dir, config.title), {})
-        ready()
-        await stop.wait()
-        nursery.cancel_scope.cancel()
+        nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
+        await _serve(port, cluster, None, task_status)
 
 
 async def serve_api(
@@ -73,7 +99,23 @@ async def serve_api(
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until cancelled. SIGHUP reads the certificate again. Raises RingsteadError before it has started."""
-    proxy = load(ProxyConfig, config.proxy_file)
+    port = ApiPort(config)
+    stop.on_hangup = port.reload
+    await _serve(port, cluster, cloud, task_status, port.run)
+
+
+async def _serve(
+    port: ApiPort,
+    cluster: Cluster,
+    cloud: CloudService | None,
+    task_status: trio.TaskStatus[None],
+    *beside: Callable[[], Awaitable[None]],
+) -> None:
+    from ringstead.api.app import make_app
+    from ringstead.api.core.backend import Backend
+    from ringstead.api.core.server import Server
+
+    config, proxy = port.config, port.proxy
     key = load_cluster_key(config.cluster_key_file)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
     store.reads.source = ReadThrough(store, key)
@@ -94,36 +136,18 @@ async def serve_api(
         cloud=cloud,
         key=key,
         clock=now_s,
+        request_rates=port.request_rates,
     )
-    server = Server(make_app(backend), proxy, _tls(config, proxy))
+    server = Server(make_app(backend), proxy, port.tls)
 
-    def reload() -> None:
-        try:
-            server.tls = _tls(config, proxy)
-        except ConfigError as error:
-            log.error("SIGHUP changes nothing: there is no new certificate that can be used", reason=str(error))
+    def use_certificate() -> None:
+        server.tls = port.tls
 
-    try:
-        sockets = open_listeners(config.listen, config.port)
-    except OSError as error:
-        raise ClusterBusy(f"cannot listen at {config.listen}:{config.port}: {error.strerror or error}") from error
-    stop.on_hangup = reload
+    port.on_reload = use_certificate
     task_status.started()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(backend.request_rates.run, proxy.socket_dir)
+        for task in beside:
+            nursery.start_soon(task)
         if ldap is not None:
             nursery.start_soon(ldap.run)
-        await server.run(sockets)
-
-
-def _tls(config: ApiConfig, proxy: ProxyConfig) -> ssl.SSLContext | None:
-    """By its own certificate, or else the proxy's. Raises ConfigError."""
-    if config.tls_key_file and not config.tls_certificate_file:
-        raise ConfigError("tls_key_file is set and tls_certificate_file is not: HTTPS needs both")
-    named = config if config.tls_certificate_file else proxy
-    if named.tls_certificate_file is None:
-        return None
-    try:
-        return load_certificate(named.tls_certificate_file, named.tls_key_file).context
-    except CertificateError as error:
-        raise ConfigError(str(error)) from error
+        await server.run(port.sockets)

@@ -17,11 +17,10 @@ import hmac
 import ipaddress
 import ssl
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
-from importlib.metadata import version
 from typing import Any, Final
 
 import structlog
@@ -31,6 +30,7 @@ from proxy.monitoring.health.bodies import BodyCounts
 from proxy.store.model import StoreError
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
+from proxy.version import installed_version
 from ring.generations import TooManyMoves
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node import peers, protocol
@@ -52,6 +52,7 @@ from ringstead.settings.cluster_key import load_cluster_key, write_private
 from ringstead.settings.hosts_file import write_hosts
 from ringstead.settings.wire_tls import client_context, server_context
 from storage_node.cluster_time import MajorityClock
+from storage_node.polling import next_poll
 
 FOLLOW_S: Final = 2.0
 CONNECTIONS_MAX: Final = 64
@@ -63,7 +64,7 @@ log = structlog.get_logger("ringstead.agent")
 async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
     """Serve until told to stop. Raises RingsteadError where it cannot begin."""
     config, key_file = node.proxy(), node.directory.key_file
-    follower = RingFollower(config)
+    follower = RingFollower(config, backup=True)
     cluster = Cluster(
         follower.rings,
         load_cluster_key(key_file),
@@ -83,7 +84,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)
-        nursery.start_soon(follower.run, (cluster,), sources)
+        nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
         if node.first_record_file.exists():
             await registry.create(Record.loads(node.first_record_file.read_bytes()))
             node.first_record_file.unlink()
@@ -102,33 +103,50 @@ class Agent:
     def __init__(self, node: Node, registry: Registry, follower: RingFollower) -> None:
         self._node = node
         self._registry = registry
+        self._hosts_file = node.hosts_file
+        self._record: Record | None = None
+        self._has_record = trio.Event()
         self._follower = follower
         self._proof = protocol.member_proof(node.directory.key_file)
-        self._version = version("ringstead")  # of the code that runs, even after the package was upgraded
+        self._version = installed_version()
         self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
 
     async def follow(self) -> None:
         """Follow the record until cancelled."""
+        async with trio.open_nursery() as nursery:  # side by side, so that both reads travel in one frame
+            nursery.start_soon(self._repeat, self._follow_record)
+            await self._has_record.wait()
+            nursery.start_soon(self._repeat, self._follow_hosts)
+
+    async def _follow_record(self) -> None:
+        record = await self._registry.read()
+        await self._find_moved(record)
+        self._note_own_entry(record)
+        if record.rollout is not None:
+            record = await self._registry.read_confirmed()  # the ring of a failed write must not count
+            put_in_force(record, self._node.directory.ring_file)
+            await self._next_step(record)
+        before, self._record = self._record, record
+        self._has_record.set()
+        if before is not None and before.members != record.members:
+            await self._follow_hosts()
+
+    async def _follow_hosts(self) -> None:
+        hosts = await self._registry.enter_host(self._node.member, is_host=self._node.settings.config.run_compute)
+        assert self._record is not None
+        write_hosts(self._hosts_file, hosts.addresses(self._record))
+
+    async def _repeat(self, follow: Callable[[], Awaitable[None]]) -> None:
         logged = ""
         while True:
             try:
-                record = await self._registry.read()
-                await self._find_moved(record)
-                self._note_own_entry(record)
-                if record.rollout is not None:
-                    record = await self._registry.read_confirmed()  # the ring of a failed write must not count
-                    put_in_force(record, self._node.directory.ring_file)
-                    await self._next_step(record)
-                hosts = await self._registry.enter_host(
-                    self._node.member, is_host=self._node.settings.config.run_compute
-                )
-                write_hosts(self._node.hosts_file, hosts.addresses(record))
+                await follow()
                 logged = ""
             except (StoreError, RingsteadError, TooManyMoves, OSError) as error:
                 if repr(error) != logged:
                     logged = repr(error)
                     log.warning("the cluster record is not followed", reason=logged)
-            await trio.sleep(FOLLOW_S)
+            await next_poll(FOLLOW_S)
 
     async def _find_moved(self, record: Record) -> None:
         """Fetch a missed ring from nodes that have new addresses. The ring follower would dial the old ones."""

@@ -10,7 +10,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -33,6 +33,7 @@ from ringstead.processes.sockets import is_port_free
 from ringstead.processes.supervisor import ServiceSpec, Supervisor
 from ringstead.rings.in_force import load_ring
 from ringstead.settings.cluster_key import write_private
+from storage_node.polling import next_poll
 
 LOOK_S: Final = 1.0
 RENEW_S: Final = RENEW_AFTER.total_seconds()
@@ -48,11 +49,12 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
     check_address(node)
     directory = node.directory
     notify_socket = os.environ.pop("NOTIFY_SOCKET", "")
-    with up.lock(directory), up.fork_servers(loads, say) as servers:
+    with up.lock(directory), ExitStack() as stack:
         check_port(node.settings.config.listen, node.settings.config.port, "port")
         remove_stale_sockets(directory)
         node.write_certificates()
         shape = node.write_services()
+        servers = stack.enter_context(up.fork_servers(loads, say))  # late, so that the pages touched above are shared
         logs.set_up(up.SUPERVISOR, file=directory.logs_dir / f"{up.SUPERVISOR}.log")
         supervisor = Supervisor(_specs(node, shape), {**servers, AGENT: servers["proxy"]} if "proxy" in servers else {})
         with one_failure():
@@ -210,12 +212,16 @@ class _Running:
 
     async def _follow(self, stop: Stop) -> None:
         await self._supervisor.started.wait()
-        while not self._node.left_file.exists():
-            await trio.sleep(LOOK_S)
+        left_file, member_file, seen = self._node.left_file, self._node.directory.member_file, b""
+        while not left_file.exists():
+            await next_poll(LOOK_S)
             try:
+                if (content := member_file.read_bytes()) == seen:
+                    continue
                 if (node := self._node.refreshed()) != self._node:
                     await self._supervisor.adopt(_specs(node, node.write_services()))
                     self._node = node
+                seen = content
             except (RingsteadError, OSError) as error:
                 log.error("the state folder can't be kept up to date", reason=str(error))
         self._say(left_text(self._node))
@@ -236,7 +242,7 @@ class _Running:
                 if str(error) != logged:
                     logged = str(error)
                     log.error("the certificate can't be renewed", reason=logged)
-            await trio.sleep(CERTIFICATE_LOOK_S)
+            await next_poll(CERTIFICATE_LOOK_S)
 
     def _reload(self) -> None:
         for kind in ("proxy", "api", "controller"):

@@ -39,6 +39,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from struct import Struct
 from typing import Final, NoReturn
@@ -76,6 +77,8 @@ class ForkServer:
         Does not wait for it. To be called by the main thread, before there are others or an event loop. Raises OSError.
         """
         become_subreaper()
+        loaded_program.cache_clear()
+        loaded_program()
         gc.collect()
         gc.freeze()
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -168,6 +171,15 @@ def program_files() -> list[str]:
     return [file for module in list(sys.modules.values()) if (file := getattr(module, "__file__", None))]
 
 
+@cache
+def loaded_program() -> Mapping[str, tuple[int, int]]:
+    """The `stamps` of the files that were imported at the first call.
+
+    Going over all modules would copy 4 MB of a forked process, so it inherits the answer.
+    """
+    return stamps(program_files())
+
+
 def stamps(names: Iterable[str]) -> dict[str, tuple[int, int]]:
     """Of files by name: which each is, and of when. An upgrade replaces some. What is not there is left out."""
     found = {}
@@ -211,11 +223,15 @@ def _run_server(connection: socket.socket, supervisor: int, load: Callable[[], N
         die_with_parent(supervisor)
         close_others(0, 1, 2, connection.fileno())
         show_command(("ringstead:", "fork server"))
+        module_count = len(sys.modules)
         load()
+        if len(sys.modules) != module_count:
+            loaded_program.cache_clear()
+        program = loaded_program()
         gc.collect()
         gc.freeze()
         gc.disable()
-        _serve(connection, stamps(program_files()))
+        _serve(connection, program)
         code = 0
     except BaseException:
         traceback.print_exc()

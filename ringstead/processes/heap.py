@@ -13,7 +13,7 @@ from __future__ import annotations
 import ctypes
 from typing import Final
 
-import trio
+from storage_node.polling import next_poll
 
 TRIM_INTERVAL_S: Final = 5.0
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
@@ -32,5 +32,5 @@ async def manage_heap() -> None:
     for parameter, value in _SETTINGS.items():
         libc.mallopt(parameter, value)
     while True:
-        await trio.sleep(TRIM_INTERVAL_S)
+        await next_poll(TRIM_INTERVAL_S)
         libc.malloc_trim(ctypes.c_size_t(0))

@@ -31,12 +31,14 @@ from typing import Final
 import trio
 
 from ringstead.processes.heap import manage_heap
+from storage_node.polling import poll_in_step
 
 PARENT_VARIABLE: Final = "RINGSTEAD_PARENT_PID"
 READY_VARIABLE: Final = "RINGSTEAD_READY_FD"
 READY_LINE: Final = b"ready\n"
 
 _PR_SET_PDEATHSIG: Final = 1
+_PR_GET_PDEATHSIG: Final = 2
 _TERMINAL_S: Final = 10.0
 """How often a process that was started in a terminal looks whether it still has one."""
 _GC_THRESHOLDS: Final = (50_000, 20, 100)
@@ -73,6 +75,13 @@ def tie_to_supervisor() -> None:
     if not parent:
         return
     die_with_parent(int(parent))
+
+
+def is_supervised() -> bool:
+    """Whether this process is tied to a supervisor, which starts it again if it ends. For the main thread."""
+    number = ctypes.c_int()
+    ctypes.CDLL(None).prctl(_PR_GET_PDEATHSIG, ctypes.byref(number), 0, 0, 0)
+    return number.value == signal.SIGKILL
 
 
 def die_with_parent(parent: int) -> None:
@@ -126,6 +135,7 @@ def run_until_stopped(
     """
 
     async def outer() -> None:
+        poll_in_step(os.getppid() if is_supervised() else os.getpid())
         stop = Stop(read_settings)
         in_terminal = signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN and has_terminal()
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:

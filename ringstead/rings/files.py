@@ -12,6 +12,7 @@ Invariants: never raises for what is on disk: what cannot be read is not held.
 from __future__ import annotations
 
 import contextlib
+import os
 from pathlib import Path
 
 import xxhash
@@ -29,34 +30,37 @@ class RingFiles:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._moving_dir = moving_dir(path)
+        self._state_file = state_file(path)
         self._digests: dict[tuple[int, int, int], HeldRing] = {}
         """By inode, time and size of the file."""
 
     def epoch(self) -> int:
         """Of the newest ring; 0 if there is none."""
-        with contextlib.suppress(OSError, SealError), self._path.open("rb") as file:
-            return peek_epoch(file.read(32), RING_MAGIC)
+        with contextlib.suppress(OSError, SealError):
+            return peek_epoch(_head(self._path, 32), RING_MAGIC)
         return 0
 
     def state(self) -> MoveState:
         """What is known of moves; nothing where it cannot be read."""
         with contextlib.suppress(OSError, MoveStateError):
-            return loads(state_file(self._path).read_bytes())
+            return loads(self._state_file.read_bytes())
         return MoveState()
 
     def answer(self, question: GetRings) -> FoundRings:
         """The answer to a peer."""
         held: dict[int, Path] = {}
         rings: list[HeldRing] = []
-        settled_epoch = self.state().settled_epoch
-        for path in (self._path, *sorted(moving_dir(self._path).glob("*.ring"), reverse=True)):
+        older = self._older()
+        settled_epoch = self.state().settled_epoch if older else 0
+        for path in (self._path, *older):
             ring = self._look(path)
-            if ring is not None and ring.epoch not in held and (path == self._path or ring.epoch >= settled_epoch):
+            if ring is not None and ring.epoch not in held and (path is self._path or ring.epoch >= settled_epoch):
                 held[ring.epoch] = path
                 rings.append(ring)
         state = b""
         with contextlib.suppress(OSError):
-            state = state_file(self._path).read_bytes()
+            state = _head(self._state_file, STATE_BYTES_MAX + 1)
         if len(state) > STATE_BYTES_MAX:
             state = b""
         if not question.epoch:
@@ -69,6 +73,14 @@ class RingFiles:
                 return FoundRings(Status.FOUND, tuple(rings), state, file.read(RING_PIECE_BYTES))
         except (OSError, ValueError) as error:
             return FoundRings(Status.MISSING, tuple(rings), state, detail=str(error)[:500])
+
+    def _older(self) -> list[Path]:
+        """The ring files beside the newest, newest first."""
+        try:
+            names = os.listdir(self._moving_dir)
+        except OSError:
+            return []
+        return [self._moving_dir / name for name in sorted(names, reverse=True) if name.endswith(".ring")]
 
     def _look(self, path: Path) -> HeldRing | None:
         """A file as peers are told of it; None if it cannot be read or is no ring."""
@@ -86,3 +98,12 @@ class RingFiles:
         except (OSError, SealError):
             return None
         return held
+
+
+def _head(path: Path, size_bytes: int) -> bytes:
+    """The beginning of a file, without the cost of a file object: peers ask all the time. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        return os.read(descriptor, size_bytes)
+    finally:
+        os.close(descriptor)

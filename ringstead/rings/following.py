@@ -24,7 +24,8 @@ import trio
 
 from ring.ring import Ring
 from ringstead.rings.in_force import devices_of_node, load_generations
-from ringstead.rings.spread import RingSpread, Source
+from ringstead.rings.spread import ASK_S, BACKUP_ASK_S, RingSpread, Source
+from storage_node.polling import ChangeSignal, next_poll
 
 Sources = Callable[[], Iterable[Source]]
 
@@ -46,16 +47,23 @@ class RingFollower:
     """The rings in force for one service. `config` is its settings: ring_file, node, devices_dir.
 
     `absent_too`: devices of this node count as local whether their folders are there or not.
+    `backup`: while this machine has devices, its daemons ask for rings, and this service seldom does. No move ends
+    before every machine with devices has the new ring in its file.
     """
 
-    def __init__(self, config: Any, *, absent_too: bool = False) -> None:
+    def __init__(self, config: Any, *, absent_too: bool = False, backup: bool = False) -> None:
         """Load them. Raises ConfigError."""
         self._absent_too = absent_too
         self._node: str = config.node
         self._devices_dir: Path = config.devices_dir
         self.generations = load_generations(config.ring_file)
+        self._folder = self.generations.path.parent
+        self._devices: tuple[tuple[Ring, ...], Mapping[int, Path]] = (), {}
+        """Rings, and the devices that they have on this machine."""
         self._local = self.local_devices()
-        self._spread = RingSpread(config.ring_file, config.node)
+        self._spread = RingSpread(
+            config.ring_file, config.node, lambda: BACKUP_ASK_S if backup and self._local else ASK_S
+        )
         self._problem = ""
 
     @property
@@ -71,7 +79,9 @@ class RingFollower:
 
     def local_devices(self) -> dict[int, Path]:
         """Directories of this machine's devices, under all rings in force."""
-        devices = devices_of_node(reversed(self.rings), self._node, self._devices_dir)
+        if self._devices[0] is not self.rings:
+            self._devices = self.rings, devices_of_node(reversed(self.rings), self._node, self._devices_dir)
+        devices = self._devices[1]
         return {number: path for number, path in devices.items() if self._absent_too or path.is_dir()}
 
     async def catch_up(self, followers: Sequence[FollowsRings], sources: Sources) -> None:
@@ -82,16 +92,22 @@ class RingFollower:
         await self._spread.ask_all(sources())
         self._look(followers)
 
-    async def run(self, followers: Sequence[FollowsRings], sources: Sources, look_s: float = LOOK_S) -> None:
+    async def run(
+        self,
+        followers: Sequence[FollowsRings],
+        sources: Sources,
+        look_s: float = LOOK_S,
+        connectivity: ChangeSignal | None = None,
+    ) -> None:
         """Let all of `followers` have the rings in force until cancelled; `sources` are devices to ask for rings."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._spread.run, sources)
+            nursery.start_soon(self._spread.run, sources, connectivity)
             while True:
                 self._look(followers)
-                await trio.sleep(look_s)
+                await next_poll(look_s)
 
     def _file_problem(self) -> str:
-        return self.generations.problem or unwritable(self.generations.path.parent)
+        return self.generations.problem or unwritable(self._folder)
 
     def _look(self, followers: Sequence[FollowsRings]) -> None:
         changed = self.generations.look()

@@ -4,7 +4,7 @@ Problem: a ring that was installed at one node must reach all others, by itself,
 files, and nothing that is damaged, another cluster's, or made by someone without the key is taken.
 
 Idea: each node asks. Whoever has connections to devices anyway asks each other node, every few seconds, which rings are in
-force there (`GetRings`, a few hundred bytes), and at once where a handshake told of a newer epoch; by asking it tells what
+force there (`GetRings`, a few hundred bytes), and at once when a connection is new; by asking it tells what
 it has itself. What is missing here is fetched in pieces, verified as any ring file that is loaded, and joined with what is
 in force here (`ring.generations.join`): the older rings that are still in force as well, up to which epoch moves are done,
 and the operator's orders. Joining gives the same in whatever order nodes hear of each other, so no node leads.
@@ -32,15 +32,18 @@ from ring.ring import Ring, RingFileError
 from ring.ring import loads as load_ring
 from ring.topology import Device
 from ringstead.rings.files import RingFiles
+from storage_node.polling import ChangeSignal, next_change, next_poll_s
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.operations import FoundRings, GetRings, HeldRing, Status
 
 ASK_S: Final = 2.0
 """How often each other node is asked."""
+BACKUP_ASK_S: Final = 10.0
+"""The same for a service that shares its ring file with the daemons, in case those are down."""
 LOOK_S: Final = 0.25
-"""How often to look whether a handshake has told of a newer ring."""
+"""How soon nodes are asked after a connection has come or gone."""
 AGAIN_S: Final = 0.5
-"""How soon again where one has."""
+"""How soon again where a handshake has told of a newer ring."""
 CALL_TIMEOUT_S: Final = 5.0
 RING_BYTES_MAX: Final = 1 << 30
 """Larger than any ring; what claims more is not fetched."""
@@ -99,23 +102,25 @@ def wanted(
 class RingSpread:
     """Keeps the rings at `path` up to date with those of other nodes. `node` is this one: it is not asked."""
 
-    def __init__(self, path: Path, node: str) -> None:
+    def __init__(self, path: Path, node: str, ask_s: Callable[[], float] = lambda: ASK_S) -> None:
+        self._ask_s = ask_s
         self._path = path
         self._files = RingFiles(path)
         self._node = node
         self.problems: dict[str, str] = {}
         """Why what a node has is not taken, by node; empty if all is well."""
 
-    async def run(self, sources: Callable[[], Iterable[Source]]) -> None:
-        """Ask until cancelled. `sources` are the devices that can be asked at the moment, any number for a node."""
-        asked_s = -ASK_S
+    async def run(self, sources: Callable[[], Iterable[Source]], connectivity: ChangeSignal | None = None) -> None:
+        """Ask until cancelled. `sources` are the devices that can be asked at the moment, any number for a node.
+
+        `connectivity` tells of their new connections, after which they are asked at once.
+        """
+        connectivity = connectivity or ChangeSignal()
         while True:
-            since_s = trio.current_time() - asked_s
-            chosen = self._choose(sources())
-            if since_s >= ASK_S or (since_s >= AGAIN_S and self._told_of_newer(chosen)):
-                asked_s = trio.current_time()
-                await self.ask_all(chosen)
-            await trio.sleep(LOOK_S)
+            change, due_s = connectivity.upcoming, next_poll_s(self._ask_s())
+            await self.ask_all(sources())
+            late = trio.current_time() >= due_s or self._told_of_newer(self._choose(sources()))
+            await next_change(change, LOOK_S, AGAIN_S if late else self._ask_s())
 
     async def ask_all(self, sources: Iterable[Source]) -> None:
         """Ask each other node once."""
@@ -153,8 +158,10 @@ async def take_from(path: Path, files: RingFiles, client: DeviceClient) -> bool:
     answer = await client.call(GetRings(newest=files.epoch()), timeout_s=CALL_TIMEOUT_S)
     if answer.status != Status.FOUND:
         return False
-    their_state = loads(answer.state) if answer.state else MoveState()
     own = files.answer(GetRings())
+    if answer == own:
+        return False
+    their_state = loads(answer.state) if answer.state else MoveState()
     state = files.state()
     missing = wanted(own.held, state, answer.held, their_state)
     if not missing and merge(state, their_state) == state:

@@ -92,7 +92,7 @@ def log_access(
 
 async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) -> None:
     """Serve HTTP until told to stop. Raises RingsteadError where it cannot begin."""
-    follower = RingFollower(config)
+    follower = RingFollower(config, backup=True)
     key = load_cluster_key(config.cluster_key_file)
     wire_key = load_wire_key(config.cluster_key_file)
     cluster = Cluster(
@@ -194,7 +194,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)
-        nursery.start_soon(follower.run, (cluster,), sources)
+        nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
         await nursery.start(store.default_cors.follow)
         await nursery.start(metrics.run)
         nursery.start_soon(health.run)

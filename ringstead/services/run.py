@@ -88,8 +88,32 @@ def _load_others() -> None:
     import ringstead.services.daemons.service  # noqa: F401
 
 
-LOADS: Mapping[str, Callable[[], None]] = {"storage": _load_storage, "daemons": _load_others, "proxy": _load_others}
+def _load_node() -> None:
+    _load_others()
+    import ssl
+
+    import ringstead.api.service
+    import ringstead.node.agent
+    import ringstead.services.proxy  # noqa: F401
+    from proxy.store.sealing import Sealer
+    from proxy.version import installed_version
+
+    # Each of these builds tables at its first use, of 1 to 2 MB. Built here, they are shared.
+    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    Sealer(bytes(32), b"")
+    installed_version()
+
+
+LOADS: Mapping[str, Callable[[], None]] = {
+    "storage": _load_storage,
+    "daemons": _load_others,
+    "proxy": _load_others,
+    "api": _load_others,
+    "controller": _load_others,
+}
 """For who forks services: imports what one of that kind needs, opens nothing and starts no thread."""
+NODE_LOADS: Mapping[str, Callable[[], None]] = dict.fromkeys(LOADS, _load_node)
+"""The same for a node. Its supervisor needs half of it anyway, so one fork server for all takes the least memory."""
 
 
 # --------------------------------------------------------------------------------------------------------------- storage

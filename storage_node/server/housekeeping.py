@@ -12,17 +12,25 @@ from time import perf_counter
 import trio
 
 from storage_node.device.device import Device, Progress
+from storage_node.polling import next_poll_s
 from storage_node.server.group_commit import GroupCommit
 
 IDLE_S = 0.1
-"""How often to ask whether something is due."""
+"""How often to ask whether something is due, while writes come."""
+QUIET_S = 1.0
+"""The same without writes, when only time makes work due."""
 REST = 2.0
 
 
 async def keep_house(device: Device, committer: GroupCommit) -> None:
     """Do what the device wants done, until cancelled (between steps, so that nothing is left half done)."""
+    group_count = -1
     while True:
-        await trio.sleep(IDLE_S)
+        with trio.move_on_at(next_poll_s(QUIET_S)):
+            if committer.group_count == group_count:
+                await committer.wait_published()
+            await trio.sleep(IDLE_S)
+        group_count = committer.group_count
         while (work := device.next_work()) is not None:
             while True:
                 started_s = perf_counter()

@@ -30,6 +30,7 @@ import structlog
 import trio
 
 from storage_node.device.device import Device
+from storage_node.polling import next_poll
 from storage_node.server.bulk_server import BulkSession
 from storage_node.server.control_session import ControlSession
 from storage_node.server.group_commit import GroupCommit
@@ -453,7 +454,7 @@ class StorageServer:
     async def _watch(self) -> None:
         """Close connections whose peer is gone, takes nothing, or would take what was deleted for news."""
         while True:
-            await trio.sleep(_WATCH_S)
+            await next_poll(_WATCH_S)
             now_s = trio.current_time()
             for session in [session for session in self._control if session.is_dead(now_s) or session.misled]:
                 self._control.pop(session, None)

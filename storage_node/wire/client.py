@@ -48,7 +48,7 @@ from storage_node.wire.connection import Connection
 from storage_node.wire.fields import OpenRead, Ping, PutBlobHeader
 from storage_node.wire.frames import ANSWER_FRAME_BYTES_MAX, Buffer, ProtocolError
 from storage_node.wire.handshake import Agreed, HandshakeError, Purpose, check_key
-from storage_node.wire.hub import TICK_S, EpollHub, Hub
+from storage_node.wire.hub import REST_S, REST_TICKS, TICK_S, EpollHub, Hub
 from storage_node.wire.operations import (
     Answer,
     CheckProgress,
@@ -119,13 +119,17 @@ class _Waiting(NamedTuple):
     size_bytes: int
 
 
+def _shortest_limit_s(settings: ClientSettings) -> float:
+    return min(settings.hang_s / 2, settings.ping_s, settings.bulk_pause_s, settings.bulk_idle_s)
+
+
 class DeviceClient:
     """One device, wherever it is. Start `run` in a nursery; use it from the same thread.
 
     `address` is "unix:/path" or "ip:port"; `ssl_context` is used for the latter. Clients of one process should share a
     `hub` (which its owner runs): without one, run() makes its own. `device_uuid`, where known, makes sure that it is that
     very device. `random` gives floats in 0..1 for the back-off, `random_bytes` nonces,
-    `dial` opens connections; time is trio's clock.
+    `dial` opens connections; time is trio's clock. `on_change` is called when `connected` may have changed.
     """
 
     def __init__(
@@ -143,12 +147,16 @@ class DeviceClient:
         random: Callable[[], float] = random.random,
         dial: Callable[[Peer, Purpose], Awaitable[Opened]] = dial,
         remembered: Remembered | None = None,
+        on_change: Callable[[], None] = lambda: None,
     ) -> None:
         parse_address(address)
         self._peer = Peer(
             address, device_name, check_key(cluster_key), device_uuid, ssl_context, ring_epoch, random_bytes
         )
         self._settings = settings or ClientSettings()
+        self._rest_s = REST_S if _shortest_limit_s(self._settings) > REST_S else 0.0
+        """How long the hub may leave it alone."""
+        self._on_change = on_change
         self._own_hub = hub is None
         self._hub = hub or EpollHub()
         self._random = random
@@ -279,6 +287,8 @@ class DeviceClient:
         deadline_tick = now_tick + timeout_ticks
         if not waiting or deadline_tick < self._next_deadline_tick:
             self._next_deadline_tick = deadline_tick
+            if timeout_ticks <= REST_TICKS:
+                self._hub.add_tick(self._on_tick)
         waiting[request_id] = tuple.__new__(_Waiting, (on_answer, route, now_tick, deadline_tick, size_bytes))
         if data is None:
             connection.queue(message)
@@ -445,6 +455,7 @@ class DeviceClient:
             self._hub, opened.transport, ANSWER_FRAME_BYTES_MAX, self._on_payload, self._on_lost
         )
         self._usable = self._connection
+        self._on_change()
         self._checked = self.version == 1  # such a device knows nothing of it
         self._connection.start()
         if self.version > 1 and self._connection is not None:  # start() may have found it closed
@@ -465,6 +476,7 @@ class DeviceClient:
             request.on_answer(answer)
         if self._usable is None and self._connection is not None and not self._connection.closed:
             self._usable = self._connection
+            self._on_change()
 
     def _on_lost(self, error: Exception) -> None:
         self._note(f"{self._peer.address}: {error}")
@@ -473,6 +485,7 @@ class DeviceClient:
     def _end(self, reason: str) -> None:
         """The connection is gone: answer all that waits."""
         self._connection = self._usable = None
+        self._on_change()
         self.last_error = reason
         waiting, self._waiting = self._waiting, {}
         self._waiting_bytes = 0
@@ -482,8 +495,24 @@ class DeviceClient:
 
     # -------------------------------------------------------------------------------------------------------- time-outs
 
-    def _on_tick(self) -> None:
+    def _on_tick(self) -> bool:
         now_tick = self._hub.ticks
+        self._check_times(now_tick)
+        return self._may_rest(now_tick)
+
+    def _may_rest(self, now_tick: int) -> bool:
+        """Whether nothing can become due within REST_S."""
+        if not self._rest_s or self._pool.transfers:
+            return False
+        if self._connection is not None and not (self.connected and self.filled):
+            return False
+        if not self._waiting:
+            return True
+        then_tick = now_tick + REST_TICKS
+        waited_s = (then_tick - next(iter(self._waiting.values())).sent_tick) * TICK_S
+        return then_tick < self._next_deadline_tick and waited_s <= self._settings.hang_s / 2
+
+    def _check_times(self, now_tick: int) -> None:
         if self._waiting and now_tick >= self._next_deadline_tick:
             self._sweep(now_tick)
         connection = self._connection
@@ -496,10 +525,11 @@ class DeviceClient:
             if (now_tick - self._suspected_tick) * TICK_S > self._settings.suspect_s_max:
                 connection.close()
                 self._on_lost(TimeoutError(f"nothing heard for {silent_s:.1f} s"))
-        elif silent_s > self._settings.ping_s and not self._pinged:
-            self._ping(connection)
-        elif self._looks(now_tick):
-            self._look_at_state(connection, now_tick)
+        else:
+            if silent_s > self._settings.ping_s - self._rest_s and not self._pinged:
+                self._ping(connection)
+            if self._looks(now_tick):
+                self._look_at_state(connection, now_tick)
         self._pool.look_after_paused()
         self._pool.close_idle(self._settings.bulk_idle_s)
 
@@ -526,7 +556,8 @@ class DeviceClient:
             self.remembered.note(uuid, b"")
 
     def note_state(self, statistics: Statistics) -> None:
-        """What the device has just said of itself."""
+        """What the device has just said of itself. It need not be asked again so soon."""
+        self._look_tick = self._hub.ticks
         self.filled = not statistics.filling
         self.old_copy = is_old_copy(statistics.filling)
         self.takes_writes = not statistics.full and not statistics.fenced
@@ -583,6 +614,7 @@ class DeviceClient:
         if self._usable is None or self._connection is None:
             return
         self._usable = None
+        self._on_change()
         self._suspected_tick = now_tick
         self._note(f"{self._peer.address}: no answer in time")
         if not self._pinged:

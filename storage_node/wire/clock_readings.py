@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from storage_node.cluster_time import ROUND_TRIP_US_MAX, TOLERANCE_US, MajorityTime
+from storage_node.polling import next_poll, next_poll_s
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.fields import Ping
 from storage_node.wire.operations import HASH_BYTES, LockObject, Status
@@ -34,9 +35,9 @@ async def follow_clocks(
     read = await read_clocks(time, machines())
     task_status.started()
     while True:
-        due_s, own_offset_us = trio.current_time() + INTERVAL_S, time.own_offset_us()
+        due_s, own_offset_us = next_poll_s(INTERVAL_S), time.own_offset_us()
         while trio.current_time() < due_s:
-            await trio.sleep(_POLL_S)
+            await next_poll(_POLL_S)
             if abs(time.own_offset_us() - own_offset_us) > TOLERANCE_US:
                 break
             if any(name not in read and _connected(clients) for name, clients in machines().items()):

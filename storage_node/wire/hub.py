@@ -20,6 +20,8 @@ is the one described here.
 
 Handlers never block and raise nothing but bugs: those end `run()`, since a process that has lost track of its requests must
 not go on. `ticks` count about every TICK_S for time-outs of many requests at once: cheaper than a deadline for each.
+While no time-out is near, the hub rests and reads the ticks off the clock. A stall of this process counts as one tick or one
+rest at most, so that devices are not blamed for it.
 """
 
 from __future__ import annotations
@@ -31,12 +33,15 @@ from typing import Protocol
 
 import trio
 
+from storage_node.polling import next_poll_s
+
 TICK_S = 0.05
 """How often on_tick callbacks run: the precision of time-outs on the wire."""
-_REST_S = 1.0
-"""How often a hub looks after itself while nobody wants to be called."""
 STAY_S = 0.015
 """The longest that a hub waits for further writes without giving the event loop a turn."""
+REST_S = 1.0
+"""How often they run while none of them has anything due sooner."""
+REST_TICKS = round(REST_S / TICK_S)
 _EVENTS_MAX = 64
 """Sockets served before the rest of the process gets its turn."""
 
@@ -57,7 +62,7 @@ class Hub(Protocol):
 
     @property
     def ticks(self) -> int:
-        """Counts up about every TICK_S while the hub runs and has somebody to call; else now and then."""
+        """Counts up about every TICK_S while the hub runs."""
         ...
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -94,11 +99,11 @@ class Hub(Protocol):
         """
         ...
 
-    def add_tick(self, function: Callable[[], None]) -> None:
-        """Call it about every TICK_S."""
+    def add_tick(self, function: Callable[[], bool | None]) -> None:
+        """Call it about every TICK_S. Once it returns True, the next call may take REST_S, unless it is added again."""
         ...
 
-    def remove_tick(self, function: Callable[[], None]) -> None:
+    def remove_tick(self, function: Callable[[], bool | None]) -> None:
         """No more. Idempotent."""
         ...
 
@@ -116,12 +121,21 @@ class EpollHub(trio.abc.Instrument):
         self._handlers: dict[int, Handler] = {}
         self._later: list[Callable[[], None]] = []
         self._after_input: list[Callable[[], None]] | None = None
-        self._on_tick: dict[Callable[[], None], None] = {}
+        self._on_tick: dict[Callable[[], bool | None], None] = {}
         self._tick_wanted = trio.Event()
         self._failure: Exception | None = None
         self.running = False
-        self.ticks = 0
+        self._ticks = 0
+        self._rests_since_s: float | None = None
+        self._now_s: Callable[[], float] = trio.current_time
+
+    @property
+    def ticks(self) -> int:
         """See Hub."""
+        if self._rests_since_s is None:
+            return self._ticks
+        rested = round((self._now_s() - self._rests_since_s) / TICK_S)
+        return self._ticks + min(rested, REST_TICKS)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """See Hub."""
@@ -171,12 +185,12 @@ class EpollHub(trio.abc.Instrument):
         self._after_input.append(function)
         return True
 
-    def add_tick(self, function: Callable[[], None]) -> None:
+    def add_tick(self, function: Callable[[], bool | None]) -> None:
         """See Hub."""
         self._on_tick[function] = None
         self._tick_wanted.set()
 
-    def remove_tick(self, function: Callable[[], None]) -> None:
+    def remove_tick(self, function: Callable[[], bool | None]) -> None:
         """See Hub."""
         self._on_tick.pop(function, None)
 
@@ -218,17 +232,27 @@ class EpollHub(trio.abc.Instrument):
         return bool(after_input)
 
     async def _tick(self) -> None:
+        self._now_s = trio.lowlevel.current_clock().current_time
+        may_rest = True
         while True:
-            if not self._on_tick:
+            if may_rest:
+                await self._rest()
+            if not may_rest or self._tick_wanted.is_set():
+                await trio.sleep(TICK_S)
+                self._ticks += 1
                 self._tick_wanted = trio.Event()
-                with trio.move_on_after(_REST_S):
-                    await self._tick_wanted.wait()
-            await trio.sleep(TICK_S)
             if self._failure is not None:
                 raise self._failure
-            self.ticks += 1
-            for function in list(self._on_tick):
-                function()
+            answers = [function() for function in list(self._on_tick)]
+            may_rest = all(answers)
+
+    async def _rest(self) -> None:
+        self._rests_since_s = self._now_s()
+        try:
+            with trio.move_on_at(next_poll_s(REST_S)):
+                await self._tick_wanted.wait()
+        finally:
+            self._ticks, self._rests_since_s = self.ticks, None
 
 
 def _plain(events: int) -> int:

@@ -355,7 +355,7 @@ class SimCluster:
                 if follower is not None:
                     sources = partial(sources_of, cluster.replicas)
                     await follower.catch_up((cluster,), sources)
-                    nursery.start_soon(follower.run, (cluster,), sources)
+                    nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
                 store = ObjectStore(cluster, master_keys=lambda: self.master_keys)
                 store.writes.pending.enabled = True
                 store.keys._cache._stale_s = self.shape.stale_s
@@ -542,7 +542,11 @@ class Keeper:
             if self.follower is not None:
                 sources = partial(sources_of, self.peers.by_id)
                 await self.follower.catch_up((self.peers, self.cluster), sources)
-                nursery.start_soon(self.follower.run, (self.peers, self.cluster), sources)
+                nursery.start_soon(
+                    partial(self.follower.run, connectivity=self.peers.connectivity),
+                    (self.peers, self.cluster),
+                    sources,
+                )
             for name in self._running:
                 nursery.start_soon(getattr(self, name).run)
 

@@ -24,7 +24,9 @@ async def ask_statistics(cluster: Cluster, timeout_s: float = ASK_TIMEOUT_S) -> 
 
     async def ask(number: int, replica: Replica) -> None:
         answer = await replica.client.call(GetStatistics(), timeout_s=timeout_s)
-        found[number] = answer.statistics if isinstance(answer, FoundStatistics) else None
+        statistics = found[number] = answer.statistics if isinstance(answer, FoundStatistics) else None
+        if statistics is not None:
+            replica.client.note_state(statistics)
 
     async with trio.open_nursery() as nursery:
         for number, replica in cluster.replicas.items():

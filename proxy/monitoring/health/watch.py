@@ -33,6 +33,7 @@ from proxy.monitoring.node_metrics import GAUGE, Family, left_here
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from storage_node.cluster_time import ClockReport
+from storage_node.polling import next_change
 
 log = structlog.get_logger("proxy.monitoring.health")
 
@@ -41,7 +42,7 @@ ASK_S: Final = 5.0
 CENSUS_S: Final = 30.0
 """How often fragments are compared while all are there and no device changes."""
 LOOK_S: Final = 0.5
-"""How often to look whether a connection has come or gone."""
+"""How soon they are asked after a connection has come or gone."""
 
 
 class HealthWatch:
@@ -76,21 +77,15 @@ class HealthWatch:
         self.verdict: Verdict | None = None
         """None until the devices were asked for the first time."""
 
-    async def run(self) -> None:
-        """Keep it current until cancelled."""
-        connected, asked_s = self._connected(), -ASK_S
+    async def run(self, *, shown: bool = True) -> None:
+        """Keep it current until cancelled. One that no page shows serves only the log, and is renewed less often."""
         while True:
-            now_connected, now_s = self._connected(), trio.current_time()
-            if now_connected != connected or now_s - asked_s >= ASK_S:
-                connected, asked_s = now_connected, now_s
-                try:
-                    await self.look()
-                except Exception:  # a page that says less is no reason to serve nobody
-                    log.exception("the cluster's state could not be judged")
-            await trio.sleep(LOOK_S)
-
-    def _connected(self) -> frozenset[int]:
-        return frozenset(number for number, replica in self._cluster.replicas.items() if replica.client.connected)
+            change = self._cluster.connectivity.upcoming
+            try:
+                await self.look()
+            except Exception:  # a page that says less is no reason to serve nobody
+                log.exception("the cluster's state could not be judged")
+            await next_change(change, LOOK_S, ASK_S if shown else CENSUS_S)
 
     async def look(self) -> None:
         """Ask the devices, and judge."""

@@ -39,6 +39,7 @@ from ring.topology import Device
 from ring.versions import VERSIONS
 from storage_node.cluster_time import LocalTime, MajorityClock, MajorityTime
 from storage_node.device.reads.reader import LocalReader
+from storage_node.polling import ChangeSignal, next_poll
 from storage_node.timestamp import Clock
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.clock_readings import Machines, follow_clocks
@@ -246,7 +247,13 @@ class Cluster:
         self.background: trio.Nursery | None = None
         self._cluster_key = cluster_key
         self._address_of = address_of
-        self._client_options = {"ring_epoch": lambda: self.rings[0].epoch, **client_options}
+        self.connectivity = ChangeSignal()
+        """A device has come or gone, or the rings in force have changed."""
+        self._client_options = {
+            "ring_epoch": lambda: self.rings[0].epoch,
+            "on_change": self.connectivity.notify,
+            **client_options,
+        }
         self._placements: dict[int, tuple[Replica, ...]] = {}
         self._moving: dict[int, tuple[dict[Replica, int], tuple[int, ...]]] = {}
         self._cautious_until_s = 0.0
@@ -300,6 +307,7 @@ class Cluster:
         self._placements = {}
         self._moving = {}
         self.changes += 1
+        self.connectivity.notify()
         self.all_local = all(replica.reader is not None for replica in self.replicas.values())
 
     def _retire(self, replica: Replica) -> None:
@@ -342,9 +350,11 @@ class Cluster:
 
     async def _watch(self) -> None:
         while True:
-            if not all(replica.client.connected for replica in self.replicas.values()):
+            if all(replica.client.connected for replica in self.replicas.values()):
+                await self.connectivity.upcoming.wait()
+            else:
                 self._cautious_until_s = self.monotonic() + self._cautious_s
-            await trio.sleep(0.5)
+            await next_poll(0.5)
 
     @property
     def cautious(self) -> bool:

@@ -18,7 +18,7 @@ from ringstead.node.state import AGENT, Node
 @click.command()
 def run() -> None:
     """Run all services of this node in the foreground: for systemd and containers."""
-    from ringstead.services.run import LOADS
+    from ringstead.services.run import NODE_LOADS
 
     def say(line: str) -> None:
         with suppress(OSError):  # nobody reads it: no reason to stop
@@ -26,7 +26,7 @@ def run() -> None:
 
     node = Node.load(node_file())
     launch.become_owner(node)
-    run_node(node, LOADS, say)
+    run_node(node, NODE_LOADS, say)
 
 
 @click.command("run-network")

@@ -72,7 +72,8 @@ class Failover:
     async def stand_by(self, stop: Stop, ready: Callable[[], None]) -> bool:
         """Wait until this controller is the active one; False if it is told to stop first."""
         if with_api := self._config.api_file.exists():
-            from ringstead.api.service import serve_api  # takes seconds, so before a lease has to be renewed
+            import ringstead.api.app  # noqa: F401 (takes seconds, so before a lease has to be renewed)
+            from ringstead.api.service import serve_api
         started_s = trio.current_time()
         while not await self._try_to_activate() and self._problem and not stop.asked:
             if trio.current_time() - started_s >= (LOCK_WAIT_S if self._problem == LOCKED else STORE_WAIT_S):

@@ -164,7 +164,7 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
             "records name are the original's: no controller runs here"
         )
     key = load_cluster_key(config.cluster_key_file)
-    follower = RingFollower(config)
+    follower = RingFollower(config, backup=True)
     cluster = Cluster(
         follower.rings,
         key,
@@ -179,7 +179,7 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)
-        nursery.start_soon(follower.run, (cluster,), sources)
+        nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
         if path is None:
             await _control(config, key, objects, None, stop, ready)
         else:

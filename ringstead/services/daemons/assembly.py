@@ -149,4 +149,5 @@ def make_mirror(sites: Sites, settings: SiteSettings, keys_per_s: float) -> Queu
         retry_s_max=15.0,
         parallel=LINKS_MAX,
     )
-    return QueueWorker(SiteWork(sites, settings, Pace), worker, sites.store.now_us)
+    work = SiteWork(sites, settings, Pace)
+    return QueueWorker(work, worker, sites.store.now_us, lambda: work.has_links)

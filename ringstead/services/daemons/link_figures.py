@@ -26,6 +26,7 @@ from proxy.sites.status import LinkStatus
 from proxy.sites.watch import LinkReport, LinkWatch
 from proxy.store.names import project_of
 from ringstead.services.daemons.node_figures import WRITE_S
+from storage_node.polling import next_poll
 
 POLL_TIMEOUT_S: Final = 10.0
 LINKS_PER_FILE: Final = 200
@@ -47,7 +48,7 @@ async def leave_link_figures(folder: Path, service: str, sites: Sites) -> None:
                 if not failing:
                     log.warning("the figures of replication can't be left for the proxies", reason=str(error))
                 failing = True
-            await trio.sleep(WRITE_S)
+            await next_poll(WRITE_S)
     finally:
         with suppress(OSError):
             take_away(folder, name)

@@ -23,6 +23,7 @@ from proxy.monitoring.node_metrics import COUNTER, GAUGE, Family, leave, take_aw
 from replicator.daemons.daemon import Daemon
 from replicator.peers import Peer, Peers
 from ringstead.services.daemons.control import DaemonControl
+from storage_node.polling import next_poll
 from storage_node.wire.operations import FoundStatistics, GetStatistics, Statistics
 
 WRITE_S: Final = 5.0
@@ -63,7 +64,7 @@ async def leave_figures(
                 if not failing:
                     log.warning("the figures can't be left for the proxies", folder=str(folder), reason=str(error))
                 failing = True
-            await trio.sleep(WRITE_S)
+            await next_poll(WRITE_S)
     finally:
         with suppress(OSError):
             take_away(folder, service)

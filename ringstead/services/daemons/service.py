@@ -91,7 +91,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         follower.local_devices(),
         ssl_context=client_context(config.cluster_key_file),
     )
-    sources = partial(sources_of, peers.by_id)
+    sources = partial(sources_of, cluster.replicas)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
     daemons = _make_daemons(config, peers, follower.generations, store)
     control = DaemonControl(daemons, DaemonState(config.state_file))
@@ -110,9 +110,9 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         await nursery.start(peers.run)
         await nursery.start(cluster.run)
         await follower.catch_up((peers, cluster), sources)
-        nursery.start_soon(follower.run, (peers, cluster), sources)
+        nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (peers, cluster), sources)
         await nursery.start(control.run)
-        nursery.start_soon(health.run)
+        nursery.start_soon(partial(health.run, shown=bool(config.metrics_listen)))  # proxies show their own
         nursery.start_soon(RoomHistory(store).run)
         nursery.start_soon(leave_figures, config.socket_dir, config.title, control, peers, health.families)
         nursery.start_soon(leave_link_figures, config.socket_dir, config.title, _sites(config, store))
@@ -202,8 +202,9 @@ def _settings_of(config: DaemonsConfig) -> DaemonSettings:
 
 
 def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon]:
+    events = Notifier(store.events.targets, load_cluster_key(config.cluster_key_file))
     notifier = QueueWorker(
-        Notifier(store.events.targets, load_cluster_key(config.cluster_key_file)),
+        events,
         WorkerSettings(
             name="notifier",
             text="Sends buckets' events to webhooks and brokers.",
@@ -215,6 +216,7 @@ def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon
             parallel=16,
         ),
         store.now_us,
+        lambda: events.has_targets,
     )
     inventory = QueueWorker(
         Inventories(store, int(config.lifecycle_day_s * 1_000_000)),

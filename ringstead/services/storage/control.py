@@ -41,6 +41,7 @@ from storage_node.device.device import NO_ROOM_TO_PUBLISH, Device
 from storage_node.device.files.old_format import enable_format_2, enable_format_3
 from storage_node.device.files.suspects import take_disk_error
 from storage_node.errors import DeviceError, DeviceFenced
+from storage_node.polling import next_poll
 from storage_node.wire.remembered import is_old_copy
 
 LOOK_S: Final = 1.0
@@ -112,7 +113,7 @@ class DeviceControl:
                     device.fenced.startswith(NO_ROOM_TO_PUBLISH) and not device.statistics().full
                 ):
                     await self._replace(name, device)
-            await trio.sleep(LOOK_S)
+            await next_poll(LOOK_S)
 
     # ------------------------------------------------------------------------------------------------------------ watching
 

@@ -51,6 +51,7 @@ from storage_node.device.files.old_format import (
 from storage_node.device.settings import DeviceSettings
 from storage_node.errors import DeviceError
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
+from storage_node.polling import next_poll
 from storage_node.server.server import StorageServer
 
 if TYPE_CHECKING:
@@ -203,7 +204,7 @@ class _Following:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._fetch_for_ever)
             while True:
-                await trio.sleep(LOOK_S)
+                await next_poll(LOOK_S)
                 if self._generations.look() or self._failed:
                     await self._follow(server, devices, listeners, turn)
 

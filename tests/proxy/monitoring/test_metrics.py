@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 import structlog.testing
+import trio
 import trio.testing
 from prometheus_client.parser import text_string_to_metric_families
+from trio.testing import MockClock
 
 from proxy.monitoring.metrics import STALE_S, Metrics, dialect_of
 
@@ -163,3 +165,15 @@ async def test_a_folder_that_cannot_be_written(tmp_path: Path) -> None:
     metrics = Metrics("w1", tmp_path / "missing")
     record(metrics)
     assert b'worker="w1"' in await metrics.page()
+
+
+async def test_unchanged_counts_are_seldom_written(autojump_clock: MockClock) -> None:
+    """Often enough not to go stale; and a request is written within a second."""
+    metrics, written_s = Metrics("proxy-1"), []
+    metrics.add_gauge("probe", "", lambda: written_s.append(trio.current_time()) or 0)
+    with trio.move_on_after(11):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(metrics.run)
+            await trio.sleep(6.5)
+            metrics.record("GET", b"/b/o", 200, 1, 1, 0.1, "")
+    assert written_s == [0, 5, 7, 10]

@@ -208,3 +208,12 @@ async def test_early_rows_are_looked_at_again(autojump_clock: trio.testing.MockC
     queue.early.clear()
     await expirer.look()
     assert queue.rows[0] == set()
+
+
+async def test_empty_shards_of_other_nodes_are_seldom_read(autojump_clock: trio.testing.MockClock) -> None:
+    """A node's own are read at every look."""
+    queue = Shards([0, 1])
+    with trio.move_on_after(99):
+        await expirer_of(queue, autojump_clock).run()
+    shards = [shard for shard, _, _ in queue.asked]
+    assert (shards.count(0), shards.count(1)) == (20, 4)

@@ -41,3 +41,17 @@ async def test_other_work_ends_the_backoff(autojump_clock):
     with trio.move_on_after(11):
         await QueueWorker(Queues(), SETTINGS).run()
     assert attempts == [0, 1, 3, 7, 9, 10]
+
+
+async def test_it_backs_off_until_there_is_a_queue(autojump_clock):
+    """From the first queue on it looks in every interval, also while that queue is empty."""
+    looks = []
+
+    class Queues:
+        async def waiting(self):
+            looks.append(trio.current_time())
+            return {}
+
+    with trio.move_on_after(10.5):
+        await QueueWorker(Queues(), SETTINGS, in_use=lambda: looks[-1] > 5).run()
+    assert looks == [0, 4, 8, 9, 10]

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
+from trio.testing import MockClock
 
 from ring.builder.new_ring import build_ring
 from ring.generations import Generations, finish, install
@@ -20,9 +22,10 @@ from ring.topology import Device as RingDevice
 from ringstead.rings.files import RingFiles
 from ringstead.rings.spread import Refused, RingSpread, Source, take_from, wanted
 from storage_node.device.device import Device
+from storage_node.polling import ChangeSignal
 from storage_node.server.server import StorageServer
 from storage_node.wire.client import DeviceClient
-from storage_node.wire.operations import RING_PIECE_BYTES, FoundRings, GetRings, HeldRing
+from storage_node.wire.operations import RING_PIECE_BYTES, FoundRings, GetRings, HeldRing, Status
 from storage_node.wire.sockets import listen
 from tests.support.small_device import SMALL_DEVICE
 
@@ -196,3 +199,23 @@ def test_what_cannot_be_read_is_not_held(tmp_path: Path) -> None:
     assert files.answer(GetRings()).held == ()
     (tmp_path / "cluster.ring").write_bytes(b"rubbish")
     assert files.answer(GetRings(3, 10)).held == ()
+
+
+async def test_nodes_are_asked_in_intervals_and_after_a_new_connection(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    """A service that was cut off does not wait for its interval."""
+    asked_s = []
+
+    async def call(question: GetRings, timeout_s: float) -> FoundRings:
+        asked_s.append(trio.current_time())
+        return FoundRings(Status.UNREACHABLE)
+
+    source = Source("there", SimpleNamespace(call=call, connected=True, peer_ring_epoch=1))
+    spread, connectivity = RingSpread(path_with(tmp_path / "mine", ring_of(1)), "here", lambda: 10), ChangeSignal()
+    with trio.move_on_after(25):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(spread.run, lambda: [source], connectivity)
+            await trio.sleep(12.1)
+            connectivity.notify()
+    assert asked_s == [0, 10, 12.25, 20]

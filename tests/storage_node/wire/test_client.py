@@ -579,3 +579,21 @@ async def test_a_stopped_process_is_suspected_and_trusted_again(tmp_path: Path) 
         process.send_signal(signal.SIGCONT)
         await until(lambda: client.connected)
         assert (await client.call(GET)).status == Status.FOUND
+
+
+@pytest.mark.parametrize("timeout_s", [0.1, 0.9, 1.0, 1.7])
+@pytest.mark.parametrize("idle_s", [2.05, 2.95])
+async def test_time_outs_are_kept_by_a_hub_that_rests(
+    autojump_clock: trio.testing.MockClock, address: str, idle_s: float, timeout_s: float
+) -> None:
+    """Wherever in the rest a request is sent, it is given up neither early nor late, and the change is told."""
+    changes: list[float] = []
+    async with (
+        answering(address, stay_silent),
+        connected(address, on_change=lambda: changes.append(trio.current_time())) as client,
+    ):
+        await trio.sleep(idle_s)
+        before = trio.current_time()
+        assert (await client.call(GET, timeout_s)).status == Status.UNREACHABLE
+        assert timeout_s <= trio.current_time() - before <= timeout_s + 0.15
+        assert changes[1:] == [trio.current_time()]

@@ -10,13 +10,18 @@ from trio.testing import MockClock
 from storage_node.wire.hub import TICK_S, EpollHub
 
 
-async def test_a_hub_rests_while_nobody_wants_to_be_called(autojump_clock: MockClock) -> None:
-    """A device's process, which has no calls of its own to time, wakes about once a second and not twenty times."""
+async def test_a_hub_rests_while_nothing_is_due(autojump_clock: MockClock) -> None:
+    """It wakes once a second and still counts the time, except for a stall of its own process."""
     hub = EpollHub()
     async with trio.open_nursery() as nursery:
         await nursery.start(hub.run)
-        await trio.sleep(60)
-        assert 0 < hub.ticks <= 60
+        called: list[int] = []
+        hub.add_tick(lambda: called.append(hub.ticks) or True)
+        await trio.sleep(3.5)
+        assert (called, hub.ticks) == ([1, 20, 40, 60], 70)
+        autojump_clock.jump(100)
+        await trio.sleep(TICK_S / 10)
+        assert hub.ticks == 80
         nursery.cancel_scope.cancel()
     hub.close()
 

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+import trio
+
 from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
 from proxy.monitoring.node_metrics import GAUGE, Family, leave
+from tests.storage_node.served_devices import until
 from tests.support.small_cluster import small_cluster
 
 
@@ -50,3 +54,16 @@ async def test_what_the_node_knows_beside_its_devices_is_part_of_it(tmp_path: Pa
         await watch.look()
         assert problem in str(watch.verdict)
         assert values(watch, "ringstead_ring_followed") == {"": 0}
+
+
+async def test_a_lost_connection_renews_the_verdict_without_a_timer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cluster's signal wakes the watch."""
+    monkeypatch.setattr("proxy.monitoring.health.watch.ASK_S", float("inf"))
+    monkeypatch.setattr("proxy.monitoring.health.watch.LOOK_S", 0)
+    async with small_cluster(3, local=False) as cluster, trio.open_nursery() as nursery:
+        watch = HealthWatch(cluster.cluster)
+        nursery.start_soon(watch.run)
+        await until(lambda: str(watch.verdict) == "all data has 3 copies")
+        await cluster.nodes[1].stop()
+        await until(lambda: str(watch.verdict).startswith("2 of 3 copies"))
+        nursery.cancel_scope.cancel()
