@@ -23,9 +23,10 @@ def test_the_first_client_is_answered(make_cluster) -> None:
     """Until then the scheduler's code is not in memory."""
     cluster = make_cluster("--devices-per-zone", "1", "--workers", "1", api=True)
     [maps] = [Path(f"/proc/{process.pid}/maps") for process in cluster.processes() if process.kind == "api"]
-    assert "sqlalchemy" not in maps.read_text()
+    assert "_sqlite3" not in maps.read_text()
     with urllib.request.urlopen(api_url(DataDirectory(cluster.data)), timeout=60) as answer:
         assert answer.status == 200
+    assert "_sqlite3" in maps.read_text()
 
 
 async def test_two_versions_are_never_mixed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
