@@ -168,7 +168,7 @@ class DeviceClient:
         self._waiting_bytes = 0
         self._next_id = 1
         self._next_deadline_tick = 0
-        self._heard_tick = 0
+        self._heard_tick = self._turn_tick = 0
         self._pinged = False
         self._suspected_tick = 0
         self._dial = dial
@@ -283,7 +283,9 @@ class DeviceClient:
             return
         self._next_id = request_id + 1
         self._waiting_bytes += size_bytes
-        now_tick = self._hub.ticks
+        if not connection.flush_asked:  # the first request of this turn
+            self._turn_tick = self._hub.ticks
+        now_tick = self._turn_tick
         deadline_tick = now_tick + timeout_ticks
         if not waiting or deadline_tick < self._next_deadline_tick:
             self._next_deadline_tick = deadline_tick

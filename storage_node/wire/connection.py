@@ -32,7 +32,6 @@ class Connection:
         "_backlog_bytes",
         "_events",
         "_fd",
-        "_flush_asked",
         "_hub",
         "_on_drained",
         "_on_lost",
@@ -43,6 +42,7 @@ class Connection:
         "_receive_bytes",
         "_transport",
         "closed",
+        "flush_asked",
         "received_bytes",
         "sent_bytes",
     )
@@ -72,7 +72,7 @@ class Connection:
         self._on_lost = on_lost
         self._on_drained = on_drained
         self._events = READABLE
-        self._flush_asked = False
+        self.flush_asked = False
         self._receive_bytes = receive_bytes
         self._reading = True
         self._fd = transport.fileno()
@@ -95,13 +95,13 @@ class Connection:
     def queue(self, message: bytes) -> None:
         """Send a packed message at the end of this turn."""
         self._outbox.add(message)
-        if not self._flush_asked:
-            self._flush_asked = True
+        if not self.flush_asked:
+            self.flush_asked = True
             self._hub.call_later(self.flush)
 
     def flush(self) -> None:
         """Send what is queued now, as far as the socket takes it."""
-        self._flush_asked = False
+        self.flush_asked = False
         if self.closed:
             return
         data = self._outbox.take()
