@@ -8,6 +8,7 @@ Invariants:
   if it has become a null version that was deleted.
 - A pending row is deleted only in the version that was read, and after a majority has the rows of its entries.
 - An entry without an object is dropped only if the object was still missing after its writer's lease had ended.
+- A row is written only for an object that a majority has.
 - A degraded read deletes nothing.
 """
 
@@ -56,6 +57,8 @@ class Resolved:
     """The newest row of each name, tombstones included."""
     catalogs: list[Catalog] = field(default_factory=list)
     """The container as each replica has it, with these rows in its totals."""
+    doubtful: set[bytes] = field(default_factory=set)
+    """Names whose write no majority is known to have or to lack. They are listed, but get no row yet."""
     degraded: bool = False
 
 
@@ -112,7 +115,7 @@ class PendingReader:
         for one in pending:
             entries = entries_of(one)
             resolved = await self._resolve(key, entries)
-            if resolved.degraded or (_unlisted(entries, resolved) and not lease_ended):
+            if resolved.degraded or resolved.doubtful or (_unlisted(entries, resolved) and not lease_ended):
                 continue
             placement = self._cluster.place(key)
             if await self._write_rows(placement, resolved.rows.values()):
@@ -132,7 +135,7 @@ class PendingReader:
             question = ListRows(CONTAINER, placement.hash, key, start, prefix=PENDING_PREFIX)
             pages, too_few = await self._ask(placement, question, everyone=everyone)
             degraded |= too_few
-            rows.update((row, None) for page in pages for row in _rows_in(page))
+            rows.update((row, None) for page in pages for row in _rows_in(page) if not row.object_count)
             start = min((_rows_in(page)[-1].name + b"\x00" for page in pages if page.truncated), default=b"")
         return rows, degraded
 
@@ -156,10 +159,12 @@ class PendingReader:
         async def ask_object(entry: PendingEntry) -> None:
             name, timestamp = entry
             try:
-                found, degraded = await self._written_since(key + b"/" + name, timestamp)
+                found, on_majority, degraded = await self._written_since(key + b"/" + name, timestamp)
                 # With versions a tombstone stands for the null version only, and its deleter lists the current one.
                 if found is not None and not (found.deleted and _has_versions(pages)):
                     resolved.rows[name] = _row_of(name, found)
+                    if not on_majority:
+                        resolved.doubtful.add(name)
             except (Unavailable, CorruptEntry):
                 degraded = True
             resolved.degraded |= degraded
@@ -167,7 +172,11 @@ class PendingReader:
         if earliest := dict(sorted(_unlisted(entries, resolved), reverse=True)):
             await for_each(earliest.items(), ask_object, 1 if self._cluster.all_local else min(_WIDTH, len(earliest)))
         # Totals need rows and catalog from one snapshot. Rows that one question can't hold are written instead.
-        surplus = [resolved.rows[name] for name in names[NAMED_ROWS_MAX:] if name in resolved.rows]
+        surplus = [
+            resolved.rows[name]
+            for name in names[NAMED_ROWS_MAX:]
+            if name in resolved.rows and name not in resolved.doubtful
+        ]
         if surplus and not resolved.degraded and await self._write_rows(placement, surplus):
             pages, resolved.degraded = await self._ask(placement, question)
         counted = {name: resolved.rows[name] for name in question.names if name in resolved.rows}
@@ -178,8 +187,8 @@ class PendingReader:
         ]
         return resolved
 
-    async def _written_since(self, key: bytes, timestamp: int) -> tuple[Entry | None, bool]:
-        """The newest write to an object from `timestamp` on that no majority lacks, and whether too few answered."""
+    async def _written_since(self, key: bytes, timestamp: int) -> tuple[Entry | None, bool, bool]:
+        """The newest write from `timestamp` on that no majority lacks; whether one has it; whether too few answered."""
         placement = self._cluster.place(key)
         question = GetObject(placement.hash, key, False)
         filling = [replica for replica in placement.primaries if not replica.filled]
@@ -192,8 +201,8 @@ class PendingReader:
         for entry in sorted((one for one in held.values() if one and one.timestamp >= timestamp), reverse=True):
             lacking = [replica for replica, one in held.items() if one is None or one.timestamp < entry.timestamp]
             if not placement.informed(lacking, filling):
-                return entry, degraded
-        return None, degraded
+                return entry, placement.suffices(one for one in held if one not in lacking), degraded
+        return None, False, degraded
 
 
 def _unlisted(entries: Iterable[PendingEntry], resolved: Resolved) -> list[PendingEntry]:

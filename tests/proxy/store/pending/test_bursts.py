@@ -301,3 +301,12 @@ async def test_several_writes_wait_for_one_pending_row() -> None:
         async with trio.open_nursery() as nursery:
             for name in (b"a", b"b"):
                 nursery.start_soon(write, name)
+
+
+async def test_a_write_in_doubt_gets_no_row() -> None:
+    """One replica has it, one lacks it, and one is away. A row would outlast the loss of the only copy."""
+    async with begun() as burst:
+        await burst.fail_put(b"a", 1)
+        with losing(burst.replicas[2:], GetObject):
+            await burst.pending.clear_abandoned(KEY)
+        assert (await burst.entries(), await burst.listed()) == ({b"a"}, {})
