@@ -14,8 +14,6 @@ from __future__ import annotations
 
 import math
 import random
-import time
-from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -25,9 +23,12 @@ _ROUNDING: Final = 1e-6
 _origin_s = trio.lowlevel.RunVar("origin_s", 0.0)
 
 
-def poll_in_step(group: int, monotonic: Callable[[], float] = time.monotonic) -> None:
-    """Wake together with the processes of this machine that name the same group, which then find the caches warm."""
-    _origin_s.set(trio.current_time() - monotonic() + random.Random(group).uniform(0, 60))
+def poll_in_step(group: int, monotonic_s: float) -> None:
+    """Wake together with the processes of this machine that name the same group, which then find the caches warm.
+
+    `monotonic_s` is the present time on a clock that they share.
+    """
+    _origin_s.set(trio.current_time() - monotonic_s + random.Random(group).uniform(0, 60))
 
 
 def next_poll_s(interval_s: float) -> float:

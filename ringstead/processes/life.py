@@ -25,6 +25,7 @@ import gc
 import os
 import signal
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
@@ -135,7 +136,7 @@ def run_until_stopped(
     """
 
     async def outer() -> None:
-        poll_in_step(os.getppid() if is_supervised() else os.getpid())
+        poll_in_step(os.getppid() if is_supervised() else os.getpid(), time.monotonic())
         stop = Stop(read_settings)
         in_terminal = signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN and has_terminal()
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:

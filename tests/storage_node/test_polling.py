@@ -11,7 +11,7 @@ from storage_node.polling import ChangeSignal, next_change, next_poll, next_poll
 
 async def test_loops_that_begin_apart_wake_together(autojump_clock: MockClock) -> None:
     """Three loops cost the wake-ups of the most frequent one."""
-    poll_in_step(7)
+    poll_in_step(7, 1000.0)
     woke_s = set()
 
     async def loop(interval_s: float) -> None:
@@ -43,7 +43,7 @@ async def test_only_processes_of_one_group_are_in_step(mock_clock: MockClock) ->
 
     def wait_s(group: int) -> float:
         mock_clock.jump(0.37)
-        poll_in_step(group, lambda: 1000.0)
+        poll_in_step(group, 1000.0)
         return round(next_poll_s(5) - trio.current_time(), 6)
 
     assert wait_s(1) == wait_s(1) != wait_s(2)
