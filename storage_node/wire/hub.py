@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import select
 from collections.abc import Callable
-from time import monotonic
+from time import perf_counter
 from typing import Protocol
 
 import trio
@@ -214,8 +214,8 @@ class EpollHub(trio.abc.Instrument):
             await trio.lowlevel.wait_readable(fd)
             committed = self._handle(poll(0, _EVENTS_MAX))
             if committed and self._may_stay is not None and not trio.lowlevel.current_statistics().tasks_runnable:
-                until_s = monotonic() + STAY_S
-                while committed and (left_s := until_s - monotonic()) > 0 and self._may_stay():
+                until_s = perf_counter() + STAY_S
+                while committed and (left_s := until_s - perf_counter()) > 0 and self._may_stay():
                     committed = self._handle(poll(left_s, _EVENTS_MAX))
 
     def _handle(self, ready: list[tuple[int, int]]) -> bool:

@@ -66,6 +66,7 @@ import storage_node.server.server
 import storage_node.server.stopwatch
 import storage_node.timestamp
 import storage_node.wire.client
+import storage_node.wire.hub
 from ringstead.services.daemons.store_daemons import StoreQueue
 from storage_node.device.files.digest import DigestTable
 from tests.sim.timeline import GRID_S, Timeline, grid
@@ -296,6 +297,7 @@ PERF_COUNTERS = (
     storage_node.server.group_commit,
     storage_node.server.housekeeping,
     storage_node.server.stopwatch,
+    storage_node.wire.hub,
 )
 """Modules that import perf_counter by name."""
 CLOCKS = (storage_node.device.device, storage_node.device.reads.reader, storage_node.timestamp)

@@ -18,6 +18,7 @@ its rows' own digest; a row's two timestamps and whether it is deleted.
 from __future__ import annotations
 
 from array import array
+from mmap import MAP_PRIVATE, mmap
 from struct import Struct
 from sys import byteorder
 
@@ -71,7 +72,8 @@ class DigestTable:
     __slots__ = ("_folds", "_toggles", "changed", "words")
 
     def __init__(self) -> None:
-        self.words = array("Q", bytes(BUCKET_COUNT * DIGEST_BYTES))
+        self.words = memoryview(mmap(-1, BUCKET_COUNT * DIGEST_BYTES, MAP_PRIVATE)).cast("Q")
+        """Mapped, so that pages without an entry take no memory."""
         self.changed: set[int] = set()
         self._folds: dict[int, list[bytes]] = {}
         """Of the whole table, by fan-out: every replicator of a cluster asks for the same, and each takes milliseconds."""
