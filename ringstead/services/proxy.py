@@ -212,6 +212,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
             counters.close()
             with suppress(StoreError, OSError):  # the files stay, and the next proxy publishes them
                 await ledger.publish()
+            await store.writes.pending.close()
             if tracing is not None:
                 await trio.to_thread.run_sync(tracing.close, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()

@@ -27,7 +27,7 @@ from proxy.store.names import CONTAINER, ObjectName, container_key, internal
 from proxy.store.pending.entries import LEASE_S, PendingEntry, pending_row, removal_of
 from proxy.store.pending.reader import PendingReader
 from proxy.store.replicas.cluster import Cluster
-from proxy.store.replicas.quorum import ROW_SUCCESS, WriteResult, start_write
+from proxy.store.replicas.quorum import ROW_SUCCESS, WriteResult, start_write, write
 from storage_node.wire.codec import SINCE
 from storage_node.wire.fields import ROW_PAYLOAD_BYTES_MAX
 from storage_node.wire.operations import PENDING_PREFIX, PutRows, Row, Status
@@ -68,6 +68,13 @@ class PendingWrites:
             writer = _Writer(self._cluster, self._reader, self._list_later, target, timestamp)
             remember(self._writers, target[:2], writer)
         writer.active_s = self._cluster.monotonic()
+
+    async def close(self) -> None:
+        """Before an orderly stop: begin no more entries, and wait until the rows are written and the pending rows gone."""
+        writers, self._writers, self.enabled = self._writers, {}, False
+        for writer in writers.values():
+            if writer.finished is not None:
+                await writer.finished.wait()
 
 
 class PendingWrite:
@@ -142,6 +149,8 @@ class _Writer:
         self._entries: dict[PendingEntry, None] = {}
         self._next: _Round | None = None
         self._running = False
+        self.finished: trio.Event | None = None
+        """Set when the latest burst has nothing left to send."""
         self.monotonic = cluster.monotonic
         self.confirmed: list[Row] = []
         """Rows that leave with the next operation."""
@@ -171,8 +180,8 @@ class _Writer:
             self._next = _Round()
             self._cluster.call_later(self._send, first=True)
             if not self._running:
-                self._running = True
-                self._cluster.start_soon(self._finish_burst)
+                self._running, self.finished = True, trio.Event()
+                self._cluster.start_soon(self._finish_burst, self.finished)
         return self._next
 
     def drop(self, entry: PendingEntry) -> None:
@@ -208,7 +217,7 @@ class _Writer:
         operation = PutRows(CONTAINER, self._placement.hash, rows)
         start_write(self._cluster, self._placement, operation, ROW_SUCCESS if round_ is None else _STORED, ended)
 
-    async def _finish_burst(self) -> None:
+    async def _finish_burst(self, finished: trio.Event) -> None:
         """Send the rows that no later write takes along, and delete the pending row once it has no entries."""
         while True:
             version = self._version
@@ -225,4 +234,5 @@ class _Writer:
         else:
             self._follow_rings()
             removal = removal_of(self._placement.hash, pending_row(self._name, self._timestamp, self._version, ()))
-            start_write(self._cluster, self._placement, removal, ROW_SUCCESS, None)
+            await write(self._cluster, self._placement, removal, ROW_SUCCESS, use_handoffs=False)
+        finished.set()

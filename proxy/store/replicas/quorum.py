@@ -267,7 +267,7 @@ def start_write(
     placement: Placement,
     operation: WriteOperation,
     success: frozenset[Status],
-    on_decided: Callable[[WriteResult], None] | None,
+    on_decided: Callable[[WriteResult], None],
 ) -> None:
     """`write` to the primaries alone, without waiting. The result is degraded unless a majority has the write."""
     round_ = (_MovingWrite if placement.moving else _Write)(cluster, placement, operation, success)

@@ -310,3 +310,15 @@ async def test_a_write_in_doubt_gets_no_row() -> None:
         with losing(burst.replicas[2:], GetObject):
             await burst.pending.clear_abandoned(KEY)
         assert (await burst.entries(), await burst.listed()) == ({b"a"}, {})
+
+
+async def test_an_orderly_stop_leaves_no_entry(monkeypatch) -> None:
+    """The burst's rows are written, and a later write takes two rounds."""
+    async with begun() as burst:
+        monkeypatch.setattr(writer, "BURST_GAP_S", 0.0)
+        monkeypatch.setattr(writer._Writer, "is_usable", lambda _: True)
+        await burst.put(b"a")
+        await burst.store.writes.pending.close()
+        assert not await burst.entries()
+        await burst.put(b"b")
+        assert [row.name for row in await burst.stored()] == [b"a", b"b"]
