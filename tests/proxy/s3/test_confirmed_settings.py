@@ -169,14 +169,14 @@ async def test_a_slow_clock_revokes_what_a_fast_one_gave():
 async def test_a_confirmation_counts_from_the_start_of_its_read(monkeypatch):
     """An answer that was under way while the settings changed does not extend the old ones."""
     async with with_bucket() as (site, first):
-        find = first.store.catalogs.find_settings
+        find = first.store.catalogs._replicas_of
 
         async def stalled(*arguments):
             found = await find(*arguments)
             site.elapsed_s += LATER_S
             return found
 
-        monkeypatch.setattr(first.store.catalogs, "find_settings", stalled)
+        monkeypatch.setattr(first.store.catalogs, "_replicas_of", stalled)
         await first.store.head_container(ACCOUNT, b"bucket")
         assert first.store.cached_settings(ACCOUNT, b"bucket") is None
 
