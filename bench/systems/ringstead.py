@@ -31,7 +31,7 @@ class Ringstead(System):
     """A cluster of ours."""
 
     name = "ringstead"
-    answers_when = "2 of 3 replicas and 2 of 3 listing rows are fdatasynced"
+    answers_when = "2 of 3 replicas and 2 of 3 listing rows or pending entries are fdatasynced"
     checkout = Path(__file__).resolve().parents[2]
     """Whose code runs."""
 

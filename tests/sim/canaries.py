@@ -140,5 +140,5 @@ def fastest_clock_decides() -> AbstractContextManager[object]:
     return patch.object(_Locks, "clock_us", property(lambda locks: max(locks._clocks)))
 
 
-async def _do_nothing(*_: Any) -> None:
+async def _do_nothing(*_: Any, **__: Any) -> None:
     await trio.lowlevel.checkpoint()

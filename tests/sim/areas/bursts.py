@@ -238,9 +238,9 @@ def _shape(shape: Shape, random: Random) -> Shape:
 def _entries_are_believed() -> AbstractContextManager[object]:
     written_since = reader.PendingReader._written_since
 
-    async def believe(self: reader.PendingReader, key: bytes, timestamp: int) -> tuple[Entry, bool]:
-        found, degraded = await written_since(self, key, timestamp)
-        return found or Entry(timestamp, timestamp, False, 1, pack_meta("0" * 32, "t", 1, {}, 0)), degraded
+    async def believe(self: reader.PendingReader, key: bytes, timestamp: int) -> tuple[Entry, bool, bool]:
+        found, _, degraded = await written_since(self, key, timestamp)
+        return found or Entry(timestamp, timestamp, False, 1, pack_meta("0" * 32, "t", 1, {}, 0)), True, degraded
 
     return patch.object(reader.PendingReader, "_written_since", believe)
 
