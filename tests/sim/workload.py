@@ -32,6 +32,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
+from proxy.store.streams import looked_up_again
 from storage_node.wire.operations import PutObject
 from tests.sim.areas.cuts import primaries_of
 from tests.sim.bodies import Body, content, read_all, seen
@@ -304,7 +305,7 @@ class Workload(Clients):
             opened = await store.open_object(ACCOUNT, container, name)
             return opened.info, await read_all(opened)
 
-        outcome = await self.ask(f"get {register.key}", proxy, get)
+        outcome = await self.ask(f"get {register.key}", proxy, lambda store: looked_up_again(lambda: get(store)))
         if isinstance(outcome, tuple):
             info, data = outcome
             if len(data) != info.size_bytes:

@@ -42,7 +42,7 @@ UP_LINE = "Ringstead is up"
 SHARED = "later tests would meet the damage: use the fixture `make_cluster`"
 BLOCK_PORTS = 16
 """More than any test's cluster has devices."""
-FIXED_PORTS = (8080, 8442, 8492, 9189)
+FIXED_PORTS = (8080, 7768, 8442, 8492, 9189)
 """Blocks with these are not used. Nodes serve at the first; the samples in tests/compat listen 10,000 above the others."""
 
 
