@@ -24,13 +24,13 @@ from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from bench.dialects import S3Dialect
 from bench.load import send_each
 from bench.systems.base import S3Access, SystemFailed, free_port, wait_s
-from bench.systems.ringstead import Ringstead
-from bench.systems.usage import tree_of
+from bench.systems.ringstead import Ringstead, checkout_path
+from bench.systems.usage import activity_of, tree_of
 from ringstead.one_machine.up import parse_exports
 from ringstead.processes.control import ask, control_path
 from ringstead.processes.sockets import free_port_range
@@ -40,23 +40,6 @@ SETTLE_S: Final = 65.0
 OBJECT_BYTES: Final = 4096
 _RESIDENT_FILE_PAGE: Final = 1 << 63 | 1 << 61
 """Bits of an entry of /proc/PID/pagemap, see proc(5)."""
-
-
-class Activity(NamedTuple):
-    """What a process has done since its start."""
-
-    cpu_s: float
-    wake_ups: dict[str, int]
-    """By thread: how often it went to sleep of its own accord."""
-
-
-def activity_of(pid: int) -> Activity:
-    """By the process's CPU clock: /proc counts in steps of 10 ms."""
-    wake_ups = {}
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        with suppress(OSError):
-            wake_ups[thread.name] = _number(thread / "status", "voluntary_ctxt_switches")
-    return Activity(time.clock_gettime(~pid << 3 | 2), wake_ups)  # the id that clock_getcpuclockid(3) gives
 
 
 def file_bytes(pids: Sequence[int]) -> int:
@@ -176,15 +159,15 @@ def measure_up(checkout: Path, folder: Path, seconds: float, object_count: int) 
 def main() -> None:
     """The command."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="measure that version too, afterwards")
+    parser.add_argument(
+        "--against", type=checkout_path, metavar="CHECKOUT", help="measure that version too, afterwards"
+    )
     parser.add_argument("--seconds", type=float, default=30.0, help="of each measurement")
     parser.add_argument("--objects", type=int, default=5000, help="of 4 KiB")
     parser.add_argument("--up", action="store_true", help="`ringstead up` instead of three nodes")
     arguments = parser.parse_args()
     if arguments.seconds <= 0:
         parser.error("--seconds must be above 0")
-    if arguments.against and not (arguments.against / "ringstead" / "cli.py").exists():
-        parser.error(f"{arguments.against} is no checkout of Ringstead")
     for checkout in filter(None, (Ringstead.checkout, arguments.against)):
         print(f"\n{checkout}")
         with tempfile.TemporaryDirectory(prefix="ringstead-idle-") as folder:

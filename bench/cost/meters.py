@@ -16,13 +16,14 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.systems.base import READY_TIMEOUT_S, SystemFailed, wait_s
 from bench.systems.ringstead import Ringstead
+from bench.systems.usage import activity_of
 
 PYTHON_CALLS: Final = "Python calls"
 C_CALLS: Final = "C calls"
@@ -97,12 +98,9 @@ def scheduling(processes: Processes, work: Work) -> Counter[Key]:
 def _scheduling_totals(processes: Processes) -> Counter[Key]:
     totals: Counter[Key] = Counter()
     for pid, process in processes.items():
-        clock = ~pid << 3 | 2  # what clock_getcpuclockid(3) returns; /proc has only ticks of 10 ms
-        totals[Key(CPU, process)] += time.clock_gettime_ns(clock) // 1000
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            with suppress(OSError):
-                switches = (thread / "status").read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0]
-                totals[Key(WAKE_UPS, process, thread.name)] = int(switches)
+        activity = activity_of(pid)
+        totals[Key(CPU, process)] += round(activity.cpu_s * 1e6)
+        totals.update({Key(WAKE_UPS, process, thread): count for thread, count in activity.wake_ups.items()})
     return totals
 
 

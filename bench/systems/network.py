@@ -6,15 +6,14 @@ every other system. The host's own network is not touched, and the namespaces ha
 
 from __future__ import annotations
 
-import ctypes
-import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 from bench.systems.base import NotInstalled, System
 from ringstead.errors import ServiceFailed
+from ringstead.one_machine.hosts.entering import thread_inside
 from ringstead.one_machine.hosts.namespaces import Namespaces
 
 ADDRESSES: Final = tuple(f"192.0.2.{number}" for number in range(10, 14))
@@ -43,10 +42,7 @@ class Networked(System):
     @contextmanager
     def entered(self, machine: int = 0) -> Iterator[None]:
         """Sockets and processes that this thread makes meanwhile belong to that machine."""
-        with ExitStack() as stack:
-            before = stack.enter_context(open("/proc/thread-self/ns/net", "rb"))
-            _enter(stack.enter_context(open(f"/proc/{self._machines[machine].pid}/ns/net", "rb")))
-            stack.callback(_enter, before)
+        with thread_inside(f"/proc/{self._machines[machine].pid}/ns/net", "net"):
             yield
 
     def stop(self) -> None:
@@ -54,8 +50,3 @@ class Networked(System):
         super().stop()
         while self._machines:
             self._machines.pop().close()
-
-
-def _enter(namespace: IO[bytes]) -> None:
-    if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

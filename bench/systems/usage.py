@@ -10,10 +10,12 @@ a cached page of a megabyte whole when four kilobytes of it become dirty. So onl
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _SECTOR_BYTES = 512
@@ -29,6 +31,23 @@ class Usage:
     private_bytes: int
     """Of that, what is in no file: what the machine would need in swap."""
     process_count: int
+
+
+class Activity(NamedTuple):
+    """What a process has done since its start."""
+
+    cpu_s: float
+    wake_ups: dict[str, int]
+    """By thread: how often it went to sleep of its own accord."""
+
+
+def activity_of(pid: int) -> Activity:
+    """By the process's CPU clock: /proc counts in steps of 10 ms."""
+    wake_ups = {}
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):
+            wake_ups[thread.name] = _numbers(pid, f"task/{thread.name}/status")["voluntary_ctxt_switches"]
+    return Activity(time.clock_gettime(~pid << 3 | 2), wake_ups)  # the id that clock_getcpuclockid(3) gives
 
 
 def tree_of(roots: Iterable[int]) -> list[int]:

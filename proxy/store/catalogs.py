@@ -87,7 +87,7 @@ PART_ROWS = 1_000
 
 
 class _HasPending(Exception):
-    """A container's rows do not say everything."""
+    """The container has pending entries, so its rows alone are not the whole listing."""
 
 
 class Catalogs:

@@ -38,6 +38,7 @@ import trio
 from proxy.store.cache import ENTRIES_MAX, remember
 from proxy.store.catalogs import ROW_SUCCESS, Catalogs, catalogs_in, is_live, items_of
 from proxy.store.entry import listed_objects
+from proxy.store.listing import rows_in
 from proxy.store.model import (
     Consistency,
     ContainerInfo,
@@ -215,6 +216,7 @@ class Containers:
                 if listing.container.consistency.degraded:
                     raise Unavailable("too few devices that should have this container's latest objects answer; retry")
                 pending = self.catalogs.pending
+                # Waiting out a lease is slow, so it is done once, just before the last attempt.
                 await (pending.clear_abandoned if delay_s == SETTLE_S[-2] else pending.clear_finished)(key)
             await trio.sleep(delay_s)
 
@@ -361,7 +363,7 @@ class Containers:
         placement = self.cluster.place(key)
         question = row_question(placement.hash, key, target.name)
         answers, degraded = await read(self.cluster, placement, lambda _: question)
-        rows = _rows_in(answer for _, answer in answers)
+        rows = rows_in(answer for _, answer in answers)
         found = catalogs_in(answers)
         if has_pending(key, found):
             resolved = await self.catalogs.pending.resolve(key, target.name)
@@ -369,7 +371,7 @@ class Containers:
         if not degraded and len({catalog.digest for catalog in found}) > 1:
             # One replica may have answered before the row arrived, and another after its entry was removed.
             answers, degraded = await read(self.cluster, placement, lambda _: question)
-            rows += _rows_in(answer for _, answer in answers)
+            rows += rows_in(answer for _, answer in answers)
         return rows, degraded
 
     def forget_container(self, account: str, container: bytes) -> None:
@@ -564,11 +566,7 @@ def is_listed(answers: Iterable[Answer], timestamp: int) -> bool:
 
     An older row counts if it is live: the container was not empty since, and this version has replaced acknowledged data.
     """
-    return _lists(_rows_in(answers), timestamp)
-
-
-def _rows_in(answers: Iterable[Answer]) -> list[Row]:
-    return [row for answer in answers if isinstance(answer, FoundRows) for row in answer.items if isinstance(row, Row)]
+    return _lists(rows_in(answers), timestamp)
 
 
 def _lists(rows: Iterable[Row], timestamp: int) -> bool:

@@ -23,11 +23,11 @@ Invariants: names come in the order of their bytes (reversed if asked), each at 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from proxy.store.model import ListQuery, Unavailable
-from storage_node.wire.operations import CommonPrefix, FoundRows, ListRows, Row, Status
+from storage_node.wire.operations import Answer, CommonPrefix, FoundRows, ListRows, Row, Status
 
 MERGE_CHUNK_ROWS = 1_000
 FRUITLESS_ROUNDS_MAX = 4
@@ -197,6 +197,11 @@ def merge_pages(pages: Sequence[FoundRows], reverse: bool) -> Iterator[Row]:
         if horizon is not None and (name < horizon if reverse else name > horizon):
             return
         yield newest[name]
+
+
+def rows_in(answers: Iterable[Answer]) -> list[Row]:
+    """The rows of these answers, without common prefixes."""
+    return [row for answer in answers if isinstance(answer, FoundRows) for row in answer.items if isinstance(row, Row)]
 
 
 def version_of(row: Row) -> tuple[int, int, bool]:

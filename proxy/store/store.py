@@ -34,6 +34,7 @@ the names of all).
 
 Invariants:
 - Nothing is acknowledged that a majority of the object's and of the row's replicas do not have on stable storage.
+  A pending entry (pending/) can stand in for the row.
 - Every error is one of `proxy.store.model`.
 """
 

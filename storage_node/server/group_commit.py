@@ -108,7 +108,8 @@ class GroupCommit:
         self, device: Device, settings: ServerSettings, inline_s_max: float | None = None, hub: Hub | None = None
     ) -> None:
         self._device = device
-        self._hub = hub
+        # A caller's own hub may lack this method.
+        self._call_after_input = getattr(hub, "call_after_input", lambda _: False)
         self._watched_syncs = _WATCHED_SYNCS
         self._failure: BaseException | None = None
         self._settings = settings
@@ -148,7 +149,7 @@ class GroupCommit:
             or (self._thread_since_s and perf_counter() - self._thread_since_s > self._settings.stall_s_max)
         ):
             return False
-        if not operations and not (self._hub is not None and self._hub.call_after_input(self._commit_after_input)):
+        if not operations and not self._call_after_input(self._commit_after_input):
             self._bell.ring()
         operations.append(operation)
         self._sinks.append((sink, token))
@@ -239,6 +240,8 @@ class GroupCommit:
     def _publish(self, batch: Batch) -> None:
         operations, sinks = self._under_way
         answers = self._device.publish(batch)
+        if len(sinks) != len(answers):
+            raise AssertionError(f"{len(answers)} answers to {len(sinks)} writes")
         self.group_count += 1
         self.operation_count += len(operations)
         self._under_way = [], []

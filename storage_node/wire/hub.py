@@ -37,11 +37,11 @@ from storage_node.polling import next_poll_s
 
 TICK_S = 0.05
 """How often on_tick callbacks run: the precision of time-outs on the wire."""
-STAY_S = 0.015
-"""The longest that a hub waits for further writes without giving the event loop a turn."""
 REST_S = 1.0
 """How often they run while none of them has anything due sooner."""
 REST_TICKS = round(REST_S / TICK_S)
+STAY_S = 0.015
+"""The longest that a hub waits for further writes without giving the event loop a turn."""
 _EVENTS_MAX = 64
 """Sockets served before the rest of the process gets its turn."""
 

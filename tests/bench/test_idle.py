@@ -7,7 +7,8 @@ import os
 import time
 from pathlib import Path
 
-from bench.idle import activity_of, file_bytes
+from bench.idle import file_bytes
+from bench.systems.usage import activity_of
 
 
 def test_a_file_counts_once_however_often_it_is_mapped(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ import trio
 
 from proxy.concurrency import for_each
 from proxy.store.entry import CorruptEntry, decode_text, object_info, payload_of
-from proxy.store.listing import version_of
+from proxy.store.listing import rows_in, version_of
 from proxy.store.model import StoreError, Unavailable
 from proxy.store.names import CONTAINER
 from proxy.store.pending.entries import LEASE_S, PendingEntry, corrected_totals, entries_of, has_pending, removal_of
@@ -45,7 +45,7 @@ from storage_node.wire.operations import (
 )
 
 LEASE_WAIT_S: Final = 1.5 * LEASE_S
-"""Both are durations on monotonic clocks, whose rates may differ a little."""
+"""Longer than the lease: the writer's monotonic clock may run slower than the reader's."""
 _WIDTH: Final = 32
 
 
@@ -63,7 +63,7 @@ class Resolved:
 
 
 class PendingReader:
-    """For the containers of one cluster, by their keys. Every method raises Unavailable."""
+    """For the containers of one cluster, by their keys. The async methods can raise Unavailable."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -74,7 +74,9 @@ class PendingReader:
         """Resolve all entries, or those of one name. Read the container's rows afterwards: entries turn into rows."""
         pending, degraded = await self._pending_rows(key)
         entries = [entry for row in pending for entry in entries_of(row) if only in (None, entry[0])]
-        resolved = await self._resolve(key, entries if only is None else [*entries, (only, 0)])
+        if only is not None:
+            entries.append((only, 0))  # reads its row even if its entry has just been removed
+        resolved = await self._resolve(key, entries)
         resolved.degraded |= degraded
         self.clear_later(key)
         return resolved
@@ -135,8 +137,8 @@ class PendingReader:
             question = ListRows(CONTAINER, placement.hash, key, start, prefix=PENDING_PREFIX)
             pages, too_few = await self._ask(placement, question, everyone=everyone)
             degraded |= too_few
-            rows.update((row, None) for page in pages for row in _rows_in(page) if not row.object_count)
-            start = min((_rows_in(page)[-1].name + b"\x00" for page in pages if page.truncated), default=b"")
+            rows.update((row, None) for row in rows_in(pages) if not row.object_count)
+            start = min((rows_in([page])[-1].name + b"\x00" for page in pages if page.truncated), default=b"")
         return rows, degraded
 
     async def _ask(
@@ -149,11 +151,12 @@ class PendingReader:
         placement = self._cluster.place(key)
         names = tuple(dict(entries))
         resolved = Resolved()
+        # Backwards, so that `question` and `pages` end up as those of the first batch, which the totals use.
         for start in reversed(range(0, len(names) or 1, NAMED_ROWS_MAX)):
             question = GetRows(CONTAINER, placement.hash, key, names[start : start + NAMED_ROWS_MAX])
             pages, degraded = await self._ask(placement, question)
             resolved.degraded |= degraded or any(page.truncated for page in pages)
-            rows = sorted((row for page in pages for row in _rows_in(page)), key=version_of)
+            rows = sorted(rows_in(pages), key=version_of)
             resolved.rows.update((row.name, row) for row in rows)
 
         async def ask_object(entry: PendingEntry) -> None:
@@ -181,14 +184,17 @@ class PendingReader:
             pages, resolved.degraded = await self._ask(placement, question)
         counted = {name: resolved.rows[name] for name in question.names if name in resolved.rows}
         resolved.catalogs = [
-            corrected_totals(page.catalog, [row for row in _rows_in(page) if row.name in counted], counted)
+            corrected_totals(page.catalog, [row for row in rows_in([page]) if row.name in counted], counted)
             for page in pages
             if page.catalog
         ]
         return resolved
 
     async def _written_since(self, key: bytes, timestamp: int) -> tuple[Entry | None, bool, bool]:
-        """The newest write from `timestamp` on that no majority lacks; whether one has it; whether too few answered."""
+        """Find the object's newest write from `timestamp` on that may have been acknowledged.
+
+        Returns that write or None, whether a majority has it, and whether too few replicas answered.
+        """
         placement = self._cluster.place(key)
         question = GetObject(placement.hash, key, False)
         filling = [replica for replica in placement.primaries if not replica.filled]
@@ -215,10 +221,6 @@ def _unlisted(entries: Iterable[PendingEntry], resolved: Resolved) -> list[Pendi
 def _has_versions(pages: Iterable[FoundRows]) -> bool:
     items = (item for page in pages if page.catalog for item in page.catalog.meta.items())
     return bool(versioning_of({decode_text(name): decode_text(value) for name, (value, _) in items if value}))
-
-
-def _rows_in(page: FoundRows) -> list[Row]:
-    return [item for item in page.items if isinstance(item, Row)]
 
 
 def _row_of(name: bytes, entry: Entry) -> Row:

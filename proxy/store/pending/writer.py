@@ -1,4 +1,4 @@
-"""Sends a pending entry together with each small object, and the object's row behind the client's answer.
+"""Sends a pending entry together with each small object, and the object's row after the client has its answer.
 
 Problem: an object and then its row take two rounds of commits, and each row is an operation of its own.
 
@@ -33,6 +33,7 @@ from storage_node.wire.fields import ROW_PAYLOAD_BYTES_MAX
 from storage_node.wire.operations import PENDING_PREFIX, PutRows, Row, Status
 
 BURST_GAP_S = 0.05
+"""A longer pause between two writes to a container ends a burst."""
 ENTRIES_MAX: Final = 128
 """Of one pending row: a listing may have to ask for each entry's object. Further writes take two rounds."""
 _ENTRY_BYTES: Final = 16
@@ -89,8 +90,7 @@ class PendingWrite:
 
     def announce(self, timestamp: int) -> None:
         """The object is being sent with this timestamp. The entry of an earlier attempt is dropped."""
-        if self._round is not None:
-            self.close()
+        self.close()
         self._entry = self._name, timestamp
         self._began_s = self._writer.monotonic()
         self._round = self._writer.add(self._entry)

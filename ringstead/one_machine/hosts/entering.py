@@ -47,7 +47,7 @@ def _set_namespace(descriptor: int) -> None:
 
 
 @contextmanager
-def _inside(path: str, kind: str) -> Iterator[None]:
+def thread_inside(path: str, kind: str) -> Iterator[None]:
     """Only this thread, and only within the block."""
     with open(f"/proc/thread-self/ns/{kind}", "rb") as own, open(path, "rb") as other:
         _set_namespace(other.fileno())
@@ -64,14 +64,14 @@ def children_inside(folder: Path) -> Iterator[list[str]]:
     It stays a direct child: `nsenter --pid` would fork, and then signals and exit codes would be those of `nsenter`.
     """
     pid = noted_pid(folder)
-    with _inside(f"/proc/{pid}/ns/pid", "pid"):
+    with thread_inside(f"/proc/{pid}/ns/pid", "pid"):
         yield ["nsenter", f"--target={pid}", "--net", "--mount", "--uts", "--"]
 
 
 def connect_inside(folder: Path, address: str, port: int, namespace: str = "") -> socket.socket:
     """A TCP connection from inside, or from a named network namespace there. Raises OSError."""
     path = f"root/run/netns/{namespace}" if namespace else "ns/net"
-    with _inside(f"/proc/{noted_pid(folder)}/{path}", "net"):
+    with thread_inside(f"/proc/{noted_pid(folder)}/{path}", "net"):
         return socket.create_connection((address, port), CONNECT_S)
 
 

@@ -12,7 +12,7 @@ from storage_node.server.group_commit import GroupCommit
 from storage_node.wire import hub as hubs
 from storage_node.wire.operations import Status
 from storage_node.wire.settings import ServerSettings
-from tests.storage_node.served_devices import an_object, open_device
+from tests.storage_node.served_devices import an_object, connected, open_device, serving
 
 COUNT = 5
 
@@ -83,3 +83,12 @@ async def test_background_work_keeps_the_event_loop_turning(tmp_path):
         assert not committer.needs_event_loop()
         assert device.next_work() is not None
         assert committer.needs_event_loop()
+
+
+async def test_a_server_takes_writes_through_a_hub_without_call_after_input(tmp_path, monkeypatch):
+    """The released Hub interface does not have that method."""
+    monkeypatch.delattr(hubs.EpollHub, "call_after_input")
+    address = f"unix:{tmp_path}/s"
+    with closing(open_device(tmp_path / "d")) as device:
+        async with serving(device, address), connected(address) as client:
+            assert (await client.call(an_object(1))).status == Status.APPLIED
