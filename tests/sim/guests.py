@@ -34,7 +34,7 @@ class Guest(Proxy):
             number: Replica(replica.device, _Link(self, number, replica.client), None)
             for number, replica in host.cluster.replicas.items()
         }
-        cluster._placements, cluster.all_local = {}, False
+        cluster._placements, cluster._moving, cluster.all_local = {}, {}, False
         store = ObjectStore(cluster, master_keys=lambda: site.master_keys)
         store.writes.pending.enabled = True
         store.keys._cache._stale_s = site.shape.stale_s
