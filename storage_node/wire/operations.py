@@ -530,7 +530,10 @@ class Catalog(NamedTuple):
     digest: bytes
     """16 bytes: XOR over all rows, deleted ones too, of xxh3_128(name, versions). Equal digests: equal rows."""
     newest_row_timestamp: int = 0
-    """The latest timestamp or sub_timestamp of any row applied here: of two replicas that differ, whose totals are later."""
+    """The latest timestamp or sub_timestamp of any row applied here: of two replicas that differ, whose totals are later.
+
+    Pending rows do not count: they arrive before the rows that change the totals.
+    """
     touched_timestamp: int = 0
     """The latest creation, whether or not the catalog was there already: a deletion before it came too late."""
 

@@ -57,7 +57,7 @@ from storage_node.device.writes.batch import Counters
 from storage_node.device.writes.state import SPACES
 from storage_node.errors import CorruptData
 from storage_node.fragments import is_fragment, record_key_of
-from storage_node.wire.operations import Space
+from storage_node.wire.operations import PENDING_PREFIX, Space
 
 if TYPE_CHECKING:
     import lmdb
@@ -292,7 +292,8 @@ class Checker:
             self._rows_walked += 1
             row = decode_row(value)
             digest ^= row_digest(name, row.timestamp, row.sub_timestamp, row.deleted)
-            newest = max(newest, row.timestamp, row.sub_timestamp)
+            if not name.startswith(PENDING_PREFIX):
+                newest = max(newest, row.timestamp, row.sub_timestamp)
             if not row.deleted:
                 count += 1
                 objects += row.object_count

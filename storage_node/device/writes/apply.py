@@ -39,7 +39,7 @@ from storage_node.device.files.index import (
 from storage_node.device.files.record import BLOB, FLAG_DELETED, TOMBSTONE, Record
 from storage_node.device.writes.batch import Batch, LoadedCatalog
 from storage_node.fragments import entry_index_key
-from storage_node.wire.operations import Space
+from storage_node.wire.operations import PENDING_PREFIX, Space
 
 if TYPE_CHECKING:
     from storage_node.device.reads.view import View
@@ -231,7 +231,7 @@ class Applier:
             batch.counters.rows += 1
         found.digest ^= digest
         newest = timestamp if timestamp > sub_timestamp else sub_timestamp
-        if newest > found.newest_row:
+        if newest > found.newest_row and not name.startswith(PENDING_PREFIX):
             found.newest_row = newest
         batch.writes[index_key] = (
             pack_row(segment, offset, length, deleted, timestamp, sub_timestamp, object_count, size_bytes) + payload

@@ -175,6 +175,19 @@ async def test_a_write_that_cannot_rely_on_an_entry_writes_its_row(reason: str, 
         assert await burst.listed() == {b"a": 1}
 
 
+@pytest.mark.parametrize("behind", range(3))
+async def test_totals_come_from_a_replica_that_has_the_row(behind: int) -> None:
+    """Another one had the entry of that overwrite, which must not make it look as current."""
+    async with begun(local=True) as burst:
+        for size_bytes in (1, 5):
+            await burst.put(b"a", size_bytes)
+        [pending] = await burst.stored(PENDING_PREFIX)
+        with losing([burst.replicas[behind]], PutRow):
+            await burst.pending.clear_abandoned(KEY)
+        await burst.replicas[behind].client.call(removal_of(burst.hash, pending))
+        assert (await burst.entries(), await burst.listed()) == (set(), {b"a": 5})
+
+
 async def test_an_entry_keeps_its_container() -> None:
     """Once the container is deleted, the rest of the burst is refused and stays out of the next container."""
     async with begun() as burst:
