@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import select
 import selectors
 import shutil
@@ -66,6 +67,7 @@ ANSWER_S = 20.0
 SILENCE_S = 0.3
 """For one that should not. The kernel forwards a packet within the call that sends it."""
 _KINDS = {Network: "networks", Group: "groups", Router: "routers", Balancer: "balancers", Metadata: "metadata"}
+_ADDS_IPV6_ADDRESS = re.compile(r"address (add|replace) \S*:")
 _OWN_RUN = ("sh", "-c", 'mount -t tmpfs run /run && hostname "$0" && exec "$@"')
 
 
@@ -130,8 +132,8 @@ class Machine:
         return _run(self.namespaces.command(*arguments), check, text)
 
     def ip(self, *lines: str) -> None:
-        """Commands of `ip`."""
-        self.namespaces.ip(*lines)
+        """Commands of `ip`. A new IPv6 address gets `nodad`: even with accept_dad=0, it would be tentative for a moment."""
+        self.namespaces.ip(*(f"{line} nodad" if _ADDS_IPV6_ADDRESS.match(line) else line for line in lines))
 
     def socket(self, family: int, kind: int, protocol: int = 0) -> socket.socket:
         """It is closed with the machine at the latest."""

@@ -38,7 +38,9 @@ async def set_addresses(namespace: Namespace, interfaces: Sequence[Interface]) -
     surplus = [(name, each) for name, each in present - wanted if each.network.num_addresses > 1]
     await namespace.batch("ip", *(f"address delete {each} dev {name}" for name, each in surplus), check=False)
     missing = wanted if surplus else wanted - present  # an address can take others of its subnet with it
-    await _try_all(namespace, [f"address replace {each} dev {name}" for name, each in missing])
+    # Even with accept_dad=0, an IPv6 address without `nodad` is tentative for a moment, and can't be bound or announced.
+    lines = [f"address replace {each} dev {name}{' nodad' * (each.version == 6)}" for name, each in missing]
+    await _try_all(namespace, lines)
 
 
 async def announce(place: Place, interfaces: Sequence[Interface]) -> None:

@@ -185,7 +185,7 @@ def test_router_solicitations_outside_take_no_place_from_a_gateway(hosts):
     """Each machine on a provider network sends them as it boots."""
     routed(hosts)
     crowd, sources = hosts.outsider("crowd", "2001:db8::9/64"), run_of("fe80::100")
-    crowd.ip(*(f"address add {each}/64 dev eth0 nodad preferred_lft 0" for each in sources))
+    crowd.ip(*(f"address add {each}/64 dev eth0 preferred_lft 0" for each in sources))
     for source in sources:
         with crowd.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as raw:
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
