@@ -7,6 +7,9 @@ Idea: the object itself, on a majority of its devices, is the durable note that 
 says whether there should be one and what it says. So here only names are kept, each is asked for again what the row should
 say, and if the proxy crashes, the auditor finds the missing rows later (replicator.daemons.auditor).
 
+A failed write or deletion may lie on one device. If its row were written and that disk failed, the listing would stay wrong.
+So repairs in the background wait here until replication has copied it (`repair_row`).
+
 Rejected: a file of rows beside the proxy (one that is not started again keeps them for ever; what it holds is overtaken).
 
 Invariants: memory is bounded (NAMES_MAX; more are left to the auditor); a row is never written from memory, only from what
@@ -38,6 +41,14 @@ ATTEMPTS_MAX: Final = 60
 """After about an hour of failures a name is left to the auditor."""
 
 log = structlog.get_logger("proxy.store.late_rows")
+
+
+class NotReplicated(Unavailable):
+    """The newest write or deletion of the object with this key has too few copies to be listed. Try again later."""
+
+    def __init__(self, key: bytes) -> None:
+        super().__init__("the object's latest change is not replicated yet; retry")
+        self.key = key
 
 
 class LateRowsStatistics(NamedTuple):
@@ -176,7 +187,7 @@ class LateRows:
         late.attempts += 1
         late.added_again = False
         try:
-            done = await list_again(self._store, key)
+            done = await repair_row(self._store, key)
         except (StoreError, CorruptEntry):
             done = False
         if done and late.added_again:
@@ -192,10 +203,15 @@ class LateRows:
             late.due_s = trio.current_time() + min(RETRY_FIRST_S * 2.0 ** min(late.attempts, 10), RETRY_MAX_S)
 
 
-async def list_again(store: Containers, key: bytes) -> bool:
+async def repair_row(store: Containers, key: bytes) -> bool:
+    """`list_again` for a repair that no client waits for. Also raises NotReplicated."""
+    return await list_again(store, key, only_replicated=True)
+
+
+async def list_again(store: Containers, key: bytes, *, only_replicated: bool = False) -> bool:
     """Let its container's listing say of the object with that key what is so; whether anything was done.
 
-    For the auditor: a proxy died between the object and its row, or between the tombstone and the row's. Nothing is done
+    A proxy may have died between the object and its row, or between the tombstone and the row's. Nothing is done
     for what is not there, not in a live container, or left by an earlier container of the name. Raises Unavailable.
     """
     target = without_null_row(ObjectName(*split_object_key(key)))
@@ -219,6 +235,8 @@ async def list_again(store: Containers, key: bytes) -> bool:
                 # Release 0.1 can't read such a row, and before format 3 there are no transitions.
                 shown = info.timestamp if rows and not is_version(target) else info.modified_timestamp
                 changed, payload = info.meta_timestamp, payload_of(info, shown)
+        if only_replicated and version.copy_count < version.placement.need:
+            raise NotReplicated(key)
         for row in rows or (target,):
             await store.put_row(*row, entry.timestamp, changed, size_bytes, payload, deleted=entry.deleted)
         if rows:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info
-from proxy.store.late_rows import list_again
+from proxy.store.late_rows import repair_row
 from proxy.store.model import MODIFIED, ListedObject, ListQuery, NoSuchContainer, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName, internal, split_object_key
 from proxy.store.replicas.newest import Version, find_version
@@ -33,13 +33,13 @@ async def mend_version_rows(containers: Containers, key: bytes) -> bool:
         return False
     null = _info(await find_version(containers.cluster, target.key, data=False))
     stored = null and (null.etag, null.storage.storage_class)
-    if stored != (null_line and (null_line.etag, null_line.storage_class)) and await list_again(containers, target.key):
+    if stored != (null_line and (null_line.etag, null_line.storage_class)) and await repair_row(containers, target.key):
         return True
     newest = await find_newest(containers.cluster, target, data=False)
     info = _info(newest)
     wanted = None if info is None or info.delete_marker else (info.modified_timestamp, info.storage.storage_class)
     shown = line and (line.timestamp, line.storage_class)
-    return wanted != shown and await list_again(containers, newest.key if info else key)
+    return wanted != shown and await repair_row(containers, newest.key if info else key)
 
 
 async def is_listed_despite_change(containers: Containers, key: bytes) -> bool:

@@ -37,6 +37,8 @@ class Version:
     data: bytes | None
     sources: tuple[Replica, ...]
     degraded: bool
+    copy_count: int = 0
+    """After a look with `newest`: how many devices hold this write or deletion, handoffs included."""
 
     @property
     def live(self) -> bool:
@@ -191,7 +193,9 @@ def choose(placement: Placement, key: bytes, found: list[tuple[Replica, Found]],
         (replica, answer) for replica, answer in found if answer.entry is not None and same_data(answer.entry, best)
     ]
     data = next((answer.data for _, answer in holders if answer.data is not None), None)
-    return Version(placement, key, best, data, tuple(replica for replica, _ in holders), degraded)
+    written = _version(best)[:2]
+    copy_count = len({replica for replica, answer in found if answer.entry and _version(answer.entry)[:2] == written})
+    return Version(placement, key, best, data, tuple(replica for replica, _ in holders), degraded, copy_count)
 
 
 def _version(entry: Entry) -> tuple[int, bool, int]:

@@ -31,6 +31,7 @@ from proxy.store.expiry_queue import (
     SHARD_COUNT,
     QueuedExpiry,
 )
+from proxy.store.late_rows import NotReplicated, repair_row
 from proxy.store.lifecycle import DAY_US, LIFECYCLE
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
@@ -223,7 +224,10 @@ async def mend_row(
     try:
         if await is_listed_despite_change(store.containers, key):
             return False
-        return await store.list_again(key) or await remove_orphan(store, key, now_us, orphan_age_s)
+        return await repair_row(store.containers, key) or await remove_orphan(store, key, now_us, orphan_age_s)
+    except NotReplicated as early:
+        store.late_rows.add(early.key)
+        return False
     except _NOT_NOW as error:
         log.warning("a listing can't be mended now", key=key.decode("utf-8", "replace"), reason=str(error))
         return False
@@ -233,6 +237,9 @@ async def mend_versions(store: ObjectStore, key: bytes) -> bool:
     """Let the listings show the newest version of the object that this is a version of (a `Relist`). Does not raise."""
     try:
         return await mend_version_rows(store.containers, key)
+    except NotReplicated as early:
+        store.late_rows.add(early.key)
+        return False
     except _NOT_NOW as error:
         log.warning("a listing can't be checked now", key=key.decode("utf-8", "replace"), reason=str(error))
         return False

@@ -21,6 +21,7 @@ from unittest.mock import patch
 import trio
 
 from proxy.store.entry import pack_meta
+from proxy.store.late_rows import list_again
 from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest
 from proxy.store.pending import reader, writer
 from proxy.store.pending.entries import LEASE_S
@@ -276,5 +277,12 @@ AREA = Area(
         _canary("an entry is shown without its object", 1, _entries_are_believed, "refused object"),
         _canary("a writer ignores its lease", 1, partial(patch.object, writer, "LEASE_S", 60.0), "late object"),
         _canary("an entry is dropped before its row is stored", 1, _entries_are_dropped_early, "lost rows"),
+        Canary(
+            "the auditor lists a write that has one copy",
+            (3, 15),
+            replaced=partial(patch, "ringstead.services.daemons.store_daemons.repair_row", list_again),
+            kinds=(*MILD, "a disk is emptied"),
+            focus={"endings": ("one copy",), "moves": False, "machines": 3, "settle_s": 30.0, "fault_interval_s": 3.0},
+        ),
     ),
 )
