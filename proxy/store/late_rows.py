@@ -8,7 +8,7 @@ says whether there should be one and what it says. So here only names are kept, 
 say, and if the proxy crashes, the auditor finds the missing rows later (replicator.daemons.auditor).
 
 A failed write or deletion may lie on one device. If its row were written and that disk failed, the listing would stay wrong.
-So repairs in the background wait here until replication has copied it (`repair_row`).
+So these retries and the auditor's repairs wait here until replication has copied it (`repair_row`).
 
 Rejected: a file of rows beside the proxy (one that is not started again keeps them for ever; what it holds is overtaken).
 
@@ -30,9 +30,10 @@ from proxy.store.current_rows import show_current, version_payload, version_rows
 from proxy.store.entry import CorruptEntry, object_info, payload_of
 from proxy.store.model import MODIFIED, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import ObjectName, split_object_key
-from proxy.store.replicas.newest import find_version
+from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.quorum import WriteResult
 from proxy.store.version_names import is_version, own_name, without_null_row
+from storage_node.wire.operations import Entry
 
 NAMES_MAX: Final = 10_000
 RETRY_FIRST_S: Final = 1.0
@@ -204,21 +205,38 @@ class LateRows:
 
 
 async def repair_row(store: Containers, key: bytes) -> bool:
-    """`list_again` for a repair that no client waits for. Also raises NotReplicated."""
-    return await list_again(store, key, only_replicated=True)
+    """`list_again` for a repair that no client waits for.
+
+    Raises NotReplicated if the newest entry has too few copies. What lies under such a write is listed first.
+    """
+    version = await _find(store, key)
+    if version.degraded or version.replicated == version.entry:
+        return await _list(store, version, version.entry)
+    if version.live:
+        await _list(store, version, version.replicated)
+    raise NotReplicated(key)
 
 
-async def list_again(store: Containers, key: bytes, *, only_replicated: bool = False) -> bool:
+async def list_again(store: Containers, key: bytes) -> bool:
     """Let its container's listing say of the object with that key what is so; whether anything was done.
 
     A proxy may have died between the object and its row, or between the tombstone and the row's. Nothing is done
     for what is not there, not in a live container, or left by an earlier container of the name. Raises Unavailable.
     """
+    version = await _find(store, key)
+    return await _list(store, version, version.entry)
+
+
+async def _find(store: Containers, key: bytes) -> Version:
     target = without_null_row(ObjectName(*split_object_key(key)))
-    version = await find_version(store.cluster, target.key, data=False, newest=True)
-    entry = version.entry
+    return await find_version(store.cluster, target.key, data=False, newest=True)
+
+
+async def _list(store: Containers, version: Version, entry: Entry | None) -> bool:
+    """Write the rows of `entry`, the newest or the replicated one of `version`."""
     if entry is None or version.degraded:
         return False
+    target = ObjectName(*split_object_key(version.key))
     try:
         rows = await version_rows(store, target)
         if entry.deleted:
@@ -235,8 +253,6 @@ async def list_again(store: Containers, key: bytes, *, only_replicated: bool = F
                 # Release 0.1 can't read such a row, and before format 3 there are no transitions.
                 shown = info.timestamp if rows and not is_version(target) else info.modified_timestamp
                 changed, payload = info.meta_timestamp, payload_of(info, shown)
-        if only_replicated and version.copy_count < version.placement.need:
-            raise NotReplicated(key)
         for row in rows or (target,):
             await store.put_row(*row, entry.timestamp, changed, size_bytes, payload, deleted=entry.deleted)
         if rows:

@@ -48,7 +48,7 @@ from proxy.store.names import ObjectName
 from proxy.store.object_reads import Reads
 from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import LEASE_MS, DeviceTime, Hold, hold_object
-from proxy.store.replicas.newest import Version, find_version, is_new_locally
+from proxy.store.replicas.newest import Version, find_for_deletion, find_version, is_new_locally
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.replicas.quorum import Confirm, WriteResult, shortage, write, write_newest
 from proxy.store.replicas.upload import Upload
@@ -195,11 +195,17 @@ class Commits:
 
     # ------------------------------------------------------------------------------------------------------ tombstones
 
+    async def find_entry_to_delete(self, target: ObjectName, conditions: Conditions) -> Version:
+        """What a deletion starts from. Conditions are decided under a lock, which would see any tombstone anyway."""
+        if conditions:
+            return await find_version(self._cluster, target.key, data=False)
+        return await find_for_deletion(self._cluster, target.key)
+
     async def find_to_delete(
         self, target: ObjectName, conditions: Conditions = NO_CONDITIONS
     ) -> tuple[Version, ObjectInfo]:
         """The object that is about to be deleted. Raises NoSuchObject, NoSuchContainer, PreconditionFailed, Unavailable."""
-        version = await find_version(self._cluster, target.key, data=False)
+        version = await self.find_entry_to_delete(target, conditions)
         if version.entry is not None and version.entry.deleted:
             # The proxy that deleted it may have died before it updated the listing: this retry repairs that.
             await self._late_rows.write(target, version.entry.timestamp, 0, 0, b"", deleted=True)

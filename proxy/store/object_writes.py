@@ -425,7 +425,7 @@ class Writes:
         stored = stored_name(target, version)
         if stored is None:
             raise NoSuchVersion("the object has no such version")
-        found = await find_version(self._cluster, stored.key, data=False)
+        found = await self._commits.find_entry_to_delete(stored, conditions)
         if found.entry is not None and found.entry.deleted:
             await self._late_rows.list_again(stored.key)  # the first attempt may have died before its rows
         try:

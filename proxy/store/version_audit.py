@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info
-from proxy.store.late_rows import repair_row
+from proxy.store.late_rows import NotReplicated, repair_row
 from proxy.store.model import MODIFIED, ListedObject, ListQuery, NoSuchContainer, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName, internal, split_object_key
 from proxy.store.replicas.newest import Version, find_version
@@ -33,8 +33,17 @@ async def mend_version_rows(containers: Containers, key: bytes) -> bool:
         return False
     null = _info(await find_version(containers.cluster, target.key, data=False))
     stored = null and (null.etag, null.storage.storage_class)
-    if stored != (null_line and (null_line.etag, null_line.storage_class)) and await repair_row(containers, target.key):
-        return True
+    shown = null_line and (null_line.etag, null_line.storage_class)
+    try:
+        if stored != shown and await repair_row(containers, target.key):
+            return True
+    except NotReplicated:
+        await _mend_current_row(containers, target, line, key)  # it need not wait for the null version
+        raise
+    return await _mend_current_row(containers, target, line, key)
+
+
+async def _mend_current_row(containers: Containers, target: ObjectName, line: ListedObject | None, key: bytes) -> bool:
     newest = await find_newest(containers.cluster, target, data=False)
     info = _info(newest)
     wanted = None if info is None or info.delete_marker else (info.modified_timestamp, info.storage.storage_class)

@@ -37,8 +37,11 @@ class Version:
     data: bytes | None
     sources: tuple[Replica, ...]
     degraded: bool
-    copy_count: int = 0
-    """After a look with `newest`: how many devices hold this write or deletion, handoffs included."""
+    replicated: Entry | None = None
+    """The newest entry that as many devices have reached as a write needs, handoffs included.
+
+    Of the devices that were asked; it may be None if they all agree, except after a look with `newest`.
+    """
 
     @property
     def live(self) -> bool:
@@ -65,6 +68,23 @@ async def find_certainly(cluster: Cluster, key: bytes) -> Version:
     if version.degraded:
         raise Unavailable("too few devices that should have this object answer; retry")
     return version
+
+
+async def find_for_deletion(cluster: Cluster, key: bytes) -> Version:
+    """`find_version`, but it ignores the tombstone of a failed deletion while a majority still has the object.
+
+    A retry then deletes the object again, just as if it had asked only those devices. Raises Unavailable.
+    """
+    version = await find_version(cluster, key, data=False)
+    if version.live or version.replicated is None or version.replicated.deleted:
+        return version
+    placement = version.placement
+    question = GetObject(placement.hash, key, False)
+    answers, degraded = await read(cluster, placement, lambda _: question, everyone=True)
+    live = [(replica, answer) for replica, answer in _found(answers) if answer.entry and not answer.entry.deleted]
+    if degraded or not placement.suffices(replica for replica, _ in live if not replica.old_copy):
+        return version
+    return choose(placement, key, live, False)
 
 
 def _find_locally(cluster: Cluster, placement: Placement, key: bytes, data: bool) -> Version | None:
@@ -193,9 +213,11 @@ def choose(placement: Placement, key: bytes, found: list[tuple[Replica, Found]],
         (replica, answer) for replica, answer in found if answer.entry is not None and same_data(answer.entry, best)
     ]
     data = next((answer.data for _, answer in holders if answer.data is not None), None)
-    written = _version(best)[:2]
-    copy_count = len({replica for replica, answer in found if answer.entry and _version(answer.entry)[:2] == written})
-    return Version(placement, key, best, data, tuple(replica for replica, _ in holders), degraded, copy_count)
+    entries = sorted((answer.entry for answer in dict(found).values() if answer.entry), key=_version, reverse=True)
+    replicated = entries[placement.need - 1] if len(entries) >= placement.need else None
+    if replicated is not None and _version(replicated) == _version(best):
+        replicated = best
+    return Version(placement, key, best, data, tuple(replica for replica, _ in holders), degraded, replicated)
 
 
 def _version(entry: Entry) -> tuple[int, bool, int]:

@@ -238,7 +238,8 @@ async def mend_versions(store: ObjectStore, key: bytes) -> bool:
     try:
         return await mend_version_rows(store.containers, key)
     except NotReplicated as early:
-        store.late_rows.add(early.key)
+        for each in dict.fromkeys((early.key, key)):  # the current row must be mended even if that write is lost
+            store.late_rows.add(each)
         return False
     except _NOT_NOW as error:
         log.warning("a listing can't be checked now", key=key.decode("utf-8", "replace"), reason=str(error))

@@ -4,12 +4,13 @@ import pytest
 import trio
 
 from proxy.store.entry import pack_meta
-from proxy.store.model import ListQuery, PutObjectRequest
+from proxy.store.model import Conditions, ListQuery, NoSuchObject, PutObjectRequest
 from proxy.store.names import ObjectName
+from proxy.store.replicas.newest import find_certainly
 from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.streams import BytesStream, StreamBody
 from ringstead.services.daemons.store_daemons import mend_row, mend_versions
-from storage_node.wire.operations import DeleteObject, ForgetObject, PutObject, Status
+from storage_node.wire.operations import DeleteObject, ForgetObject, GetObject, PutObject, Status
 from tests.support.small_cluster import small_cluster
 from tests.support.waiting import TIMEOUT_S
 
@@ -21,9 +22,17 @@ async def sizes(store):
     return [item.size_bytes for item in (await store.list_objects(*PLACE, ListQuery())).items]
 
 
-async def fail_on_one_device(small, *, deletion=False):
+async def put_object(store):
+    return await store.put_object(*NAME, StreamBody(BytesStream(b"1"), 1), PutObjectRequest())
+
+
+async def lose(client, operation):
+    assert (await client.call(ForgetObject(*operation[:3], operation.timestamp))).status == Status.APPLIED
+
+
+async def fail_on_one_device(small, key=b"", *, deletion=False):
     """The operation, and the clients of its primaries. The first has taken it."""
-    key = (await small.store.versions.place(NAME)).key
+    key = key or (await small.store.versions.place(NAME)).key
     placement, timestamp = small.cluster.place(key), small.cluster.stamp(NAME.key)
     which = placement.hash, key, timestamp
     operation = DeleteObject(*which) if deletion else PutObject(*which, pack_meta("0" * 32, "t", 2, {}, 0), b"22")
@@ -38,24 +47,22 @@ async def test_a_failed_write_that_is_lost_leaves_no_name_behind():
         await small.store.create_container(*PLACE, {})
         put, clients = await fail_on_one_device(small)
         await mend_row(small.store, put.key)
-        await clients[0].call(ForgetObject(put.hash, put.key, put.timestamp, put.timestamp))
+        await lose(clients[0], put)
         assert await sizes(small.store) == []
         await small.store.delete_container(*PLACE)
 
 
 @pytest.mark.parametrize(
-    ("settings", "mend", "deletion"),
-    [({}, mend_row, False), ({}, mend_row, True), ({VERSIONING: ENABLED}, mend_versions, False)],
-    ids=["overwrite", "deletion", "version"],
+    ("settings", "mend"), [({}, mend_row), ({VERSIONING: ENABLED}, mend_versions)], ids=["overwrite", "version"]
 )
-async def test_a_failed_change_is_listed_once_it_is_replicated(settings, mend, deletion, monkeypatch):
+async def test_a_failed_write_is_listed_once_it_is_replicated(settings, mend, monkeypatch):
     """Until then the acknowledged object stays listed. No second audit is needed."""
     monkeypatch.setattr("proxy.store.late_rows.RETRY_FIRST_S", 0.001)
     async with small_cluster(3) as small:
         store = small.store
         await store.create_container(*PLACE, settings)
-        await store.put_object(*NAME, StreamBody(BytesStream(b"1"), 1), PutObjectRequest())
-        operation, clients = await fail_on_one_device(small, deletion=deletion)
+        await put_object(store)
+        operation, clients = await fail_on_one_device(small)
         assert not await mend(store, operation.key)
         with trio.fail_after(TIMEOUT_S):
             while store.late_rows._late[operation.key].attempts < 2:
@@ -64,4 +71,69 @@ async def test_a_failed_change_is_listed_once_it_is_replicated(settings, mend, d
             await clients[1].call(operation)
             while store.late_rows.statistics().backlog:
                 await trio.lowlevel.checkpoint()
-        assert await sizes(store) == ([] if deletion else [2])
+        assert await sizes(store) == [2]
+
+
+async def test_the_write_under_a_failed_one_is_listed_at_once():
+    """Otherwise its container would look empty."""
+    async with small_cluster(3) as small:
+        await small.store.create_container(*PLACE, {})
+        first, clients = await fail_on_one_device(small)
+        await clients[1].call(first)
+        await fail_on_one_device(small)
+        await mend_row(small.store, NAME.key)
+        listing = await small.store.list_objects(*PLACE, ListQuery())
+        assert [item.timestamp for item in listing.items] == [first.timestamp]
+
+
+async def test_a_failed_null_version_does_not_hold_up_the_current_row():
+    """A wrong row that hides an acknowledged version is replaced at once."""
+    async with small_cluster(3) as small:
+        store = small.store
+        await store.create_container(*PLACE, {VERSIONING: ENABLED})
+        null, clients = await fail_on_one_device(small, NAME.key)
+        await lose(clients[0], null)
+        await put_object(store)
+        await clients[0].call(null)
+        await store.put_row(*NAME, small.cluster.stamp(NAME.key), 0, 0, b"", deleted=True)
+        await mend_versions(store, (await store.versions.newest(NAME)).key)
+        assert await sizes(store) == [1]
+
+
+@pytest.mark.parametrize("by_id", [False, True])
+async def test_a_failed_deletion_is_done_again_by_its_retry(by_id):
+    """A majority has the tombstone afterwards."""
+    async with small_cluster(3) as small:
+        store = small.store
+        await store.create_container(*PLACE, {VERSIONING: ENABLED} if by_id else {})
+        info = await put_object(store)
+        deletion, clients = await fail_deletion(small)
+        await store.delete_object(*NAME, version=info.version if by_id else None)
+        assert await sizes(store) == []
+        assert await tombstone_count(clients, deletion) >= 2
+
+
+async def test_nobody_else_spreads_a_failed_deletion():
+    """It may come from a restored disk. The auditor also keeps the object's row."""
+    async with small_cluster(3) as small:
+        await small.store.create_container(*PLACE, {})
+        await put_object(small.store)
+        deletion, clients = await fail_deletion(small)
+        assert not await mend_row(small.store, NAME.key)
+        assert await sizes(small.store) == [1]
+        with pytest.raises(NoSuchObject):
+            await small.store.delete_object(*NAME, Conditions(if_match=("other",)))
+        assert await tombstone_count(clients, deletion) == 1
+
+
+async def fail_deletion(small):
+    """Of the newest version, once every device has that."""
+    found = await small.store.versions.newest(NAME)
+    with trio.fail_after(TIMEOUT_S):
+        while len((await find_certainly(small.cluster, found.key)).sources) < 3:
+            await trio.lowlevel.checkpoint()
+    return await fail_on_one_device(small, found.key, deletion=True)
+
+
+async def tombstone_count(clients, deletion):
+    return sum([(await client.call(GetObject(*deletion[:2], False))).entry.deleted for client in clients])

@@ -5,6 +5,7 @@ Each burst has a container and a writer of its own, so its totals are known.
 Invariants:
 - A listing that is not degraded shows every acknowledged write, and none whose object no device took.
 - Totals are exact right after a write, unless a replica of the container may have missed a row.
+- While all devices answer, a deletion that finds a tombstone leaves the object on no majority.
 - No container is deleted with an acknowledged object in it, and every emptied one can be deleted in the end.
 """
 
@@ -23,11 +24,13 @@ import trio
 from proxy.store.entry import pack_meta
 from proxy.store.late_rows import list_again
 from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest
+from proxy.store.names import ObjectName
 from proxy.store.pending import reader, writer
 from proxy.store.pending.entries import LEASE_S
+from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import ROW_SUCCESS
 from proxy.store.store import ObjectStore
-from storage_node.wire.operations import Entry, PutObject, PutRow, PutRows, Status, Written
+from storage_node.wire.operations import DeleteObject, Entry, GetObject, PutObject, PutRow, PutRows, Status, Written
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.bodies import Body, content
 from tests.sim.clients import Action, Clients
@@ -38,7 +41,16 @@ from tests.sim.model import NEVER, Name
 from tests.sim.shape import Shape
 from tests.sim.world import Unsettled, Violation, grid
 
-ENDINGS = ("nothing", "interruption", "refused object", "one copy", "late object", "lost rows", "deletion")
+ENDINGS = (
+    "nothing",
+    "interruption",
+    "refused object",
+    "one copy",
+    "late object",
+    "lost rows",
+    "deletion",
+    "one tombstone",
+)
 """What happens to the last writes of a burst."""
 _NAMES = (b"a", b"b", b"c", b"d", b"e")
 _FIRST_WRITER = 200
@@ -70,7 +82,8 @@ class _Burst:
             function(*arguments)
 
         ending, is_object = self.ending, isinstance(operation, PutObject)
-        if is_object and (ending == "refused object" or (ending == "one copy" and device != 1)):
+        only_once = (ending, type(operation)) in (("one copy", PutObject), ("one tombstone", DeleteObject))
+        if (is_object and ending == "refused object") or (only_once and device != 1):
             self.writer.cluster.start_soon(later, 0.02, on_answer, Written(Status.FULL))
         elif is_object and ending == "late object":
             self.writer.cluster.start_soon(later, _LATE_S, submit, operation, on_answer, *rest)
@@ -130,6 +143,9 @@ class Bursts(Clients):
                 self._world.note(f"     the writer of {burst.container.decode()} dies")
                 burst.writer.lost = tuple(burst.writer.cluster.replicas)
             await self._check(burst, self._other(random, burst), burst.totals())
+        if ending == "one tombstone":
+            await self._delete_objects(burst, burst.writer)
+            await self._delete_objects(burst, self._other(random, burst))
         if random.random() < 0.3:
             await self._delete_container(burst, self._other(random, burst))
 
@@ -178,8 +194,21 @@ class Bursts(Clients):
         for name, register in burst.names.items():
             if register.writes:
                 write = register.begin(None, self._world.now_s)
-                await self._ask("delete_object", burst, proxy, name)
+                outcome = await self._ask("delete_object", burst, proxy, name)
                 register.unknown(write, proxy.newest_stamp)
+                if isinstance(outcome, NoSuchObject):
+                    self._check_deleted(ObjectName(ACCOUNT, burst.container, name).key, outcome.deleted_timestamp)
+
+    def _check_deleted(self, key: bytes, timestamp: int) -> None:
+        """Not with handoffs, which may hold the tombstone, nor once the cluster has had a fault."""
+        machines = self._cluster.machines
+        faults = (name for name in +self._world.counts if name.startswith("fault: ") and "a burst" not in name)
+        if len(machines) > 3 or any(faults):
+            return
+        question = GetObject(self._cluster.ring.hash_key(key), key, False)
+        entries = [machine.device.read(question).entry for machine in machines if machine.device is not None]
+        if sum(not entry.deleted and entry.timestamp < timestamp for entry in entries if entry) > 1:
+            raise Violation(f"{key!r} is reported as deleted, and a majority has it")
 
     async def _delete_container(self, burst: _Burst, proxy: Proxy) -> None:
         burst.rows_missed = True
@@ -277,6 +306,12 @@ AREA = Area(
         _canary("an entry is shown without its object", 1, _entries_are_believed, "refused object"),
         _canary("a writer ignores its lease", 1, partial(patch.object, writer, "LEASE_S", 60.0), "late object"),
         _canary("an entry is dropped before its row is stored", 1, _entries_are_dropped_early, "lost rows"),
+        _canary(
+            "a repeated deletion trusts one tombstone",
+            1,
+            partial(patch, "proxy.store.object_commits.find_for_deletion", partial(find_version, data=False)),
+            "one tombstone",
+        ),
         Canary(
             "the auditor lists a write that has one copy",
             (3, 15),
