@@ -308,7 +308,7 @@ AREA = Area(
         _canary("an entry is dropped before its row is stored", 1, _entries_are_dropped_early, "lost rows"),
         _canary(
             "a repeated deletion trusts one tombstone",
-            1,
+            3,
             partial(patch, "proxy.store.object_commits.find_for_deletion", partial(find_version, data=False)),
             "one tombstone",
         ),
