@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 
 import pytest
 import trio
@@ -10,9 +11,13 @@ import trio
 from proxy.store.model import Conditions, ListQuery, NoSuchObject, PreconditionFailed, PutObjectRequest, Unavailable
 from proxy.store.names import ObjectName, container_key
 from proxy.store.replicas.cluster import MovingPlacement, Placement
+from proxy.store.replicas.quorum import write_newest
+from proxy.store.replicas.upload import Upload
+from proxy.store.streams import EMPTY_BODY
 from ring.builder.new_ring import build_ring
 from ring.ring import Ring
-from storage_node.wire.operations import GetObject, Status
+from storage_node.wire.client import PutBlobHeader
+from storage_node.wire.operations import GetObject, PutObject, Status
 from tests.proxy.store.test_store import Body
 from tests.support.small_cluster import SmallCluster, ring_devices, small_cluster
 
@@ -152,6 +157,28 @@ async def test_handoffs_stand_in_for_primaries_of_both_rings(cluster: SmallClust
         degraded += await put(cluster, name, b"new " + name)
         assert await get(cluster, name) == b"new " + name
     assert degraded
+
+
+@pytest.mark.parametrize("bulk", [False, True], ids=["small", "large"])
+@pytest.mark.parametrize(("away", "stored"), [((1, 2, 4, 5), True), ((0, 1, 2), False), ((0, 4, 5), False)], ids=str)
+async def test_one_handoff_replaces_one_primary_in_each_ring(bulk, away, stored):
+    """The primaries change from 0, 1, 2 to 0, 4, 5. Device 3 is the only handoff."""
+    async with small_cluster(devices=6, in_ring=3, local=False) as cluster:
+        cluster.adopt(other_ring(0, 3, 4, 5), cluster.cluster.ring)
+        await cluster.until_connected(connected=True, nodes=list(cluster.nodes.values()))
+        key = next(key for key in map(key_of, NAMES) if cluster.nodes[3] not in cluster.primaries(key))
+        await cluster.stop(*(cluster.nodes[number] for number in away))
+        placement, stamp = cluster.cluster.place(key), cluster.cluster.stamp(key)
+        with nullcontext() if stored else pytest.raises(Unavailable, match="1 of the 2"):
+            if bulk:
+                upload = Upload(cluster.cluster, placement)
+                await upload.open()
+                await upload.send([b"x" * 300_000], EMPTY_BODY)
+                result = await upload.commit(PutBlobHeader(placement.hash, key, stamp, b"", False, None))
+            else:
+                operation = PutObject(placement.hash, key, stamp, b"", b"x")
+                _, result = await write_newest(cluster.cluster, placement, lambda _: operation)
+            assert (result.applied, result.applied_primaries, result.degraded) == (2, 1, True)
 
 
 async def test_partitions_that_do_not_move_are_placed_as_ever(cluster: SmallCluster) -> None:

@@ -13,8 +13,7 @@ Idea: apply the proxies' own rules (quorum.py, majority.py, locking.py) to whole
 - A read of what exists needs one device that surely has it: one of the oldest ring in force that is not being filled. Data
   that moves is copied from there, and leaves it when the move is over.
 
-While data moves every majority is one in each ring. Which failed device a stand-in replaces then depends on the order of
-their answers; the least favourable order is taken.
+While data moves every majority is one in each ring. A handoff then replaces one failed device in each.
 
 Invariant: with all devices up, filled and taking writes nothing is counted as failing.
 """
@@ -115,16 +114,14 @@ class Tables:
         present[-1] = False
         in_newest = np.zeros_like(up)
         in_newest[list(self._newest)] = True
-        # Over all rings, each device counted once: primaries that take writes, those that do not, and who may stand in.
-        failing_all = self._count_once(present & ~takes)
+        # Handoffs that take writes: devices of the newest ring that are primaries in no ring.
         spare = int((takes & in_newest).sum()) - self._count_once(takes & in_newest)
         unwritable = undecided = np.zeros(self._tables[0].shape[1], dtype=np.bool_)
         fewest = len(self._tables[0])
         for table in self._tables:
             members, answering, taking = (_count(flags, table) for flags in (present, read, takes))
             need = members // 2 + 1
-            failing = members - taking
-            stand_ins = np.clip(spare - (failing_all - failing), 0, failing)
+            stand_ins = np.minimum(spare, members - taking)
             fewest = min(fewest, int((taking + stand_ins).min()))
             certain = _informed(members, answering, _count(sure, table))
             unwritable = unwritable | (taking + stand_ins < need) | ~certain

@@ -9,7 +9,8 @@ protocols do while their membership changes. A device that is a primary under tw
 rings two proxies follow, as long as they have one in common their majorities meet. Most partitions have the same primaries
 under all rings, and nothing changes for them.
 
-A handoff that takes a write in the place of a primary has that primary's votes, as it does without a move.
+A handoff that takes a write replaces one failed primary in each ring, as it would if that ring were the only one. So the
+outcome does not depend on which primary failed first.
 
 Rejected: counting answers over the union of all primaries (to meet in each ring such a count must be all but one: a zone
 that goes away during a move would stop conditional writes, though a majority of both rings is there); following the new
@@ -41,10 +42,12 @@ def informed(members: int, answered: int, filled: int) -> bool:
 class Tally:
     """Counts votes in several rings. `needs[i]` votes are needed in ring i; a vote is a bit mask of rings."""
 
-    __slots__ = ("_left",)
+    __slots__ = ("_failed", "_handoffs", "_left")
 
     def __init__(self, needs: Sequence[int]) -> None:
         self._left = list(needs)
+        self._failed = [0] * len(needs)
+        self._handoffs = 0
 
     def add(self, votes: int) -> None:
         """Count a device that votes in these rings."""
@@ -52,10 +55,22 @@ class Tally:
         for index in range(len(left)):
             left[index] -= votes >> index & 1
 
+    def add_failed(self, votes: int) -> None:
+        """Note that a handoff may replace a primary of these rings."""
+        for index in range(len(self._failed)):
+            self._failed[index] += votes >> index & 1
+
+    def add_handoff(self) -> None:
+        """Count a device that is a primary in no ring."""
+        self._handoffs += 1
+
     @property
     def lacking(self) -> int:
         """Votes that the ring lacks which lacks most; 0 once there are enough in all."""
-        return max(0, *self._left)
+        left = self._left
+        if self._handoffs:
+            left = [votes - min(self._handoffs, failed) for votes, failed in zip(left, self._failed, strict=True)]
+        return max(0, *left)
 
 
 def votes_of(members: Sequence[Iterable[int]]) -> dict[int, int]:

@@ -179,7 +179,7 @@ class _Write(Waiter):
             result.newest_timestamp = answer.timestamp
         if status in _REPLACEABLE:
             self._cluster.note_failure()
-            handoff = self._next_handoff(replica)
+            handoff = self._next_handoff()
             if handoff is not None:
                 handoff.client.submit(self._operation, partial(self._answered, False, handoff), WRITE_TIMEOUT_S)
                 return
@@ -199,7 +199,7 @@ class _Write(Waiter):
                 result.degraded = result.applied_primaries < need
                 self.on_decided(result)
 
-    def _next_handoff(self, instead_of: Replica) -> Replica | None:
+    def _next_handoff(self) -> Replica | None:
         if self._handoffs is None:
             self._handoffs = self._placement.handoffs()
         for replica in self._handoffs:
@@ -211,29 +211,26 @@ class _Write(Waiter):
 class _MovingWrite(_Write):
     """A write to a partition that moves: every device's answer counts in the rings in which it has a vote."""
 
-    __slots__ = ("_home", "_taken", "_votes")
+    __slots__ = ("_home", "_taken")
 
     def __init__(
         self, cluster: Cluster, placement: Placement, operation: WriteOperation, success: frozenset[Status]
     ) -> None:
         super().__init__(cluster, placement, operation, success)
-        self._votes = {replica: placement.votes(replica) for replica in placement.primaries}
         self._taken = placement.tally()
         self._home = placement.tally()
 
     def _answered(self, primary: bool, replica: Replica, answer: Answer) -> None:
         if answer.status in self._success:
-            votes = self._votes[replica]
-            self._taken.add(votes)
             if primary:
+                votes = self._placement.votes(replica)
+                self._taken.add(votes)
                 self._home.add(votes)
+            else:
+                self._taken.add_handoff()
+        elif primary and answer.status in _REPLACEABLE:
+            self._taken.add_failed(self._placement.votes(replica))
         super()._answered(primary, replica, answer)
-
-    def _next_handoff(self, instead_of: Replica) -> Replica | None:
-        handoff = super()._next_handoff(instead_of)
-        if handoff is not None:
-            self._votes[handoff] = self._votes[instead_of]
-        return handoff
 
     def _decide_if_settled(self) -> None:
         need = self._placement.need

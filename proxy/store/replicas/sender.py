@@ -71,8 +71,6 @@ class Target:
     index: int = 0
     """Which of the sender's lists of blocks it gets."""
     primary: bool = True
-    votes: int = 1
-    """Its own, or those of the primary in whose place it stands."""
 
 
 class _Round:

@@ -5,7 +5,7 @@ Invariant: the upload goes on, and commits, only with a majority in each ring in
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import trio
 
@@ -29,6 +29,8 @@ class Upload(Sender):
         super().__init__(cluster)
         self._placement = placement
         self._changes = cluster.changes
+        self._unopened: list[Replica] = []
+        """The primaries that handoffs may replace."""
 
     async def open(self) -> None:
         """Open a bulk transfer to each primary, or a handoff in its place. Raises Unavailable below a majority."""
@@ -41,10 +43,11 @@ class Upload(Sender):
                     write = await replica.client.open_write()
                 except BulkFailed as error:
                     self._failed(error)
+                    if replica is primary:
+                        self._unopened.append(primary)
                     replica = next((r for r in handoffs if r.reachable), None)
                 else:
-                    votes = self._placement.votes(primary)
-                    self._targets.append(Target(replica, write, primary=replica is primary, votes=votes))
+                    self._targets.append(Target(replica, write, primary=replica is primary))
                     return
 
         unconnected = []
@@ -52,7 +55,7 @@ class Upload(Sender):
             if (kept := replica.client.try_open_write()) is None:
                 unconnected.append(replica)
             else:
-                self._targets.append(Target(replica, kept, votes=self._placement.votes(replica)))
+                self._targets.append(Target(replica, kept))
         try:
             if unconnected:
                 async with trio.open_nursery() as nursery:
@@ -71,8 +74,7 @@ class Upload(Sender):
         pending = len(targets)
         pending_primaries = sum(target.primary for target in targets)
         need = self._placement.need
-        taken, home = self._placement.tally(), self._placement.tally()
-        holders: list[Replica] = []
+        holders: list[Target] = []
 
         async def commit_one(target: Target) -> None:
             nonlocal pending, pending_primaries
@@ -86,11 +88,9 @@ class Upload(Sender):
             pending -= 1
             pending_primaries -= target.primary
             if answer.status == Status.APPLIED:
-                holders.append(target.replica)
-                taken.add(target.votes)
-                home.add(target.votes if target.primary else 0)
-                result.applied = max(0, need - taken.lacking)
-                result.applied_primaries = max(0, need - home.lacking)
+                holders.append(target)
+                result.applied = self._count(holders)
+                result.applied_primaries = self._count(holder for holder in holders if holder.primary)
                 result.replaced_timestamp = max(result.replaced_timestamp, answer.timestamp)
                 result.replaced_manifest = answer.replaced_manifest or result.replaced_manifest
             else:
@@ -107,16 +107,28 @@ class Upload(Sender):
         result.degraded = result.applied_primaries < need or self._moved_away(header.key, holders)
         return result
 
-    def _moved_away(self, key: bytes, holders: Sequence[Replica]) -> bool:
+    def _moved_away(self, key: bytes, holders: Sequence[Target]) -> bool:
         """Whether the rings changed so much during the upload that those who have it are as good as handoffs."""
-        return self._cluster.changes != self._changes and not self._cluster.place(key).suffices(holders)
+        replicas = (holder.replica for holder in holders)
+        return self._cluster.changes != self._changes and not self._cluster.place(key).suffices(replicas)
+
+    def _count(self, targets: Iterable[Target]) -> int:
+        """The votes of these targets. They reach `placement.need` with a majority in each ring."""
+        placement = self._placement
+        tally = placement.tally()
+        for primary in self._unopened:
+            tally.add_failed(placement.votes(primary))
+        for target in targets:
+            if target.primary:
+                tally.add(placement.votes(target.replica))
+            else:
+                tally.add_handoff()
+        return max(0, placement.need - tally.lacking)
 
     def _check(self) -> None:
-        tally, need = self._placement.tally(), self._placement.need
-        for target in self._targets:
-            tally.add(target.votes)
-        if tally.lacking:
-            raise self._shortage(max(0, need - tally.lacking), need)
+        votes, need = self._count(self._targets), self._placement.need
+        if votes < need:
+            raise self._shortage(votes, need)
 
     def _blocks(self, stored: Sequence[Buffer], *, last: bool) -> Sequence[Sequence[Block]]:
         return [[block for piece in stored for block in _frames(piece)]]

@@ -34,6 +34,22 @@ def test_a_tally_is_a_majority_in_each_ring(members: list[list[int]], devices: s
     assert suffices(members, devices) == naive
 
 
+@given(members_lists, st.sets(st.integers(0, 7)), st.sets(st.integers(0, 7)), st.integers(0, 4))
+def test_handoffs_replace_only_the_failed_primaries_of_each_ring(members, written, failed, handoffs):
+    """A primary that has neither taken the write nor failed, because it holds something newer, is not replaced."""
+    failed = failed - written
+    tally = Tally(needs_of(members))
+    for _ in range(handoffs):
+        tally.add_handoff()
+    for device, votes in votes_of(members).items():
+        if device in written:
+            tally.add(votes)
+        elif device in failed:
+            tally.add_failed(votes)
+    counted = [[*written.intersection(ids), *sorted(failed.intersection(ids))[:handoffs]] for ids in members]
+    assert (not tally.lacking) == all(2 * len(some) > len(ids) for some, ids in zip(counted, members, strict=True))
+
+
 @given(members_lists, members_lists, st.sets(st.integers(0, 7)), st.sets(st.integers(0, 7)))
 def test_two_majorities_with_a_ring_in_common_meet(
     mine: list[list[int]], theirs: list[list[int]], written: set[int], read: set[int]
