@@ -442,9 +442,9 @@ class Writes:
         if lockable or conditions or device_lock(info.metadata):
 
             def check(entry: Entry | None, now_us: int) -> None:
-                if entry is None:  # only handoffs have it
+                if entry is None or entry.deleted:  # only handoffs have it, or an earlier deletion has failed
                     check_deletion(info.metadata, now_us, bypass=bypass)
-                elif not entry.deleted:
+                else:
                     check_write(conditions, held := object_info(entry))
                     check_deletion(held.metadata, now_us, bypass=bypass)
 

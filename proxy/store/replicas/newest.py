@@ -84,6 +84,9 @@ async def find_for_deletion(cluster: Cluster, key: bytes) -> Version:
     live = [(replica, answer) for replica, answer in _found(answers) if answer.entry and not answer.entry.deleted]
     if degraded or not placement.suffices(replica for replica, _ in live if not replica.old_copy):
         return version
+    for entry in (version.entry, *(answer.entry for _, answer in _found(answers))):
+        if entry is not None:  # a tombstone that stayed the newest would delete later writes
+            cluster.observe(key, entry.timestamp)
     return choose(placement, key, live, False)
 
 

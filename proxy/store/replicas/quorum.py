@@ -12,7 +12,8 @@ Rules of a write (`write`):
   or too busy is replaced by the next handoff; handoffs count only once no primary is left that may still answer, because
   a later read that asks a majority of primaries would not see them.
 - It is *degraded* if handoffs were needed to reach a majority.
-- If devices hold something newer so that no majority took it, the caller stamps again and repeats (`write_newest`).
+- If devices hold something newer so that no majority of the primaries took it, the caller stamps again and repeats
+  (`write_newest`). Handoffs do not outvote them: the newer write may have been acknowledged before this one began.
 
 Rules of a read (`read`): a majority of the primaries must answer (found or missing); with fewer it is degraded, with none
 `Unavailable`. Answers of devices that are being filled are used as any, newest wins, but do not make a majority: others are
@@ -309,7 +310,7 @@ async def write_newest(
         if confirm is not None:
             await confirm()
         result = await write(cluster, placement, make(timestamp), success, use_handoffs=use_handoffs)
-        if result.applied >= placement.need:
+        if result.applied >= placement.need and not (result.degraded and result.newest_timestamp > timestamp):
             return timestamp, result
         if any(status in also_final for status in result.statuses):
             return timestamp, result

@@ -4,18 +4,21 @@ import pytest
 import trio
 
 from proxy.store.entry import pack_meta
-from proxy.store.model import Conditions, ListQuery, NoSuchObject, PutObjectRequest
+from proxy.store.model import Conditions, ListQuery, NoSuchObject, ObjectLocked, PutObjectRequest
 from proxy.store.names import ObjectName
+from proxy.store.object_lock import GOVERNANCE, RETENTION, Retention, pack_retention
 from proxy.store.replicas.newest import find_certainly
 from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.streams import BytesStream, StreamBody
 from ringstead.services.daemons.store_daemons import mend_row, mend_versions
-from storage_node.wire.operations import DeleteObject, ForgetObject, GetObject, PutObject, Status
+from storage_node.timestamp import from_microseconds, wall_clock_us
+from storage_node.wire.operations import DeleteReleased, ForgetObject, GetObject, PutObject, Status
 from tests.support.small_cluster import small_cluster
 from tests.support.waiting import TIMEOUT_S
 
 PLACE = ("AUTH_a", b"c")
 NAME = ObjectName(*PLACE, b"o")
+HOUR_US = 3_600_000_000
 
 
 async def sizes(store):
@@ -30,12 +33,12 @@ async def lose(client, operation):
     assert (await client.call(ForgetObject(*operation[:3], operation.timestamp))).status == Status.APPLIED
 
 
-async def fail_on_one_device(small, key=b"", *, deletion=False):
+async def fail_on_one_device(small, key=b"", *, deletion=False, ahead_us=0):
     """The operation, and the clients of its primaries. The first has taken it."""
     key = key or (await small.store.versions.place(NAME)).key
-    placement, timestamp = small.cluster.place(key), small.cluster.stamp(NAME.key)
+    placement, timestamp = small.cluster.place(key), small.cluster.stamp(NAME.key) + from_microseconds(ahead_us)
     which = placement.hash, key, timestamp
-    operation = DeleteObject(*which) if deletion else PutObject(*which, pack_meta("0" * 32, "t", 2, {}, 0), b"22")
+    operation = DeleteReleased(*which) if deletion else PutObject(*which, pack_meta("0" * 32, "t", 2, {}, 0), b"22")
     clients = [replica.client for replica in placement.primaries]
     assert (await clients[0].call(operation)).status == Status.APPLIED
     return operation, clients
@@ -113,6 +116,30 @@ async def test_a_failed_deletion_is_done_again_by_its_retry(by_id):
         assert await tombstone_count(clients, deletion) >= 2
 
 
+async def test_a_retry_overtakes_the_tombstone_of_a_fast_clock():
+    """Otherwise that tombstone would delete the next write."""
+    async with small_cluster(3) as small:
+        await small.store.create_container(*PLACE, {})
+        await put_object(small.store)
+        deletion, _ = await fail_deletion(small, HOUR_US)
+        await small.store.delete_object(*NAME)
+        assert (await put_object(small.store)).timestamp > deletion.timestamp
+
+
+async def test_a_retry_checks_retention_by_the_clocks_of_the_devices(monkeypatch):
+    """By the proxy's clock it has ended."""
+    async with small_cluster(3) as small:
+        store, until_us = small.store, wall_clock_us() + HOUR_US
+        await store.create_container(*PLACE, {VERSIONING: ENABLED})
+        request = PutObjectRequest("t", {RETENTION: pack_retention(Retention(GOVERNANCE, until_us))})
+        info = await store.put_object(*NAME, StreamBody(BytesStream(b"1"), 1), request)
+        deletion, clients = await fail_deletion(small)
+        monkeypatch.setattr(store.writes, "_now_us", lambda: until_us + 1)
+        with pytest.raises(ObjectLocked):
+            await store.delete_object(*NAME, version=info.version)
+        assert await tombstone_count(clients, deletion) == 1
+
+
 async def test_nobody_else_spreads_a_failed_deletion():
     """It may come from a restored disk. The auditor also keeps the object's row."""
     async with small_cluster(3) as small:
@@ -126,13 +153,13 @@ async def test_nobody_else_spreads_a_failed_deletion():
         assert await tombstone_count(clients, deletion) == 1
 
 
-async def fail_deletion(small):
+async def fail_deletion(small, ahead_us=0):
     """Of the newest version, once every device has that."""
     found = await small.store.versions.newest(NAME)
     with trio.fail_after(TIMEOUT_S):
         while len((await find_certainly(small.cluster, found.key)).sources) < 3:
             await trio.lowlevel.checkpoint()
-    return await fail_on_one_device(small, found.key, deletion=True)
+    return await fail_on_one_device(small, found.key, deletion=True, ahead_us=ahead_us)
 
 
 async def tombstone_count(clients, deletion):

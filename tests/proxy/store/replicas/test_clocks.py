@@ -11,16 +11,18 @@ import trio
 from proxy.monitoring.health.watch import HealthWatch
 from proxy.store.model import PutObjectRequest
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.replicas.quorum import write_newest
 from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from storage_node.cluster_time import MajorityClock
-from storage_node.timestamp import Clock, microseconds
-from storage_node.wire.operations import SMALL_BYTES_MAX
+from storage_node.timestamp import Clock, from_microseconds, microseconds
+from storage_node.wire.operations import SMALL_BYTES_MAX, PutObject
 from tests.support.small_cluster import CLUSTER_KEY, SmallCluster, small_cluster
 
 ACCOUNT = "AUTH_a"
 NOW_US = 1_700_000_000_000_000
+HOUR_US = 3_600_000_000
 AHEAD_US = NOW_US + 400 * 86_400_000_000
 
 
@@ -71,3 +73,20 @@ async def test_clocks_are_read_over_the_wire(older_servers: bool) -> None:
             assert "the clock of 127.0.0.1 is 400 days ahead" in str(watch.verdict)
             (offsets,) = [one for one in watch.families() if one.name == "ringstead_cluster_clock_offset_seconds"]
             assert ({"node": "127.0.0.1"}, 400 * 86_400) in offsets.samples
+
+
+async def test_a_handoff_does_not_outvote_a_primary_with_a_newer_timestamp():
+    """One primary has missed the first write, and another one is away."""
+    async with small_cluster(4, local=False) as small:
+        placement = small.cluster.place(b"key")
+
+        def make(timestamp):
+            return PutObject(placement.hash, b"key", timestamp, b"", b"data")
+
+        ahead = small.cluster.stamp(b"key") + from_microseconds(HOUR_US)
+        for replica in placement.primaries[:2]:
+            await replica.client.call(make(ahead))
+        await small.stop(small.primaries(b"key")[0])
+        timestamp, result = await write_newest(small.cluster, placement, make)
+        assert timestamp > ahead
+        assert not result.degraded
