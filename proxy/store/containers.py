@@ -50,6 +50,7 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
     ObjectListing,
+    Overwritten,
     StoreError,
     Unavailable,
 )
@@ -57,6 +58,7 @@ from proxy.store.names import ACCOUNT, CONTAINER, ObjectName, account_key, conta
 from proxy.store.object_page import ObjectPage
 from proxy.store.pending.entries import has_pending
 from proxy.store.replicas.cluster import Placement
+from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import Confirm, WriteResult, read, shortage, write, write_together
 from proxy.store.settings import ENABLED, ContainerSettings, parse
 from proxy.store.version_names import own_name, versions_container
@@ -329,6 +331,7 @@ class Containers:
         """Raise NoSuchObject, NoSuchContainer for an object of that version that an earlier container of the name left.
 
         `home`: the creation timestamp of the container that it was written to. False: too few devices answer to tell.
+        Raises Overwritten where only its row could tell, and a later write has replaced both.
         """
         account, container, _ = target
         cached = self._home_cache.get((account, container))
@@ -346,8 +349,14 @@ class Containers:
             return False
         try:
             rows, degraded = await self.rows_of(target)
+            has_later_row = any(row.timestamp > timestamp for row in rows)
+            now = await find_version(self.cluster, target.key, data=False, newest=True) if has_later_row else None
         except Unavailable:
             return False
+        if now is not None:
+            if now.entry is not None and now.entry.timestamp > timestamp:
+                raise Overwritten("the object was replaced meanwhile; retry")
+            return not now.degraded
         if _lists(rows, timestamp):
             return True
         if degraded:

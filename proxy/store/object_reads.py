@@ -279,6 +279,14 @@ class Reads:
         self, target: ObjectName, version: str | None, *, data: bool, newest: bool, raw_manifest: bool
     ) -> tuple[Version, ObjectInfo]:
         """What is to be read, and what HEAD says of it."""
+        try:
+            return await self._find_once(target, version, data=data, newest=newest, raw_manifest=raw_manifest)
+        except Overwritten:  # the new write may be on handoffs
+            return await self._find_once(target, version, data=data, newest=True, raw_manifest=raw_manifest)
+
+    async def _find_once(
+        self, target: ObjectName, version: str | None, *, data: bool, newest: bool, raw_manifest: bool
+    ) -> tuple[Version, ObjectInfo]:
         if version is None and (created := self._containers.plain_home(target.account, target.container)):
             found = await find_version(self.cluster, target.key, data=data, newest=newest)
             entry = found.entry

@@ -99,6 +99,24 @@ async def test_an_object_of_an_earlier_container_is_not_there(
         assert await names_in(store) == [b"o"]
 
 
+@pytest.mark.parametrize("deleted", [False, True])
+async def test_the_row_of_a_later_write_does_not_reveal_an_orphan(deleted, monkeypatch):
+    """The name is written after a read has found the orphan, and before it asks for the row."""
+    async with small_cluster() as small:
+        store = small.store
+        await leave_orphan(small)
+
+        async def write_first(target):
+            monkeypatch.undo()
+            await put(store, b"new")
+            if deleted:
+                await store.delete_object(*PLACE)
+            return await store.containers.rows_of(target)
+
+        monkeypatch.setattr(store.containers, "rows_of", write_first)
+        assert await read(store) == (None if deleted else b"new")
+
+
 async def test_a_clock_that_is_ahead_saves_no_orphan() -> None:
     """Its timestamp is later than the new container's creation; the container that it names is not."""
     async with small_cluster() as small:
