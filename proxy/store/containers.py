@@ -331,7 +331,7 @@ class Containers:
         """Raise NoSuchObject, NoSuchContainer for an object of that version that an earlier container of the name left.
 
         `home`: the creation timestamp of the container that it was written to. False: too few devices answer to tell.
-        Raises Overwritten where only its row could tell, and a later write has replaced both.
+        Raises Overwritten if the object may be an orphan, and a later write has replaced it and its row.
         """
         account, container, _ = target
         cached = self._home_cache.get((account, container))
