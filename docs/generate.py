@@ -32,17 +32,17 @@ COMMAND: Final = "make docs"
 CONFIGURATION: Final = """\
 # Configuration
 
-On a [node](cluster.md#settings), all settings are in `node.toml`, with a table for each service.
+On a [node](../start/cluster.md#settings), all settings are in `node.toml`, with a table for each service.
 
 Elsewhere each service reads one TOML file, named by `ringstead serve SERVICE --config FILE`.
 `ringstead up` writes these files to
 `config/` in the cluster's folder when it makes the cluster, and keeps what you change there. A change takes effect when the
-service starts again; a proxy takes [another certificate](reverse-proxy.md#https-without-a-reverse-proxy) on SIGHUP.
+service starts again; a proxy takes [another certificate](../operation/reverse-proxy.md#https-without-a-reverse-proxy) on SIGHUP.
 
     ringstead config show proxy > proxy.toml        # all settings with their explanations
     ringstead config check proxy.toml               # names, types and ranges
 
-- A file needs only `service = "…"` and what differs from the defaults. [Services](services.md#settings) has examples.
+- A file needs only `service = "…"` and what differs from the defaults. [Services](../operation/services.md#settings) has examples.
 - An unknown name, a wrong type or a value out of range stops the start with one line that names it.
 - Relative paths start at the file's own folder.
 - Sizes are bytes and times are seconds. Write numbers without quotes or units: `idle_timeout_s = 90`.
@@ -106,10 +106,10 @@ SAME_OPTIONS: Final = {
 SERVICE_TEXT: Final = {
     "proxy": "Serves S3 and Swift. Several on one machine share a port: a file each, with another `name` and `writer`.",
     "storage": "Serves the devices of one machine, or some of them.",
-    "daemons": "[Background work](monitoring.md#background-daemons) of one machine. `ringstead daemon` changes rates too.",
+    "daemons": "[Background work](../operation/monitoring.md#background-daemons) of one machine. `ringstead daemon` changes rates too.",
     "api": "Serves the web console and the OpenStack APIs. A controller runs it; alone, it offers users and buckets.",
-    "controller": "Looks after [servers and volumes](servers.md). The settings `placement_…` say "
-    "[how a host is chosen](servers.md#how-a-host-is-chosen).",
+    "controller": "Looks after [servers and volumes](../concepts/servers.md). The settings `placement_…` say "
+    "[how a host is chosen](../concepts/servers.md#how-a-host-is-chosen).",
     "compute": "Runs servers on one machine, through its libvirt.",
 }
 
@@ -253,7 +253,10 @@ def _note() -> str:
     return f"<!-- Written by {COMMAND}: change the texts there or in the code. -->\n"
 
 
-PAGES: Final[dict[str, Callable[[], str]]] = {"configuration.md": configuration, "command-line.md": command_line}
+PAGES: Final[dict[str, Callable[[], str]]] = {
+    "reference/configuration.md": configuration,
+    "reference/command-line.md": command_line,
+}
 
 if __name__ == "__main__":
     for name, text in PAGES.items():

@@ -148,7 +148,9 @@ def test_settings_files_are_valid(page: Path) -> None:
         parse(config_class_of(match[1]), textwrap.dedent(match[0]), base=ROOT, source=page.name)
 
 
-@pytest.mark.parametrize(("page", "heading"), [("troubleshooting.md", "## By message"), ("xen.md", "## Messages")])
+@pytest.mark.parametrize(
+    ("page", "heading"), [("operation/troubleshooting.md", "## By message"), ("operation/xen.md", "## Messages")]
+)
 def test_messages_exist(page: str, heading: str) -> None:
     """Each message that a page explains is one that the product has."""
     source = "\n".join(file.read_text() for package in PACKAGES for file in (ROOT / package).rglob("*.py"))
@@ -177,13 +179,14 @@ def test_every_option_is_explained() -> None:
 def test_every_page_is_listed() -> None:
     """The README lists every page of the manual, and ARCHITECTURE.md every decision record."""
     readme, architecture = ((ROOT / name).read_text() for name in ("README.md", "ARCHITECTURE.md"))
-    assert [page.name for page in ROOT.glob("docs/*.md") if f"(docs/{page.name})" not in readme] == []
+    manual = [page.relative_to(ROOT) for page in ROOT.glob("docs/**/*.md") if page.parent.name != "decisions"]
+    assert [page for page in manual if f"({page})" not in readme] == []
     assert [page.name for page in ROOT.glob("docs/decisions/*.md") if f"/{page.name})" not in architecture] == []
 
 
 def test_s3_limits_are_those_of_the_code() -> None:
     """The limits on the page about S3 are those that requests are held to."""
-    limits = (ROOT / "docs" / "s3.md").read_text().partition("## Limits")[2].partition("\n## ")[0]
+    limits = (ROOT / "docs/reference/s3.md").read_text().partition("## Limits")[2].partition("\n## ")[0]
     for text in (
         f"{s3.KEY_BYTES_MAX:,} bytes",
         f"{s3.UPLOAD_SIZE_BYTES_MAX >> 40} TiB",

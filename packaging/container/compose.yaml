@@ -1,4 +1,4 @@
-# One node; use this file on each machine. See docs/packages.md.
+# One node; use this file on each machine. See docs/start/packages.md.
 name: ringstead
 
 services:

@@ -1,4 +1,4 @@
-# One node on each machine with the label ringstead=storage. See docs/packages.md.
+# One node on each machine with the label ringstead=storage. See docs/start/packages.md.
 # A DaemonSet on the host's network: the ring names IP addresses and local disks, and a pod's address would change.
 apiVersion: v1
 kind: Namespace

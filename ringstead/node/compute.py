@@ -112,10 +112,12 @@ def _missing_packages(is_xen: bool, has_networks: bool) -> str:
 
 def _check_bridge(name: str) -> None:
     if name not in (device for _, device in socket.if_nameindex()):
-        raise UsageError(f"this machine has no bridge {name}; create it first (docs/libvirt-hosts.md)")
+        raise UsageError(f"this machine has no bridge {name}; create it first (docs/operation/libvirt-hosts.md)")
     device = Path("/sys/class/net") / name
     if device.exists() and not (device / "bridge").exists():
-        raise UsageError(f"{name} is no Linux bridge; create one with {name} as its port (docs/libvirt-hosts.md)")
+        raise UsageError(
+            f"{name} is no Linux bridge; create one with {name} as its port (docs/operation/libvirt-hosts.md)"
+        )
 
 
 def _probe(config: ComputeConfig, user: pwd.struct_passwd, groups: list[int]) -> dict[str, Any]:

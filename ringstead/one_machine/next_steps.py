@@ -70,7 +70,7 @@ def _about_guests(running: Running) -> list[str]:
     folder = HostsFolder(running.directory.path)
     return [
         f"Real guests run on {_count(len(folder.numbers), 'host')}. Ctrl-C shuts them down until the next start.",
-        "By default guests have no route out; docs/first-server.md shows how to add one.",
+        "By default guests have no route out; docs/start/first-server.md shows how to add one.",
         *(["Overlays, routers and load balancers need root, so this cluster has none."] if folder.is_session else []),
     ]
 

@@ -1,4 +1,4 @@
-"""docs/kubernetes.md with the real integrations and real guests. `make kubernetes` builds the programs in `kubernetes/`.
+"""docs/how-to/kubernetes.md with the real integrations and real guests. `make kubernetes` builds the programs in `kubernetes/`.
 
 The switch stands for the outside world, and BusyBox's HTTP server for kube-proxy. Only a guest runs the CSI node service.
 """
@@ -37,7 +37,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), needs_hosts, long_libvirt]
 
-PAGE = (ROOT / "docs/kubernetes.md").read_text()
+PAGE = (ROOT / "docs/how-to/kubernetes.md").read_text()
 PROGRAMS = built("kubernetes-clients")
 NODES = ["control", "worker"]
 ZONES = ["z1", "z2", "z3"]

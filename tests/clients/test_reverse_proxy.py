@@ -1,4 +1,4 @@
-"""The nginx configuration of docs/reverse-proxy.md, run as it stands there, with S3 and Swift clients through TLS."""
+"""The nginx configuration of docs/operation/reverse-proxy.md, run as it stands there, with S3 and Swift clients through TLS."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.cluster import TestCluster, free_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
-PAGE = Path(__file__).parents[2] / "docs" / "reverse-proxy.md"
+PAGE = Path(__file__).parents[2] / "docs/operation/reverse-proxy.md"
 MIB = 1024 * 1024
 DATA = b"".join(hashlib.sha256(b"%d" % number).digest() * 32768 for number in range(65))
 """65 MiB."""

@@ -50,7 +50,7 @@ class Workspace:
             # With the cluster as its proxy, the provider reaches no other host, whichever name it derives.
             **dict.fromkeys(("AWS_ENDPOINT_URL", "HTTP_PROXY", "HTTPS_PROXY"), cluster.endpoint),
         }
-        block = (HERE.parents[1] / "docs/terraform.md").read_text().split("```")[1].removeprefix("hcl")
+        block = (HERE.parents[1] / "docs/how-to/terraform.md").read_text().split("```")[1].removeprefix("hcl")
         (folder / "provider.tf").write_text(block.replace("http://127.0.0.1:8080", cluster.endpoint))
         source = {"aws": {"source": "registry.terraform.io/hashicorp/aws"}}
         (folder / "source.tf.json").write_text(json.dumps({"terraform": {"required_providers": source}}))

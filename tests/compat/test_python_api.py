@@ -16,7 +16,7 @@ from ringstead.services.controller.control_api import control_operations
 from tests.scheduler.served import served_cloud
 from tests.support.memory import memory_folder
 
-PAGE = (Path(__file__).parents[2] / "docs" / "python.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/python.md").read_text()
 RING_PART, _, CLOUD_PART = PAGE.partition("## The cloud service")
 EXAMPLE = re.compile(r"```python\n(.*?)```", re.DOTALL)
 NAMES = re.findall(r"^\| `((?:ring|ringstead|scheduler)\.[\w.]+)` \|", PAGE, re.MULTILINE)

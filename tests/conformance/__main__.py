@@ -76,9 +76,9 @@ def main() -> int:
         print(f"{part}: {len(outcomes)} tests, {_counts(outcomes)}")
         found += differences(MANUAL.read_text(), part, outcomes, complete=not options.only)
     if found:
-        print(*found, f"{len(found)} differences from docs/{MANUAL.name}. The logs are in {folder}", sep="\n")
+        print(*found, f"{len(found)} differences from docs/reference/{MANUAL.name}. The logs are in {folder}", sep="\n")
         return 1
-    print(f"All outcomes are those in docs/{MANUAL.name}.")
+    print(f"All outcomes are those in docs/reference/{MANUAL.name}.")
     shutil.rmtree(folder)
     return 0
 

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import NamedTuple
 
-MANUAL = Path(__file__).parents[2] / "docs/s3-conformance.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/s3-conformance.md"
 _ROW = re.compile(r"^\| (\d+) (failed|skipped) \| (`.*?`) \| \S.* \|$", re.MULTILINE)
 
 

@@ -128,7 +128,7 @@ class Both:
 
     def _note(self, method: str, status: int | None, differs: str, ignore: Collection[str]) -> None:
         theirs, ours = self.answers
-        assert not differs or is_documented(differs), f"docs/swift.md has no row that begins with {differs!r}"
+        assert not differs or is_documented(differs), f"docs/reference/swift.md has no row that begins with {differs!r}"
         found = self._comparison.differences(method, theirs, ours, ignore)
         if differs and not ignore:
             found = [] if found else [f"the answers are the same, though {differs!r} says otherwise"]

@@ -1,11 +1,11 @@
-"""The intentional differences from Swift: the rows of that section of docs/swift.md."""
+"""The intentional differences from Swift: the rows of that section of docs/reference/swift.md."""
 
 from __future__ import annotations
 
 from functools import cache
 from pathlib import Path
 
-MANUAL = Path(__file__).parents[2] / "docs/swift.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/swift.md"
 
 
 @cache

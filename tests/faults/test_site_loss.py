@@ -1,4 +1,4 @@
-"""The steps of docs/site-loss.md on two real clusters with simulated pools."""
+"""The steps of docs/operation/site-loss.md on two real clusters with simulated pools."""
 
 from __future__ import annotations
 

@@ -170,7 +170,7 @@ def test_the_manuals_route_out_works_and_a_guest_returns_after_a_power_cut(
         ]
         ping = "ping -c 1 -W 5 10.232.0.1 >/dev/null; echo $?"
         assert cluster.ssh("web", ping) != "0\n"
-        script = "\n".join(lines_of("docs/first-server.md", "A route out"))
+        script = "\n".join(lines_of("docs/start/first-server.md", "A route out"))
         subprocess.run([*own_network, "sh", "-ec", script], cwd=tmp_path, check=True)
         assert cluster.ssh("web", ping) == "0\n"
         boot = cluster.ssh("web", f"sync; {BOOT_ID}")

@@ -106,7 +106,7 @@ def test_packer_builds_an_image_that_boots(tmp_path: Path) -> None:
     ):
         cluster.add_demo_image()
         friends = api.post("/identity/v3/projects", json={"project": {"name": "friends"}}).json()["project"]["id"]
-        (template,) = re.findall(r"```hcl\n(.*?)```", (ROOT / "docs/openstack-images.md").read_text(), re.DOTALL)
+        (template,) = re.findall(r"```hcl\n(.*?)```", (ROOT / "docs/reference/openstack.md").read_text(), re.DOTALL)
         more = f'ssh_proxy_host = "127.0.0.1"\nssh_proxy_port = {port}\nimage_members = ["{friends}"]\nssh_username'
         (tmp_path / "golden.pkr.hcl").write_text(template.replace("ssh_username", more))
         network = f"network={add_networks(api)}"

@@ -1,1 +1,1 @@
-"""Tempest's tests of the OpenStack Powered lists, against a new cluster. See docs/openstack-interop.md."""
+"""Tempest's tests of the OpenStack Powered lists, against a new cluster. See docs/reference/openstack-interop.md."""

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 HYPERVISORS = ("libvirt", "simulator")
-MANUAL = Path(__file__).parents[2] / "docs/openstack-interop.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/openstack-interop.md"
 LISTS = {
     path.stem: [line for line in path.read_text().splitlines() if not line.startswith("#")]
     for path in sorted(Path(__file__).with_name("lists").glob("*.txt"))

@@ -73,7 +73,7 @@ def test_four_commands_with_the_defaults(tmp_path: Path) -> None:
 @long
 def test_the_trial_in_the_manual_works_when_copied(tmp_path: Path) -> None:
     """Its lines, given to a shell, make three nodes that hold data."""
-    page = (Path(__file__).parents[2] / "docs" / "cluster.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/start/cluster.md").read_text()
     section = page.partition("## Try it on one machine")[2].partition("\n## ")[0]
     *lines, stop = (line for line in section.splitlines() if line.startswith("    "))
     script = "\n".join([f"PATH={Path(sys.executable).parent}:$PATH", f"trap '{stop}' EXIT", *lines])

@@ -101,7 +101,7 @@ def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None
 
 def documented_files() -> Iterator[tuple[str, str]]:
     """The settings files of the manual, by name."""
-    page = (NEW / "docs" / "services.md").read_text()
+    page = (NEW / "docs/operation/services.md").read_text()
     for name, text in re.findall(r"^    # (\w+\.toml)\n((?:    .+\n)+)", page, re.MULTILINE):
         yield name, textwrap.dedent(text)
 

@@ -2,7 +2,7 @@
 
 The cloud knows projects only by name, so a later project would inherit a grant that outlasts a deletion. A deletion
 marks the project and then clears its grants. A grant is stored and then checks the mark, so one sees the other.
-The two stores share no transaction; docs/identity.md lists what that leaves open.
+The two stores share no transaction; docs/concepts/identity.md lists what that leaves open.
 """
 
 from __future__ import annotations

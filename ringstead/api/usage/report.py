@@ -28,7 +28,7 @@ class Period(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectUsage:
-    """One line of the report; docs/usage.md explains the figures."""
+    """One line of the report; docs/operation/usage.md explains the figures."""
 
     project: str
     server_hours: float = 0.0

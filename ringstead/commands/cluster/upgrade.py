@@ -100,7 +100,9 @@ def rollback(data: Path, config: Path | None, release: str | None) -> None:
     for copy in (
         sorted(data.glob("scheduler/controller.db.schema-*"))[:1] if config is None and release == "0.1" else ()
     ):
-        click.echo(f"The controller of 0.1 needs its database as it was before the upgrade: {copy} (docs/upgrade.md).")
+        click.echo(
+            f"The controller of 0.1 needs its database as it was before the upgrade: {copy} (docs/operation/upgrade.md)."
+        )
 
 
 def _format_of_stopped(path: Path) -> int:

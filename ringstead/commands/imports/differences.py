@@ -18,7 +18,7 @@ VERSION_IDS: Final = warning(
 )
 CORS: Final = warning(
     "MinIO allows web pages of all origins by default, Ringstead none; for browsers, set CORS rules or the cluster's"
-    " default (docs/s3.md#cors)",
+    " default (docs/reference/s3.md#cors)",
     Topic.CORS,
 )
 NO_RECEIPTS: Final = warning(

@@ -61,7 +61,7 @@ PREEMPTED: Final[Mapping[str, frozenset[str]]] = {
 _WANT_DRIVERS: Final = words("clean_shutdown clean_reboot suspend checkpoint pool_migrate migrate_send")
 """What a guest has to take part in; see `drivers`."""
 GUEST: Final = "sim:guest"
-"""The `other_config` key of a VM that says how its guest behaves; see docs/xensim.md."""
+"""The `other_config` key of a VM that says how its guest behaves; see docs/reference/xensim.md."""
 
 
 def busy(row: Row, beside: frozenset[str] = frozenset()) -> Failure | None:

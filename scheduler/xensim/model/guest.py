@@ -1,7 +1,7 @@
 """Domains and the guests in them: what changes in the records when one is built, moved or gone.
 
 These are the commits of the messages about power: no time passes in them and none fails, so a record is never seen
-half-way. How a guest behaves can be ordered in its `other_config` under `sim:guest` (see docs/xensim.md).
+half-way. How a guest behaves can be ordered in its `other_config` under `sim:guest` (see docs/reference/xensim.md).
 """
 
 from __future__ import annotations

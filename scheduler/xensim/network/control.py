@@ -1,6 +1,6 @@
 """The control interface: faults to order. JSON under `/_sim/`, at every host's address, dead ones included.
 
-No part of XenAPI, and without a login: who reaches the simulator may break it. docs/xensim.md lists what there is.
+No part of XenAPI, and without a login: who reaches the simulator may break it. docs/reference/xensim.md lists what there is.
 """
 
 from __future__ import annotations

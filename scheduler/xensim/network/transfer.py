@@ -50,7 +50,7 @@ async def handle(server: Settles, pool: Pool, host: Row, exchange: Exchange) -> 
             body, content_type = rrd.updates(pool, host, exchange.query)
             await exchange.answer(200, body, content_type)
         case "GET", "/":
-            await exchange.answer(200, b"A simulated XenAPI host. See docs/xensim.md.\n", "text/plain")
+            await exchange.answer(200, b"A simulated XenAPI host. See docs/reference/xensim.md.\n", "text/plain")
         case _:
             raise Refused(404, f"nothing is served at {exchange.method} {exchange.path}")
 

@@ -1,4 +1,4 @@
-# A locked bucket with its settings. The provider block comes from docs/terraform.md.
+# A locked bucket with its settings. The provider block comes from docs/how-to/terraform.md.
 variable "bucket" {}
 variable "tags" { type = map(string) }
 

@@ -1,4 +1,4 @@
-"""The usage report. It is Ringstead's own, so its reference is docs/usage.md."""
+"""The usage report. It is Ringstead's own, so its reference is docs/operation/usage.md."""
 
 from ringstead.api.usage.api import API
 from tests.ringstead.api.answers.shapes import TIME_Z

@@ -92,7 +92,7 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
     until(lambda: status(cluster) == (0, "all data has 3 copies"), lambda: status(cluster))
     until(lambda: not firing(cluster), lambda: firing(cluster))
     until(lambda: page(cluster, "/healthcheck") == "OK\nall data has 3 copies\n", lambda: page(cluster, "/healthcheck"))
-    explained = re.findall(r"`(ringstead_\w+)`", (DOCS / "monitoring.md").read_text())
+    explained = re.findall(r"`(ringstead_\w+)`", (DOCS / "operation/monitoring.md").read_text())
     shown = page(cluster, "/metrics")  # without a certificate, and so without its date
     assert [
         name
