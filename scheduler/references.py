@@ -109,7 +109,7 @@ def find_image(connection: Connection, name: str, project: str | None, *, lock: 
     matches = store.matching(connection, ImageRecord, name)
     found = [each for each in matches if project is None or _answers_to(each, name, project)]
     if not found:
-        raise store.NoSuchRecord(f"there is no image {name[:60]!r}")
+        raise store.NoSuchName(ImageRecord, name, project or "")
     ranks = [
         (each.id != name, each.name != name, each.project != project, each.project != "", _is_lent(each, project))
         for each in found
@@ -173,9 +173,7 @@ def find_network(connection: Connection, name: str, project: str) -> NetworkReco
     if any(project in ("", each.project) for each in matches):
         return owned(connection, NetworkRecord, name, project)
     if not public:
-        raise store.NoSuchRecord(
-            f"there is no network {name[:60]!r}; check the name or id, or create the network first"
-        )
+        raise store.NoSuchName(NetworkRecord, name, project, "check the name or id, or create the network first")
     if len(public) > 1:
         raise store.AmbiguousName(
             f"several networks are called {name!r}; use the id: {', '.join(n.id for n in public)}"
@@ -246,7 +244,7 @@ def find_qos_policy(connection: Connection, name: str, project: str) -> QosPolic
         each for each in store.matching(connection, QosPolicyRecord, name) if each.shared or each.project == project
     ]
     if not found:
-        raise store.NoSuchRecord(f"there is no QoS policy {name[:60]!r}")
+        raise store.NoSuchName(QosPolicyRecord, name, project)
     ranks = [(each.id != name, each.name != name, each.project != project) for each in found]
     best = [each for each, rank in zip(found, ranks, strict=True) if rank == min(ranks)]
     if len(best) > 1:

@@ -136,6 +136,14 @@ class NoSuchRecord(SchedulerError):
     """The caller's: nothing is called that."""
 
 
+class NoSuchName(NoSuchRecord):
+    """The caller's: `project` has no record of this `kind` and `name`. Another project may have one."""
+
+    def __init__(self, kind: type[Any], name: str, project: str, advice: str = "") -> None:
+        super().__init__(f"there is no {NOUNS[kind]} {name[:80]!r}" + (f"; {advice}" if advice else ""))
+        self.kind, self.name, self.project = kind, name, project
+
+
 class AmbiguousName(SchedulerError):
     """The caller's: several things are called that; their ids tell them apart."""
 
@@ -242,7 +250,7 @@ def named(connection: Connection, kind: type[R], name: str, project: str = "", *
     by_id, by_name = ([row for row in rows if getattr(row, key, None) == name] for key in ("id", "name"))
     found = by_id or by_name or rows
     if not found:
-        raise NoSuchRecord(f"there is no {NOUNS[kind]} {name[:80]!r}")
+        raise NoSuchName(kind, name, project)
     if len(found) > 1:
         ids = ", ".join(str(getattr(row, "id", "")) for row in found)
         raise AmbiguousName(f"{len(found)} {NOUNS[kind]}s are called {name!r}; use the id: {ids}")

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final, Generic, Protocol, TypeVar
 
 from sqlalchemy import Connection
@@ -30,7 +31,9 @@ from scheduler.lifecycle.tools import Tools
 from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.records.secrets import PoolSecrets
+from scheduler.records.store import NoSuchName
 from scheduler.records.types import PoolRecord
+from scheduler.service import other_projects
 from scheduler.service.errors import ErrorKind, ServiceError, explain
 from scheduler.service.host_names import without_hosts
 
@@ -207,7 +210,7 @@ class CloudService:
         resource = request.resource
         context.require(resource.kind, resource.name, resource.project)
         try:
-            return await request.perform(context)
+            return await _perform(request, context)
         except ServiceError:
             raise
         except Exception as error:
@@ -217,3 +220,14 @@ class CloudService:
             if isinstance(error, HypervisorError | Unenforceable | NoPlace):
                 explained = ServiceError(explained.kind, context.readable(str(explained)))
             raise explained from error
+
+
+async def _perform(request: Request[A], context: Context) -> A:
+    try:
+        return await request.perform(context)
+    except NoSuchName as missing:
+        if context.caller.admin and missing.project:
+            projects = await context.controller.read(partial(other_projects.owners, missing=missing))
+            if projects:
+                raise ServiceError(ErrorKind.NOT_FOUND, other_projects.hint(missing, projects)) from missing
+        raise
