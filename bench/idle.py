@@ -2,8 +2,8 @@
 
     python -m bench.idle [--against CHECKOUT] [--seconds 30] [--objects 5000] [--up]
 
-It builds the three nodes of docs/start/cluster.md on loopback addresses, with default settings, and measures the second: empty,
-holding objects, and after its console was opened. The first also runs the controller, and has a line of its own.
+It builds the three nodes of docs/start/cluster.md on loopback addresses, with default settings, and measures the second:
+empty, holding objects, and after its console was opened. The first also runs the controller, and has a line of its own.
 
 PSS divides a page among all processes that map it, so several nodes on one machine flatter each other: they share the
 interpreter and its libraries. `alone` is what a node would take on a machine of its own: the PSS of its anonymous memory,

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from ringstead.one_machine.hosts.folder import HostsFolder
-from ringstead.one_machine.up import Running
+from ringstead.one_machine.up import FIRST_PROJECT, Running
 
 FIRST_SERVER = ("image demo", "server create web --flavor tiny --image demo", "server ssh web")
 
@@ -49,10 +49,11 @@ def next_steps(running: Running) -> list[tuple[str, str]]:
         ("text", f"In another terminal{_missing_clients()}:"),
         *([("command", f"  . {activate}")] if activate else []),
         ("command", f"  . {credentials}"),
+        ("command", f"  export RINGSTEAD_PROJECT={FIRST_PROJECT}"),
         ("command", "  aws s3 mb s3://photos && aws s3 cp FILE s3://photos/"),
         ("command", "  swift upload photos FILE && swift list photos"),
         ("command", f"  ringstead status{option}"),
-        ("command", f"  ringstead user add NAME{option}"),
+        ("command", f"  ringstead user add NAME --project {FIRST_PROJECT}{option}"),
         *(
             [("command", f"  ringstead storage-policy plan{option}  # erasure coding halves the space")]
             if codes

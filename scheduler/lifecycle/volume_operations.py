@@ -15,7 +15,7 @@ from scheduler.drivers.limits import check_disk_bytes
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import default_flavors, tasks
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.image_catalog import (
     check_minimums,
@@ -403,6 +403,7 @@ def create_flavor(
     """A size that servers come in; with `disk_bytes` 0 their disk is as large as their image. RequestError, NameTaken."""
     if not re.fullmatch(r"([A-Za-z0-9][A-Za-z0-9_.-]{0,63})?", id_):
         raise RequestError("a flavor's id has at most 64 letters, digits, dots, dashes and underscores")
+    default_flavors.give_way(desk.connection, name)
     if any({each.id, each.name} & {id_, name} for each in store.all_of(desk.connection, FlavorRecord)):
         raise store.NameTaken(f"there is a flavor {' or '.join(repr(each) for each in (name, id_) if each)} already")
     check_name("flavor", name)

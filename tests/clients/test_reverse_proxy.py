@@ -1,4 +1,4 @@
-"""The nginx configuration of docs/operation/reverse-proxy.md, run as it stands there, with S3 and Swift clients through TLS."""
+"""The nginx configuration of docs/operation/reverse-proxy.md, run unchanged, with S3 and Swift clients through TLS."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Swift's versioning: a view of the versions that S3 shows, and the settings of the older modes (docs/reference/swift-versions.md)."""
+"""Swift's versioning: a view of the versions that S3 shows, and the settings of the older modes."""

@@ -20,7 +20,6 @@ from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.table import LIBVIRT, is_own_nodes
 from scheduler.libvirt.hosts import Member
 from scheduler.service.errors import ServiceError
-from scheduler.service.images import CreateFlavor, ListFlavors
 from scheduler.service.pools import AddPool, ListPools
 from scheduler.service.service import CloudService
 
@@ -60,14 +59,14 @@ class HostList:
             self._problem = problem
 
 
-async def add_pool(cloud: CloudService, hosts: HostList, flavors: Sequence[CreateFlavor]) -> None:
-    """Once a first host answers, add the pool, and the flavors if there are none. Returns when the pool is there."""
+async def add_pool(cloud: CloudService, hosts: HostList) -> None:
+    """Once a first host answers, add the pool. Returns when the pool is there."""
     problem = ""
     while True:
         try:
             with suppress(Unreachable):
                 if hosts():
-                    await _add_pool(cloud, flavors)
+                    await _add_pool(cloud)
                     return
         except ServiceError as error:
             if str(error) != problem:
@@ -76,11 +75,8 @@ async def add_pool(cloud: CloudService, hosts: HostList, flavors: Sequence[Creat
         await trio.sleep(RETRY_S)
 
 
-async def _add_pool(cloud: CloudService, flavors: Sequence[CreateFlavor]) -> None:
+async def _add_pool(cloud: CloudService) -> None:
     if any(is_own_nodes(pool.record.url) for pool in await cloud.ask(OPERATOR, ListPools())):
         return
-    if not await cloud.ask(OPERATOR, ListFlavors()):
-        for flavor in flavors:
-            await cloud.ask(OPERATOR, flavor)
     await cloud.ask(OPERATOR, AddPool(POOL, LIBVIRT.url))
     log.info("the hosts are added as a pool", pool=POOL)

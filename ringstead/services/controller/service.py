@@ -62,6 +62,7 @@ from scheduler.libvirt.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
+from scheduler.lifecycle.default_flavors import DEFAULT_FLAVORS, add_to_new_cloud
 from scheduler.lifecycle.executor import ExecutorSettings
 from scheduler.lifecycle.networking.subnets import VLAN_MAX
 from scheduler.lifecycle.pool_notes import DatabaseNotes
@@ -89,11 +90,8 @@ SIMULATOR_PASSWORD: Final = "root"
 SIMULATOR_WAIT_S: Final = 10.0
 """How long the first start waits for the simulator's pools. After that it reports ready and keeps trying."""
 SIMULATOR_TRIES: Final = 60
-FIRST_FLAVORS: Final = (
-    CreateFlavor("tiny", 256, 1, 1 << 30),
-    CreateFlavor("small", 1024, 1, 10 << 30),
-    CreateFlavor("medium", 4096, 2, 20 << 30),
-    CreateFlavor("large", 8192, 4, 40 << 30),
+FIRST_FLAVORS: Final = tuple(
+    CreateFlavor(one.name, one.memory_mib, one.vcpus, one.disk_bytes) for one in DEFAULT_FLAVORS
 )
 ISOLATED_VARIABLE: Final = "RINGSTEAD_ISOLATED"
 """Tests set it. Unless the settings name others, guests then get no metadata address, and each host forwards DNS queries
@@ -221,6 +219,8 @@ async def _control(
         if failover is not None:
             nursery.start_soon(failover.replicate)
         await nursery.start(controller.run)
+        if config.hosts_file is not None:
+            await controller.request(lambda transaction: add_to_new_cloud(transaction.connection))
         nursery.start_soon(controller.monitor.run)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
         url = await nursery.start(ConsoleProxy(cloud.tools).run, config.console_address, config.console_port)
@@ -232,7 +232,7 @@ async def _control(
 
             await nursery.start(serve_api, load(ApiConfig, config.api_file), objects.cluster, cloud, stop)
         if config.hosts_file is not None:
-            nursery.start_soon(add_pool, cloud, host_list, FIRST_FLAVORS)
+            nursery.start_soon(add_pool, cloud, host_list)
         if config.simulator:
             added = trio.Event()
             nursery.start_soon(_add_simulated, cloud, config.simulator, added)

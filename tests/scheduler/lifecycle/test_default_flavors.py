@@ -1,0 +1,49 @@
+"""The flavors of a new cloud."""
+
+from dataclasses import replace
+
+import pytest
+
+from scheduler.lifecycle.default_flavors import DEFAULT_FLAVORS, add_to_new_cloud
+from scheduler.records import store
+from scheduler.records.schema import open_database, sqlite_url
+from scheduler.records.types import FlavorRecord, ServerRecord
+from scheduler.service.errors import ServiceError
+from scheduler.service.images import CreateFlavor, ListFlavors
+from tests.scheduler.served import served_cloud
+
+TINY, _, MEDIUM, LARGE = DEFAULT_FLAVORS
+
+
+def test_a_deleted_default_flavor_stays_deleted(tmp_path):
+    """A later start adds nothing."""
+    engine = open_database(sqlite_url(tmp_path / "db"))
+    with engine.begin() as connection:
+        add_to_new_cloud(connection)
+        store.remove(connection, FlavorRecord, TINY.id)
+        add_to_new_cloud(connection)
+        assert {*store.all_of(connection, FlavorRecord)} == {*DEFAULT_FLAVORS} - {TINY}
+    engine.dispose()
+
+
+async def test_only_an_unchanged_and_unused_default_flavor_gives_way(tmp_path):
+    """A refused request removes nothing, and the replacement is an ordinary flavor."""
+
+    def prepare(transaction):
+        for flavor in (TINY, MEDIUM, replace(LARGE, description="ours")):
+            store.add(transaction.connection, flavor)
+        (server,) = store.all_of(transaction.connection, ServerRecord, flavor="small")
+        store.change(transaction.connection, ServerRecord, server.id, flavor="medium")
+
+    async with served_cloud(tmp_path) as cloud:
+        await cloud.create("web")
+        await cloud.controller.request(prepare)
+        with pytest.raises(ServiceError, match="memory"):
+            await cloud.ask(CreateFlavor("tiny", 0, 1, 0))
+        assert TINY in await cloud.ask(ListFlavors())
+        await cloud.ask(CreateFlavor("tiny", 64, 1, 0))
+        for name in ("tiny", "medium", "large"):
+            with pytest.raises(ServiceError, match="already"):
+                await cloud.ask(CreateFlavor(name, 32, 1, 0))
+        sizes = {each.name: each.memory_mib for each in await cloud.ask(ListFlavors())}
+        assert sizes == {"tiny": 64, "small": 256, "medium": 4096, "large": 8192}
