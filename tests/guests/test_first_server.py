@@ -1,25 +1,26 @@
-"""The README's first server, and a cluster of `up` through restarts. They run as root and as an ordinary user."""
+"""The README and the first steps, and a cluster of `up` through restarts. They run as root and as an ordinary user."""
 
 import json
 import os
 import re
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 from ringstead.one_machine.hosts.folder import HostsFolder
 from ringstead.one_machine.hosts.host import CAPABILITIES_CACHE
-from ringstead.one_machine.hosts.namespaces import SYSTEM_PATH, Namespaces
+from ringstead.one_machine.hosts.namespaces import Namespaces
 from ringstead.one_machine.hosts.requirements import missing_packages
 from ringstead.processes.sockets import is_port_free
+from tests.support import first_hour
 from tests.support.capabilities import seed_capabilities
 from tests.support.cluster import UP_LINE, GuestCluster, TestCluster
-from tests.support.guest import ROOT, demo_image, idle_disk
+from tests.support.first_hour import lines_of
+from tests.support.guest import idle_disk
 from tests.support.hosts import missing, needs_hosts
 from tests.support.long_libvirt import long_libvirt
 from tests.support.waiting import TIMEOUT_S, until
@@ -29,12 +30,6 @@ MISSING = missing() if IS_ROOT else missing_packages(as_root=False)
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(MISSING), reason=f"real guests: {MISSING}")]
 
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
-
-
-def lines_of(page: str, heading: str) -> list[str]:
-    """The commands in a section."""
-    section = (ROOT / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    return re.findall(r"^    (\S.*)", section, re.MULTILINE)
 
 
 def descendants(pid: int) -> dict[int, str]:
@@ -66,44 +61,52 @@ def own_network(tmp_path: Path) -> Iterator[list[str]]:
         yield ["nsenter", f"--target={namespaces.pid}", "--net"]
 
 
-def test_the_first_server_of_the_readme_works_word_for_word(tmp_path: Path, own_network: list[str]) -> None:
-    """Each `ringstead` line succeeds, the last gives a shell in the guest, and Ctrl-C shuts the guest down."""
-    up, *others, log_in = (line for line in lines_of("README.md", "A first server") if line.startswith("ringstead "))
-    environment = {
-        **os.environ,
-        "PATH": f"{Path(sys.executable).parent}:{SYSTEM_PATH}",
-        "RINGSTEAD_DEMO_IMAGE": str(demo_image()),  # tests cannot download its packages
-    }
+@contextmanager
+def cluster_of(line: str, folder: Path, inside: list[str]) -> Iterator[int]:
+    """Runs a `make run` line, gives its pid, and ends it with Ctrl-C."""
+    with subprocess.Popen(
+        [*inside, "env", "--default-signal=INT", "sh", "-c", f"exec {line}"],
+        cwd=folder,
+        env=first_hour.environment(folder),
+        stdout=subprocess.PIPE,
+        text=True,
+        process_group=0,
+    ) as make:
+        try:
+            assert any(said.startswith(UP_LINE) for said in make.stdout)
+            yield make.pid
+            os.killpg(make.pid, signal.SIGINT)
+            make.wait(TIMEOUT_S)
+        except BaseException:
+            print(TestCluster(folder / "data").logs())
+            with suppress(ProcessLookupError):
+                os.killpg(make.pid, signal.SIGKILL)
+            raise
 
-    def run(line: str, typed: str = "", code: int = 0) -> str:
-        command = [*own_network, "sh", "-c", line]
-        done = subprocess.run(
-            command, cwd=tmp_path, env=environment, input=typed, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == code, (line, done.stdout, done.stderr, TestCluster(tmp_path / "data").logs())
-        return done.stdout
 
+@pytest.mark.timeout(900)
+def test_the_readme_and_the_first_steps_work_word_for_word(tmp_path: Path, own_network: list[str]) -> None:
+    """Each line succeeds, everything ends up in one project, and Ctrl-C shuts the guest down."""
+    first_hour.link_checkout(tmp_path)
+    simulated, *with_objects = lines_of("README.md", "Ringstead")
+    real, *with_servers = lines_of("README.md", "A first server")
+    shell = first_hour.Shell(tmp_path, own_network)
+    with cluster_of(simulated, tmp_path, own_network):
+        shell.follow(with_objects)
     for number in (1, 2, 3) * IS_ROOT:
         seed_capabilities(HostsFolder(tmp_path / "data").host(number) / "system" / CAPABILITIES_CACHE)
-    with subprocess.Popen(
-        [*own_network, "sh", "-c", f"exec {up}"], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True
-    ) as cluster:
-        try:
-            assert cluster.stdout is not None
-            assert cluster.stdout.readline().startswith(UP_LINE)
-            for line in others:
-                run(line)
-            assert run(log_in, "hostname; exit 7\n", code=7).split()[-1] == "web"
-            assert re.search(r"10\.231\.\d+\.\d+" if IS_ROOT else r"ssh 127\.0\.0\.1:\d+", run("ringstead server list"))
-            zones = [host["zone"] for host in json.loads(run("ringstead host list --json"))]
-            assert sorted(zones) == (["r1z1", "r1z2", "r1z3"] if IS_ROOT else ["r1z1"])
-            running = descendants(cluster.pid)
-            (qemu,) = (pid for pid, command in running.items() if "guest=ringstead-" in command)
-            assert Path(f"/proc/{qemu}/status").read_text().partition("Uid:")[2].split()[0] != "0"
-            cluster.send_signal(signal.SIGINT)
-            assert cluster.wait(TIMEOUT_S) == 0
-        finally:
-            cluster.kill()
+    with cluster_of(real, tmp_path, own_network) as pid:
+        shell.follow([*with_servers, *lines_of(first_hour.FIRST_STEPS)])
+        first_hour.check_outcome(shell)
+        assert re.search(
+            r"10\.231\.\d+\.\d+" if IS_ROOT else r"ssh 127\.0\.0\.1:\d+", shell.run("ringstead server list")
+        )
+        assert shell.run("ringstead server ssh web -- 'exit 7' || echo $?") == "7\n"  # with the cluster's own key
+        zones = [host["zone"] for host in json.loads(shell.run("ringstead host list --json"))]
+        assert sorted(zones) == (["r1z1", "r1z2", "r1z3"] if IS_ROOT else ["r1z1"])
+        running = descendants(pid)
+        (qemu,) = (pid for pid, command in running.items() if "guest=ringstead-" in command)
+        assert Path(f"/proc/{qemu}/status").read_text().partition("Uid:")[2].split()[0] != "0"
     await_ends(running)
     (console,) = tmp_path.glob("data/hosts/host-*/compute/vms/*/console.log")
     assert b"Power down" in console.read_bytes()

@@ -15,8 +15,8 @@ from collections.abc import Iterator
 import pytest
 
 from ringstead.one_machine.hosts import switch
-from tests.guests.test_first_server import lines_of
 from tests.support.cluster import GuestCluster
+from tests.support.first_hour import lines_of
 from tests.support.hosts import needs_hosts
 from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
