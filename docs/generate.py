@@ -22,6 +22,7 @@ from typing import Any, Final
 import click
 
 from ringstead.cli import cli
+from ringstead.commands.groups import Group
 from ringstead.node.settings import NodeConfig
 from ringstead.settings.config import CONFIG_CLASSES, ServiceConfig
 from ringstead.settings.config_file import literal
@@ -37,7 +38,8 @@ On a [node](../start/cluster.md#settings), all settings are in `node.toml`, with
 Elsewhere each service reads one TOML file, named by `ringstead serve SERVICE --config FILE`.
 `ringstead up` writes these files to
 `config/` in the cluster's folder when it makes the cluster, and keeps what you change there. A change takes effect when the
-service starts again; a proxy takes [another certificate](../operation/reverse-proxy.md#https-without-a-reverse-proxy) on SIGHUP.
+service starts again; a proxy takes
+[another certificate](../operation/reverse-proxy.md#https-without-a-reverse-proxy) on SIGHUP.
 
     ringstead config show proxy > proxy.toml        # all settings with their explanations
     ringstead config check proxy.toml               # names, types and ranges
@@ -61,6 +63,11 @@ COMMAND_LINE: Final = """\
 | `--project NAME` | for servers, volumes and images: the project that they belong to (`default`, or `$RINGSTEAD_PROJECT`) |
 | `--wait` | for work on servers and volumes: return when it is done, not when it is accepted |
 
+You can write `create` for `add` and `delete` for `remove`, also in names like `add-disk`. The exception is
+`ring create`, which creates a ring. Your shell can [complete commands and names](../how-to/shell-completion.md).
+
+A zone is written `z2` in region 1, and `r3z2` in region 3. `r1z2` is accepted too, and most `--json` output has it.
+
 Servers, volumes and images can be named by their id or its first eight characters.
 
 Sizes are written like `20G`, rates like `50MB/s`. A unit with `i` means the same everywhere: `1TiB` is 2^40 bytes.
@@ -79,15 +86,6 @@ Sizes are written like `20G`, rates like `50MB/s`. A unit with `i` means the sam
 Other codes are named with their command.
 """
 
-SUBJECTS: Final[dict[str, tuple[str, ...]]] = {
-    "Cluster": ("up", "status", "user", "bucket", "notify", "device", "daemon", "serve", "config", "fsck", "version"),
-    "Several machines": ("node", "upgrade"),
-    "Ring": ("ring", "rebalance"),
-    "Servers and volumes": ("server", "volume", "backup", "image", "template", "flavor", "quota", "usage", "task"),
-    "Pools and hosts": ("pool", "host", "az", "zone", "reconcile"),
-    "Tools": ("import", "xensim", "bench"),
-}
-"""Where commands stand on the page. One that is in no list comes last, under "More"."""
 EXPLAINED_ABOVE: Final = {
     "--data": "Folder of the one-machine cluster.",
     "--config": "Settings of a ",
@@ -106,7 +104,8 @@ SAME_OPTIONS: Final = {
 SERVICE_TEXT: Final = {
     "proxy": "Serves S3 and Swift. Several on one machine share a port: a file each, with another `name` and `writer`.",
     "storage": "Serves the devices of one machine, or some of them.",
-    "daemons": "[Background work](../operation/monitoring.md#background-daemons) of one machine. `ringstead daemon` changes rates too.",
+    "daemons": "[Background work](../operation/monitoring.md#background-daemons) of one machine. "
+    "`ringstead daemon` changes rates too.",
     "api": "Serves the web console and the OpenStack APIs. A controller runs it; alone, it offers users and buckets.",
     "controller": "Looks after [servers and volumes](../concepts/servers.md). The settings `placement_…` say "
     "[how a host is chosen](../concepts/servers.md#how-a-host-is-chosen).",
@@ -130,10 +129,8 @@ def configuration() -> str:
 def command_line() -> str:
     """The text of command-line.md."""
     context = click.Context(cli, info_name="ringstead")
-    placed = {name for names in SUBJECTS.values() for name in names}
-    rest = tuple(name for name in cli.list_commands(context) if name not in placed)
     parts = [COMMAND_LINE]
-    for subject, names in {**SUBJECTS, **({"More": rest} if rest else {})}.items():
+    for subject, names in cli.sections().items():
         commands = {name: command for name in names if (command := cli.get_command(context, name)) is not None}
         single = [name for name in commands if not isinstance(commands[name], click.Group)]
         parts.append(f"## {subject}\n")
@@ -210,11 +207,13 @@ def _rows(command: click.Command, path: str, parent: click.Context) -> Iterator[
             if option.opts[0] not in known:
                 names, explained = option.get_help_record(context) or ("", "")
                 yield f"`{_plain_types(names)}`", _plain_ranges(explained)
-    if isinstance(command, click.Group):
-        for name in command.list_commands(context):
-            inner = command.get_command(context, name)
-            if inner is not None and not inner.hidden:
-                yield from _rows(inner, f"{path} {name}", context)
+    if isinstance(command, Group):
+        sections = command.sections()
+        for heading, members in sections.items():
+            if len(sections) > 1:
+                yield f"*{heading}*", ""
+            for name in members:
+                yield from _rows(command.commands[name], f"{path} {name}", context)
 
 
 def _command(path: str) -> click.Command:

@@ -21,6 +21,7 @@ from typing import Any, NoReturn
 
 import click
 
+from ringstead.commands.groups import Group
 from ringstead.commands.options import ImportedChoice, config_option, data_option, json_option
 from ringstead.errors import RingsteadError
 
@@ -71,6 +72,17 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "xensim": ("ringstead.commands.xensim", "Simulate XenAPI pools."),
 }
 """Commands in modules of their own, with the help that `ringstead --help` shows without importing them."""
+_SECTIONS: Mapping[str, str] = {
+    "Run a cluster": "up status node upgrade",
+    "Users and projects": "user project role quota usage",
+    "Object storage": "bucket storage-policy key remote notify import",
+    "Servers and volumes": "server volume image flavor keypair template task",
+    "Networks": "network subnet port security-group router floating-ip load-balancer certificate qos",
+    "Backups": "backup restore",
+    "Hosts and zones": "host pool az zone controller reconcile",
+    "Disks and data placement": "device rebalance ring daemon fsck",
+    "Settings and tools": "config serve bench xensim version",
+}
 _LOGGING = frozenset(
     {
         "bucket",
@@ -98,8 +110,10 @@ IMPORTED_OBJECTS_MAX = 300_000
 """More than a cloud command has made when it sends its request."""
 
 
-class LazyGroup(click.Group):
+class LazyGroup(Group):
     """A group whose larger commands are imported when they are called."""
+
+    group_class = Group
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted({*super().list_commands(ctx), *_ELSEWHERE})
@@ -112,15 +126,8 @@ class LazyGroup(click.Group):
             return command
         return super().get_command(ctx, cmd_name)
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        rows: list[tuple[str, str]] = []
-        for name in self.list_commands(ctx):
-            if name in _ELSEWHERE:
-                rows.append((name, _ELSEWHERE[name][1]))
-            elif (command := self.get_command(ctx, name)) is not None:
-                rows.append((name, command.get_short_help_str()))
-        with formatter.section("Commands"):
-            formatter.write_dl(rows)
+    def summaries(self) -> dict[str, str]:
+        return super().summaries() | {name: summary for name, (_, summary) in _ELSEWHERE.items()}
 
 
 def _print_version() -> None:
@@ -135,7 +142,7 @@ def _version_asked(ctx: click.Context, _: click.Parameter, asked: bool) -> None:
         ctx.exit()
 
 
-@click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=LazyGroup, sections=_SECTIONS, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option(
     "-V",
     "--version",

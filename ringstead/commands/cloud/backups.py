@@ -27,6 +27,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.control_backup import backup_cluster
+from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 
@@ -89,7 +90,15 @@ _lock_option = click.option(
 )
 
 
-@click.group()
+@click.group(
+    cls=Group,
+    sections={
+        "Back up and restore": "create list show restore delete schedule",
+        "Check": "status verify scan",
+        "Second site": "replicate compare recover",
+        "Control data": "cluster",
+    },
+)
 def backup() -> None:
     """Backups of servers, volumes and the cluster's control data."""
 

@@ -22,6 +22,7 @@ from ringstead.commands.cloud.client import (
     say,
     wait_option,
 )
+from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
@@ -215,7 +216,15 @@ def _change(request: InProject[Any], options: dict[str, Any]) -> None:
     say(_as_json(details), balancer_text.summary(details), as_json=options["as_json"])
 
 
-@click.group(name="load-balancer")
+@click.group(
+    name="load-balancer",
+    cls=Group,
+    sections={
+        "Load balancers": "create list show set delete",
+        "Listeners": "add-listener set-listener remove-listener",
+        "Members": "add-member set-member remove-member set-pool set-check",
+    },
+)
 def load_balancer() -> None:
     """Load balancers for TCP, UDP, HTTP and TLS, on libvirt hosts."""
 

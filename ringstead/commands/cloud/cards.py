@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, finish, owner_option, wait_option
+from ringstead.commands.groups import Group
 from ringstead.settings.sizes import short_size_text
 
 if TYPE_CHECKING:
@@ -99,7 +100,7 @@ def _uptime_text(uptime_s: int) -> str:
     return (f"{days} d " if days else "") + f"{rest // 3600}:{rest // 60 % 60:02}:{rest % 60:02}"
 
 
-@click.group()
+@click.group(cls=Group)
 def nic() -> None:
     """Network cards of a server, running or stopped."""
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO, TextIO
 import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, given, owner_option, project_option, say, table
+from ringstead.commands.groups import Group
 
 if TYPE_CHECKING:
     from scheduler.records.balancers import CertificateRecord
@@ -24,7 +25,7 @@ def _expiry(record: CertificateRecord) -> str:
     return f"{datetime.fromtimestamp(record.expires_s, UTC):%Y-%m-%d}"
 
 
-@click.group()
+@click.group(cls=Group)
 def certificate() -> None:
     """Certificates with which load balancers terminate TLS."""
 

@@ -10,12 +10,13 @@ from typing import Any, Final
 import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command
+from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError
 
 RETRY_S: Final = 0.5
 
 
-@click.group()
+@click.group(cls=Group)
 def controller() -> None:
     """The active controller and its standbys."""
 

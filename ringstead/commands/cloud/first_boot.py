@@ -23,6 +23,7 @@ from ringstead.commands.cloud.client import (
     show_list,
 )
 from ringstead.commands.cloud.when import when_text
+from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.errors import RequestError
 
@@ -119,7 +120,7 @@ def _user_data(file: BinaryIO) -> bytes:
 __getattr__ = renamed_in(__name__)
 
 
-@click.group()
+@click.group(cls=Group)
 def keypair() -> None:
     """SSH keys for logging in to servers."""
 

@@ -23,6 +23,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.stats import host_stats
+from ringstead.commands.groups import Group
 from ringstead.commands.output import count_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
 
 
-@click.group()
+@click.group(cls=Group)
 def host() -> None:
     """Hosts of the pools."""
 
@@ -285,7 +286,7 @@ def report_drain(controller: Controller, answer: dict[str, Any], what: str, *, w
     click.echo(json.dumps({**answer, "task": state}) if as_json else text)
 
 
-@click.group()
+@click.group(cls=Group)
 def az() -> None:
     """Availability zones."""
 

@@ -25,6 +25,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.narrow_table import narrow_table, wrapped
 from ringstead.commands.cloud.trace import trace
+from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
@@ -101,7 +102,7 @@ def _new_subnet(cidr: str, options: Mapping[str, Any]) -> NewSubnet:
 _wait_option = click.option("--wait/--no-wait", default=True, help="Stay until it is done.  [wait]")
 
 
-@click.group()
+@click.group(cls=Group)
 def network() -> None:
     """Networks that span pools."""
 
@@ -251,7 +252,7 @@ def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: 
     finish(controller, answer, "network", wait=wait, as_json=as_json, again=dict)
 
 
-@click.group()
+@click.group(cls=Group)
 def subnet() -> None:
     """Blocks of addresses on networks."""
 

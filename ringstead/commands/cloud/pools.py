@@ -20,6 +20,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.pool_check import pool_check
+from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -28,7 +29,7 @@ PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
 __getattr__ = renamed_in(__name__)
 
 
-@click.group()
+@click.group(cls=Group)
 def pool() -> None:
     """Pools of hosts."""
 

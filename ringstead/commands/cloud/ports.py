@@ -19,6 +19,7 @@ from ringstead.commands.cloud.client import (
     show_list,
     show_pairs,
 )
+from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 
 
@@ -37,7 +38,7 @@ def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
     ]
 
 
-@click.group()
+@click.group(cls=Group)
 def port() -> None:
     """Places on networks: their protection and allowed addresses."""
 

@@ -11,13 +11,14 @@ from typing import Any
 import click
 
 from ringstead.commands.cloud.client import CONTROLLER, Controller
+from ringstead.commands.groups import Group
 from ringstead.commands.identities import with_identity
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import UsageError
 
 
-@click.group()
+@click.group(cls=Group)
 def project() -> None:
     """Add, list, disable and remove projects."""
 

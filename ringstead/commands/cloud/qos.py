@@ -19,6 +19,7 @@ from ringstead.commands.cloud.client import (
     short,
     show_list,
 )
+from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ def _say_policy(answer: dict[str, Any], *, as_json: bool) -> None:
     say({"qos_policy": policy}, f"QoS policy {policy['name']}: {limits}", as_json=as_json)
 
 
-@click.group()
+@click.group(cls=Group)
 def qos() -> None:
     """Bandwidth limits for ports and networks."""
 

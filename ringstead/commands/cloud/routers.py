@@ -21,6 +21,7 @@ from ringstead.commands.cloud.client import (
     show_pairs,
     wait_option,
 )
+from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
@@ -65,7 +66,14 @@ def _work(
     finish(controller, answer, "router", wait=wait, as_json=as_json, again=again)
 
 
-@click.group()
+@click.group(
+    cls=Group,
+    sections={
+        "Routers": "create list show set delete",
+        "Interfaces": "add-subnet remove-subnet add-port remove-port",
+        "Static routes": "add-route remove-route",
+    },
+)
 def router() -> None:
     """Routers between subnets and an external network."""
 
@@ -275,7 +283,7 @@ def delete(**arguments: Any) -> None:
     _work(DeleteRouter, **arguments)
 
 
-@click.group(name="floating-ip")
+@click.group(name="floating-ip", cls=Group)
 def floating_ip() -> None:
     """External addresses that routers forward to servers."""
 

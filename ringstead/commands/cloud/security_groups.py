@@ -20,6 +20,7 @@ from ringstead.commands.cloud.client import (
     show_list,
     show_pairs,
 )
+from ringstead.commands.groups import Group
 
 
 def _ports(context: click.Context, parameter: click.Parameter, value: str | None) -> tuple[int, int] | None:
@@ -61,7 +62,7 @@ def _rule_text(rule: dict[str, Any]) -> str:
     return f"{rule['direction']} {traffic_text(record)} {'from' if rule['direction'] == 'ingress' else 'to'} {remote}"
 
 
-@click.group(name="security-group")
+@click.group(name="security-group", cls=Group)
 def security_group() -> None:
     """Packet filters that hosts enforce."""
 

@@ -43,6 +43,7 @@ from ringstead.commands.cloud.first_boot import first_boot_options, take_first_b
 from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
+from ringstead.commands.groups import Group
 from ringstead.commands.identities import project_id
 from ringstead.commands.options import ImportedChoice
 from ringstead.errors import UsageError
@@ -87,7 +88,18 @@ def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
     return {**filled(**fields), "name": options["name"], "flavor": options["flavor"]}
 
 
-@click.group()
+@click.group(
+    cls=Group,
+    sections={
+        "Create and inspect": "create list show stats delete",
+        "Log in": "ssh console log",
+        "Power": "start stop reboot pause suspend resume",
+        "Change": "set rename resize nic eject",
+        "Snapshots and repair": "snapshot revert rebuild rescue unrescue",
+        "Placement": "place migrate group",
+        "Existing VMs": "adopt disown",
+    },
+)
 def server() -> None:
     """Virtual machines."""
 

@@ -21,6 +21,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.figures import parse_rate
+from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text, size_text
 
@@ -43,7 +44,7 @@ def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: A
     finish(controller, controller.send(MoveVolume(**given(**wanted))), "volume", wait=wait, as_json=as_json)
 
 
-@click.group(invoke_without_command=True, commands=storage_changes.COMMANDS)
+@click.group(invoke_without_command=True, commands=storage_changes.COMMANDS, cls=Group)
 @cloud_command
 def storage(data: Path, config: Path | None, as_json: bool) -> None:
     """List the storage repositories (SRs) of all pools, or add storage to libvirt hosts."""
@@ -85,7 +86,7 @@ def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
             click.echo(f"storage {sr['name']} cannot be used by {problem}", err=True)
 
 
-@click.group(name="type")
+@click.group(name="type", cls=Group)
 def type_() -> None:
     """Volume types: names for kinds of storage."""
 

@@ -11,6 +11,7 @@ import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, say
 from ringstead.commands.cloud.logins import read_password
+from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def _secret(name: str, file: Path | None) -> str:
     return read_password(f"secret of storage {name}", file, SECRET_VARIABLE, "--secret-file")
 
 
-@click.group()
+@click.group(cls=Group)
 def add() -> None:
     """Add storage to libvirt hosts. Each host that answers tries it first."""
 

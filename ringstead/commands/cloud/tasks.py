@@ -15,11 +15,12 @@ from ringstead.commands.cloud.client import (
     show_list,
     wait_option,
 )
+from ringstead.commands.groups import Group
 
 TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
 
-@click.group()
+@click.group(cls=Group)
 def task() -> None:
     """Work on servers and volumes."""
 

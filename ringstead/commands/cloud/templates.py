@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, say, table
+from ringstead.commands.groups import Group
 
 if TYPE_CHECKING:
     from scheduler.service.templates import TemplateDetails
 
 
-@click.group()
+@click.group(cls=Group)
 def template() -> None:
     """Templates of the pools, and who may use them. Imported templates are images."""
 

@@ -29,11 +29,19 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.when import when_text
+from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 
 
-@click.group()
+@click.group(
+    cls=Group,
+    sections={
+        "Create and inspect": "create list show delete adopt",
+        "Use and change": "attach detach extend snapshot move",
+        "Storage": "type storage",
+    },
+)
 def volume() -> None:
     """Disks that outlive servers."""
 
@@ -218,7 +226,7 @@ def volume_delete(data: Path, config: Path | None, as_json: bool, wait: bool, **
 # ---------------------------------------------------------------------------------------------------------------- images
 
 
-@click.group()
+@click.group(cls=Group)
 def image() -> None:
     """What servers start from: objects in the store."""
 
@@ -343,7 +351,7 @@ def image_delete(name: str, data: Path, config: Path | None, as_json: bool) -> N
 # --------------------------------------------------------------------------------------------------------------- flavors
 
 
-@click.group()
+@click.group(cls=Group)
 def flavor() -> None:
     """Sizes that servers come in."""
 

@@ -18,6 +18,7 @@ import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, say, table, wait_option
 from ringstead.commands.cloud.hosts import report_drain
+from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from ring.ring import Ring
 
 
-@click.group()
+@click.group(cls=Group)
 def zone() -> None:
     """What a zone holds, and what would be lost with it."""
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import click
 
+from ringstead.commands.groups import Group
 from ringstead.commands.options import data_option, json_option, service_option
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 
@@ -25,7 +26,7 @@ ASK_TIMEOUT_S: Final = 120.0
 """Opening a device anew replays its log."""
 
 
-@click.group()
+@click.group(cls=Group)
 def device() -> None:
     """Show devices; take them out of service and back."""
 

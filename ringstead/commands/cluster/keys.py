@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
+from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
@@ -24,7 +25,7 @@ T = TypeVar("T")
 _BACK_UP = "Back up the keyring: ringstead key backup FILE"
 
 
-@click.group()
+@click.group(cls=Group)
 def key() -> None:
     """Keys that encrypt objects."""
 

@@ -12,6 +12,7 @@ import click
 
 from ringstead.commands.cluster.project_check import check_project
 from ringstead.commands.figures import age_text
+from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import RingsteadError, UsageError
@@ -25,7 +26,7 @@ T = TypeVar("T")
 FILE_BYTES_MAX: Final = 16 * 1024
 
 
-@click.group()
+@click.group(cls=Group)
 def notify() -> None:
     """Webhooks and brokers for buckets' events."""
 

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from ringstead.commands.figures import age_text, parse_rate, size_text
+from ringstead.commands.groups import Group
 from ringstead.commands.options import RateCommand, config_option, data_option, json_option
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
@@ -52,7 +53,7 @@ def file_option(function: F) -> F:
     )(function)
 
 
-@click.group(invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]}, cls=Group)
 @data_option
 @config_option
 @file_option

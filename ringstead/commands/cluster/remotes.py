@@ -13,6 +13,7 @@ import click
 
 from ringstead.commands.cluster.notify import file_text
 from ringstead.commands.cluster.project_check import check_project
+from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import RingsteadError, UsageError
@@ -25,7 +26,7 @@ ACCESS_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_ACCESS_KEY"
 SECRET_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_SECRET_KEY"
 
 
-@click.group()
+@click.group(cls=Group)
 def remote() -> None:
     """Other S3 servers, to replicate buckets and backups to."""
 

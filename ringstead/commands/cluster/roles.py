@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringstead.commands.groups import Group
 from ringstead.commands.identities import ROLES, user_id, with_identity
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from proxy.identity.identity import Identity
 
 
-@click.group()
+@click.group(cls=Group)
 def role() -> None:
     """Roles of users and groups in projects."""
 

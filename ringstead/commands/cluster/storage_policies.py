@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from ringstead.commands.figures import size_text
+from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import UsageError
@@ -30,7 +31,7 @@ _class_option = click.option(
 )
 
 
-@click.group(name="storage-policy")
+@click.group(name="storage-policy", cls=Group)
 def storage_policy() -> None:
     """Erasure coding, replicas and device classes."""
 

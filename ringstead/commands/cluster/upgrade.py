@@ -13,6 +13,7 @@ from typing import Any, Final
 import click
 
 from ringstead.commands.access import cluster_settings, open_cluster, run_command, service_settings
+from ringstead.commands.groups import Group
 from ringstead.commands.options import data_option, json_option, service_option
 from ringstead.commands.output import print_table
 from ringstead.errors import ClusterDown, RingsteadError
@@ -27,7 +28,7 @@ _RECONNECT_S: Final = 1.0
 _FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2}
 
 
-@click.group()
+@click.group(cls=Group)
 def upgrade() -> None:
     """Finish an upgrade, or prepare going back."""
 

@@ -17,6 +17,7 @@ import click
 
 from ringstead.commands.cluster.user_keys import keys, split_name
 from ringstead.commands.cluster.user_openrc import openrc
+from ringstead.commands.groups import Group
 from ringstead.commands.identities import ROLES, user_id, with_identity
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.errors import UsageError
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from proxy.identity.users import NewUser, User, UserRecord
 
 
-@click.group()
+@click.group(cls=Group)
 def user() -> None:
     """Add, list, show and remove users."""
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ringstead.commands.figures import parse_rate
+from ringstead.commands.groups import Group
 from ringstead.commands.imports.iam.command import iam
 from ringstead.commands.imports.options import (
     ca_option,
@@ -41,7 +42,7 @@ SECRET_KEY_VARIABLE: Final = "RINGSTEAD_SOURCE_SECRET_KEY"
 TOKEN_VARIABLE: Final = "RINGSTEAD_SOURCE_SESSION_TOKEN"
 
 
-@click.group(name="import")
+@click.group(name="import", cls=Group)
 def import_() -> None:
     """Copy data from another S3 or Swift server."""
 

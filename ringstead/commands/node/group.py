@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from ringstead.commands.groups import Group
 from ringstead.commands.node import address, changes, compute, inspection, joining, running
 
 
@@ -15,7 +16,15 @@ from ringstead.commands.node import address, changes, compute, inspection, joini
         *changes.COMMANDS,
         *address.COMMANDS,
         *compute.COMMANDS,
-    ]
+    ],
+    cls=Group,
+    sections={
+        "Build a cluster": "init token join plan apply list",
+        "Run this node": "start stop restart may-stop run",
+        "Disks": "add-disk replace-disk set-class",
+        "Move, replace and remove nodes": "set-address replace drain leave",
+        "Run servers": "add-compute remove-compute run-network",
+    },
 )
 def node() -> None:
     """Build a cluster of several machines, and add, replace and remove machines and disks.

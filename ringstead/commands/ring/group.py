@@ -41,7 +41,20 @@ BALANCE_WARNING = 5.0
 """Percent from which a rebalance asks for another one, as Swift's does."""
 
 
-@click.group(cls=RingGroup, invoke_without_command=True, context_settings=_CONTEXT)
+@click.group(
+    cls=RingGroup,
+    invoke_without_command=True,
+    context_settings=_CONTEXT,
+    sections={
+        "Build": "create plan rebalance history undo",
+        "Inspect": "show search list_parts dispersion lose draw validate version",
+        "Devices": "add drain remove set_weight set_class set_info set_zone set_region",
+        "Settings": "set_replicas set_overload set_min_part_hours pretend_min_part_hours_passed",
+        "Double the partitions": "prepare_increase_partition_power increase_partition_power "
+        "finish_increase_partition_power cancel_increase_partition_power",
+        "Files": "import export write_ring write_builder",
+    },
+)
 @click.option(
     "-f",
     "--file",

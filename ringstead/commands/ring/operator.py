@@ -33,6 +33,7 @@ from ring.builder.swift_ring_file import SwiftFileError
 from ring.builder.topology_file import Design, TopologyFileError
 from ring.ring import SEED_MAX, RingError, RingFileError
 from ring.topology import TopologyError
+from ringstead.commands.groups import Group, canonical_name
 from ringstead.commands.options import DATA_VARIABLE
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.one_machine.builder import RING_VARIABLE, TOPOLOGY_NAME, builder_files, ensure_builder
@@ -108,7 +109,7 @@ class RingCommand(click.Command):
             raise RingCommandError("too little memory for so many partitions: choose a smaller part power") from error
 
 
-class RingGroup(click.Group):
+class RingGroup(Group):
     """The group `ring`; a first word that is no command is the file."""
 
     command_class = RingCommand
@@ -135,7 +136,7 @@ class RingGroup(click.Group):
         return super().parse_args(ctx, args)
 
     def _knows(self, word: str) -> bool:
-        return word.replace("-", "_") in self.commands
+        return canonical_name(word.replace("-", "_"), self.commands) in self.commands
 
 
 def _first_word(args: Sequence[str]) -> int | None:

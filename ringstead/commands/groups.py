@@ -1,0 +1,68 @@
+"""The class of every command group: help that is arranged by task, and `create` and `delete` for `add` and `remove`.
+
+A command's summary is the first sentence of its docstring. It is never cut off; a test checks that it fits one line.
+
+Synonyms go one way only. `floating-ip remove` could be read as `detach`, so it must not delete the address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+import click
+
+SYNONYMS: Final = {"create": "add", "delete": "remove"}
+ALIGNED_LENGTH_MAX: Final = 20
+"""A longer name widens only its own section of the help."""
+
+
+def canonical_name(word: str, names: Collection[str]) -> str:
+    """The command that `word` means: `add-disk` for `create-disk`. A command of that very name always wins."""
+    verb, dash, noun = word.partition("-")
+    meant = SYNONYMS.get(verb, verb) + dash + noun
+    return meant if word not in names and meant in names else word
+
+
+def first_sentence(text: str) -> str:
+    """The first sentence of a help text, on one line."""
+    sentence, stop, _ = " ".join(text.partition("\n\n")[0].split()).partition(". ")
+    return sentence + stop.strip()
+
+
+class Group(click.Group):
+    """`sections` maps each heading of the help to the names of its commands, separated by spaces."""
+
+    group_class: type[click.Group] | type[type] | None = type
+
+    def __init__(self, *args: Any, sections: Mapping[str, str] | None = None, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._sections = sections or {}
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return super().get_command(ctx, canonical_name(cmd_name, self.commands))
+
+    def summaries(self) -> dict[str, str]:
+        """The summary of each command that is not hidden."""
+        return {
+            name: command.short_help or first_sentence(command.help or "")
+            for name, command in self.commands.items()
+            if not command.hidden
+        }
+
+    def sections(self) -> dict[str, list[str]]:
+        """The visible commands by heading. Those that no section names come last."""
+        sections = {heading: names.split() for heading, names in self._sections.items()}
+        if rest := sorted(set(self.summaries()).difference(*sections.values())):
+            sections["Other commands" if sections else "Commands"] = rest
+        return sections
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        summaries = self.summaries()
+        width = max((len(name) for name in summaries if len(name) <= ALIGNED_LENGTH_MAX), default=0)
+        for heading, names in self.sections().items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names], col_max=formatter.width)
+        if accepted := [word for word in SYNONYMS if canonical_name(word, summaries) != word]:
+            formatter.write_paragraph()
+            formatter.write_text(f"You can write {' and '.join(f'`{w}` for `{SYNONYMS[w]}`' for w in accepted)}.")
