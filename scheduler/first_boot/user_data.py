@@ -4,7 +4,8 @@ Problem: cloud-init ignores a cloud-config with a YAML error or a byte-order mar
 run. The only trace is a log inside a server that nobody can log in to.
 
 Idea: the two formats that people write by hand, cloud-config and scripts, are converted to plain UTF-8 with LF, and
-cloud-config is parsed. Everything else (MIME, gzip, Ignition, PowerShell) belongs to the guest and passes unchanged.
+cloud-config is parsed. `first_line` recognizes them. Everything else (the parts of a MIME message, gzip, Ignition,
+PowerShell) belongs to the guest and passes unchanged.
 
 PyYAML is slow: each value costs about 50 microseconds, and more for each bracket that is open around it. So the text is read
 once, and reading stops at the first limit that it passes. Aliases are counted as if expanded, which protects the guest.
@@ -17,12 +18,14 @@ Invariant: no message repeats the content, which often holds passwords.
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from typing import Any, Final
 
 import yaml
 
 from ring.text import NotText, plain_utf8, text_of
 from scheduler.errors import RequestError
+from scheduler.first_boot.first_line import CLOUD_CONFIG, with_header_first
 
 USER_DATA_BYTES_MAX: Final = 64 << 10
 DEPTH_MAX: Final = 64
@@ -31,32 +34,52 @@ VALUES_MAX: Final = 10_000
 """Keys, scalars, lists, mappings and aliases as they are written."""
 EXPANDED_VALUES_MAX: Final = 100_000
 """The same, with each alias counted as all that it stands for."""
-_HEADER: Final = re.compile(rb"#[ \t]*cloud-config(?=\s|$)", re.IGNORECASE)
-_HEADER_FORGOTTEN: Final = re.compile(
-    rb"(---\s+)?(users|packages|package_update|runcmd|bootcmd|write_files|ssh_authorized_keys|chpasswd):\s"
-)
+_MULTIPART: Final = re.compile(rb"(?:MIME-Version:.*\n)?Content-Type: *multipart/", re.IGNORECASE)
+_YAML_TAG: Final = "tag:yaml.org,2002:"
 
 
 def check_user_data(data: bytes) -> bytes:
     """The user data as the guest gets it. RequestError."""
+    check_size(data)
+    plain = plain_utf8(data).lstrip()
+    if _MULTIPART.match(plain):
+        return _with_mime_version(plain)
+    text = with_header_first(plain)
+    if text is None:
+        _refuse_base64(plain)
+        return data
+    if text.startswith(CLOUD_CONFIG) and not text.startswith((b"-archive", b"-jsonp"), len(CLOUD_CONFIG)):
+        _check_cloud_config(text, lines_removed=plain_utf8(data).count(b"\n") - text.count(b"\n"))
+        return text.replace(b"\r\n", b"\n")
+    # A script with LF line ends may carry a binary payload, so the first line decides.
+    return text.replace(b"\r\n", b"\n") if text.partition(b"\n")[0].endswith(b"\r") else text
+
+
+def check_size(data: bytes) -> None:
+    """RequestError."""
     if len(data) > USER_DATA_BYTES_MAX:
         raise RequestError(f"user data is larger than {USER_DATA_BYTES_MAX >> 10} KiB; compress it with gzip")
-    plain = plain_utf8(data).lstrip()
-    if _HEADER.match(plain):
-        _check_cloud_config(data)
-        return _HEADER.sub(b"#cloud-config", plain, count=1).replace(b"\r\n", b"\n")
-    if plain.startswith((b"#!", b"## template:", b"#include", b"#cloud-boothook")):
-        # A script with LF line ends may carry a binary payload, so the first line decides.
-        return plain.replace(b"\r\n", b"\n") if plain.partition(b"\n")[0].endswith(b"\r") else plain
-    if _HEADER_FORGOTTEN.match(plain):
-        raise RequestError("cloud-init would ignore this user data: add the first line #cloud-config")
-    return data
 
 
-def _check_cloud_config(data: bytes) -> None:
-    """Only the syntax: no object is constructed, so aliases cannot expand."""
+def _with_mime_version(message: bytes) -> bytes:
+    """cloud-init takes data for MIME only if this header is in its first 4 KiB."""
+    if b"mime-version:" in message[:4096].lower():
+        return message
+    return re.sub(rb"(\r?\n)(?=\r?\n)", rb"\1MIME-Version: 1.0\1", message, count=1)
+
+
+def _refuse_base64(text: bytes) -> None:
+    """Most clients encode user data themselves, so a file that is encoded already reaches the guest that way."""
+    if text.startswith((b64encode(b"#cloud-confi"), b64encode(b"#!/bin"), b64encode(b"#!/usr"))):
+        raise RequestError("cloud-init would ignore this user data: it is still base64-encoded; give the plain text")
+
+
+def _check_cloud_config(text: bytes, lines_removed: int) -> None:
+    """No list or mapping is constructed, so aliases cannot expand. Messages count the lines of the user's file."""
+    if re.fullmatch(rb"#cloud-config(?:\\[rn]|[ \t]+\w+: )[^\r\n]*+\s*", text):
+        raise RequestError("cloud-init would ignore this user data: it is all on one line; use real line breaks")
     try:
-        document = yaml.compose(text_of(data), _LimitedLoader)
+        document = yaml.compose(text_of(b"\n" * lines_removed + text), _LimitedLoader)
     except NotText as error:
         raise RequestError(f"user data: {error}") from None
     except RequestError:
@@ -70,7 +93,7 @@ def _check_cloud_config(data: bytes) -> None:
 
 
 class _LimitedLoader(yaml.SafeLoader):
-    """Raises RequestError as soon as a document passes a limit."""
+    """Raises RequestError as soon as a document passes a limit, or has a value that cloud-init can't load."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -102,7 +125,27 @@ class _LimitedLoader(yaml.SafeLoader):
             self._expanded_counts[node] = self._expanded_count - before
         if self._expanded_count > EXPANDED_VALUES_MAX:
             raise RequestError(f"the aliases in user data expand to more than {EXPANDED_VALUES_MAX:,} keys and values")
+        if node is not None:
+            self._check_loadable(node, is_key=isinstance(parent, yaml.MappingNode) and index is None)
         return node
+
+    def _check_loadable(self, node: yaml.Node, *, is_key: bool) -> None:
+        """One such value makes cloud-init drop the whole document, although its syntax is valid."""
+        where, kind = f"user data, line {node.start_mark.line + 1}", node.tag.removeprefix(_YAML_TAG)
+        if is_key and not isinstance(node, yaml.ScalarNode):
+            raise RequestError(
+                f"{where}: a key can't be a list or mapping; put {{{{ }}}} in quotes, "
+                "or make `## template: jinja` the first line"
+            )
+        if not (
+            node.tag in self.yaml_constructors or kind == "python/unicode" or (is_key and kind in ("merge", "value"))
+        ):
+            raise RequestError(f"{where}: put a value that starts with !, = or << in quotes")
+        if kind == "timestamp":
+            try:
+                self.construct_object(node)
+            except (ValueError, AttributeError):
+                raise RequestError(f"{where}: this date does not exist; correct it, or put it in quotes") from None
 
 
 def _check_depth(depth: int) -> None:

@@ -151,6 +151,8 @@ async def adopt_boot_settings(job: Job) -> Outcome:
 
 async def _read_first_boot(job: Job, server: ServerRecord) -> FirstBootRecord:
     """From a snapshot, since the guest has the drive open. HypervisorError, RequestError."""
+    from scheduler.first_boot.user_data import check_size
+
     hypervisor, snapshot = job.tools.pools.hypervisor(server.pool_id), scratch_id(job.task, 0)
     await hypervisor.snapshot_disk(config_drive_id(server), snapshot, f"{server.name} adoption")
     async with hypervisor.export_disk(snapshot, "raw") as pieces:
@@ -158,9 +160,10 @@ async def _read_first_boot(job: Job, server: ServerRecord) -> FirstBootRecord:
     await hypervisor.delete_disk(snapshot)
     if guest is None:
         raise RequestError("it is damaged")
-    found = FirstBoot(guest.hostname, (), guest.public_keys, guest.user_data)
+    check_size(guest.user_data)  # the guest has booted with it, so it is neither repaired nor refused for its content
+    found = FirstBoot(guest.hostname, (), guest.public_keys)
     record = await job.tools.database.transact(lambda c: first_boot_with(c, server, found))
-    return replace(record, instance_id=guest.instance_id)
+    return replace(record, instance_id=guest.instance_id, user_data=guest.user_data)
 
 
 def _snapshots(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[SnapshotRecord]:
