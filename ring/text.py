@@ -9,19 +9,22 @@ pages cannot be told apart.
 
 from __future__ import annotations
 
-import re
+import json
 import tomllib
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from typing import Any, Final
 
+from ring.syntax_errors import explain_duplicate_key, explain_json, explain_toml
+
 UTF16_MARKS: Final = (BOM_UTF16_LE, BOM_UTF16_BE)
-_TYPESET: Final = {"\u201c": '"', "\u201d": '"', "\u201e": '"', "\u2018": "'", "\u2019": "'", "\u00a0": "a plain space"}
-"""What word processors and web pages put in the place of quotes and spaces, and what a settings file wants."""
-_PLACE: Final = re.compile(r"\(at line (\d+)")
 
 
 class NotText(ValueError):
     """The caller's: bytes that are no UTF-8. The message says in which line, and what to do."""
+
+
+class BadJson(ValueError):
+    """The caller's: invalid JSON. The message names the line and the cause."""
 
 
 def plain_utf8(data: bytes) -> bytes:
@@ -42,20 +45,53 @@ def text_of(data: bytes) -> str:
     try:
         return plain.decode()
     except UnicodeDecodeError as error:
-        line = plain.count(b"\n", 0, error.start) + 1
-        raise NotText(f"line {line} is not UTF-8 (byte 0x{plain[error.start]:02x}); save the file as UTF-8") from error
+        raise NotText(_not_utf8(error)) from error
 
 
 def toml_document(text: str) -> dict[str, Any]:
-    """A TOML text as a dictionary. Raises ValueError, which says where the text breaks the rules."""
+    """A TOML text as a dictionary. Raises ValueError, which names the line and the cause."""
     try:
         return tomllib.loads(text)
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
     except tomllib.TOMLDecodeError as error:
-        place = _PLACE.search(str(error))
-        line = text.splitlines()[int(place[1]) - 1 :][:1] if place else []
-        typeset = next((character for character in "".join(line) if character in _TYPESET), None)
-        if typeset is None:
-            raise
-        raise ValueError(f"{error}: write {_TYPESET[typeset]} instead of {typeset!r}") from error
+        raise ValueError(explain_toml(text, error)) from error
+    except ValueError:
+        raise ValueError("a number has too many digits") from None
+
+
+def json_document(written: str | bytes, *, unique_keys: bool = False) -> Any:
+    """A JSON text as a value. Raises BadJson.
+
+    Of two equal keys in one object the last wins, unless `unique_keys` refuses them.
+    """
+    text = written if isinstance(written, str) else _json_text(written)
+
+    def unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        if len(found := dict(pairs)) < len(pairs):
+            raise BadJson(explain_duplicate_key(text))
+        return found
+
+    try:
+        return json.loads(text, object_pairs_hook=unique if unique_keys else None)
+    except RecursionError:
+        raise BadJson("it is nested too deeply") from None
+    except json.JSONDecodeError as error:
+        raise BadJson(explain_json(error)) from None
+    except BadJson:
+        raise
+    except ValueError:
+        raise BadJson("a number has too many digits") from None
+
+
+def _json_text(data: bytes) -> str:
+    """JSON starts with ASCII, so its encoding shows even without a mark."""
+    try:
+        return data.decode(json.detect_encoding(data))
+    except UnicodeDecodeError as error:
+        raise BadJson(_not_utf8(error)) from None
+
+
+def _not_utf8(error: UnicodeDecodeError) -> str:
+    line = error.object.count(b"\n", 0, error.start) + 1
+    return f"line {line} is not UTF-8 (byte 0x{error.object[error.start]:02x}); save the file as UTF-8"

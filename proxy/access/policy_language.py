@@ -25,6 +25,7 @@ from proxy.access.actions import OF_ACCOUNTS, WITHOUT_REQUESTS, Action
 from proxy.access.conditions import Condition, MalformedPolicy, Patterns, parse_condition, variable_keys
 from proxy.access.policy import BUCKET_ARN, Policy, Statement
 from proxy.identity.users import is_name
+from ring.text import BadJson, json_document
 
 
 class Kind(Enum):
@@ -86,13 +87,14 @@ def check_readable_by_0_2(policy: Policy) -> None:
 def parse_policy(text: str, kind: Kind) -> Policy:
     """A policy. Raises MalformedPolicy with a message for whoever wrote it."""
     try:
-        root = json.loads(text, object_pairs_hook=_object)
+        root = json_document(text, unique_keys=True)  # a repeated key would silently drop a condition
         json.dumps(root, ensure_ascii=False).encode()  # JSON can escape what is no character
-    except MalformedPolicy:
-        raise
-    except (ValueError, RecursionError) as error:
-        where = f" (line {error.lineno}, column {error.colno})" if isinstance(error, json.JSONDecodeError) else ""
-        raise MalformedPolicy(f"Policies must be valid JSON and the first byte must be '{{'{where}") from None
+    except BadJson as error:
+        raise MalformedPolicy(f"Policies must be valid JSON: {error}") from None
+    except UnicodeEncodeError:
+        raise MalformedPolicy("Policies must be valid JSON: a \\u escape is half of a surrogate pair") from None
+    except RecursionError:
+        raise MalformedPolicy("Policies must be valid JSON: it is nested too deeply") from None
     if not isinstance(root, dict):
         raise MalformedPolicy("Policies must be valid JSON and the first byte must be '{'")
     _only(root, ("Version", "Id", "Statement"), "policy")
@@ -110,14 +112,6 @@ def parse_policy(text: str, kind: Kind) -> Policy:
     if len({one.label for one in statements}) < len(statements):
         raise MalformedPolicy("Two statements have the same Sid")
     return Policy(statements)
-
-
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """A JSON object; JSON lets the last of two equal names win, and a policy must not lose a condition that way."""
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        raise MalformedPolicy("The same element is there twice in one object")
-    return found
 
 
 def _only(found: Mapping[str, Any], known: Iterable[str], where: str) -> None:

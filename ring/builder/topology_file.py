@@ -136,7 +136,7 @@ def read(text: str, known: Mapping[Place, int] | None = None) -> Text:
     try:
         document = toml_document(text)
     except ValueError as error:
-        raise TopologyFileError(f"it is no TOML: {error}") from error
+        raise TopologyFileError(f"invalid TOML: {error}") from error
     version = document.pop("version", None)
     if not isinstance(version, int):
         raise TopologyFileError("it has no `version`: another kind of file")

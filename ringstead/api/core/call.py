@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from proxy.identity.users import User
+from ring.text import BadJson, NotText, json_document, plain_utf8, text_of
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -74,13 +75,14 @@ class Call:
 
     async def json(self) -> Any:
         """The body, whatever JSON it is. Its media type may be wrong, as it is after `curl -d`."""
+        body = plain_utf8(await read_body(self.request))
         try:
-            return orjson.loads(await read_body(self.request))
+            return orjson.loads(body)
         except orjson.JSONDecodeError as error:
             kind = self.request.headers.get("content-type", "").partition(";")[0].strip().lower()
             if kind not in ("", "text/plain") and "json" not in kind:
                 raise ApiError(415, f"the body must be JSON, not {kind[:100]}") from None
-            raise ApiError(400, f"the body is not JSON: {error}") from None
+            raise ApiError(400, f"the body is not JSON: {_json_problem(body, error)}") from None
 
     async def body(self, envelope: str = "") -> Fields:
         """The body's object, or the one of that name inside it. The body can be read once."""
@@ -92,6 +94,14 @@ class Call:
         if self.backend.cloud is None:
             raise ApiError(503, "no controller runs here, so there are no servers, volumes or networks")
         return await self.backend.cloud.ask(replace(caller_of(self.user), request_id=self.request_id), operation)
+
+
+def _json_problem(body: bytes, error: orjson.JSONDecodeError) -> str:
+    try:
+        json_document(text_of(body))
+    except (BadJson, NotText) as explained:
+        return str(explained)
+    return f"line {error.lineno}, column {error.colno}: {error.msg}"  # orjson is stricter, for example about NaN
 
 
 async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:

@@ -22,6 +22,7 @@ from proxy.identity.users import (
     UnknownUser,
 )
 from proxy.store.model import Unavailable
+from ring.messages import short_message
 from scheduler.service.errors import ErrorKind, ServiceError, explain
 
 STATUS_OF_KIND: Final = {
@@ -63,7 +64,7 @@ class ApiError(Exception):
     """A request that is refused. `code` is the API's own name for the reason, where clients look for one."""
 
     def __init__(self, status: int, message: str, code: str = "", headers: Mapping[str, str] | None = None) -> None:
-        super().__init__(message.encode(errors="replace").decode())
+        super().__init__(short_message(message).encode(errors="replace").decode())
         self.status = status
         self.code = code
         self.headers = headers or {}

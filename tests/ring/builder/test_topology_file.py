@@ -64,7 +64,7 @@ def test_lines_without_ids_get_free_ones():
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("x", "no TOML"),
+        ("x", "invalid TOML"),
         ("a = 1", "no `version`"),
         (HEAD.replace("version = 1", "version = 2"), "version 2, and this program knows up to 1: use a newer one"),
         ("version = 1", r"no table \[ring\]"),

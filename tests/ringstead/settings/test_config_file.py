@@ -66,7 +66,7 @@ def test_a_data_directory_can_be_moved() -> None:
         ('access_log = "no"', "access_log: expected true or false"),
         ('log_level = "loud"', "log_level: 'loud' is none of debug, info, warning, error"),
         ('ring_file = ""', "ring_file: expected a path"),
-        ("port = ", "Invalid value"),
+        ("port = ", "the value is missing"),
         ('service = "storage"', "these are settings for 'storage', not for 'proxy'"),
     ],
 )
