@@ -64,7 +64,10 @@ from proxy.store.settings import OWNER_ENFORCED, ContainerSettings
 from proxy.store.store import ObjectStore
 
 __all__ = [
+    "BY_BUCKET_ACL",
+    "FOR_ANYBODY",
     "LISTS",
+    "ONLY_FOR_OWNERS",
     "READS",
     "WRITES",
     "Action",
@@ -87,11 +90,11 @@ _CREATE_BUCKET: Final = Action.CREATE_BUCKET
 _DELETE_OBJECTS: Final = Action.DELETE_OBJECTS
 _LIST_BUCKET: Final = Action.LIST_BUCKET
 _TAGS_BUCKET: Final = frozenset((Action.CREATE_BUCKET, Action.TAG_RESOURCE))
-_ONLY_FOR_OWNERS: Final = POLICY_UPKEEP | {Action.MANAGE_BUCKET}
+ONLY_FOR_OWNERS: Final = POLICY_UPKEEP | {Action.MANAGE_BUCKET}
 """What would give the giver's own rights away: a policy can deny it, and allow it to nobody."""
 _NOT_BY_IAM: Final = frozenset((Action.MANAGE_ACCOUNT, Action.ADMINISTER_ACCOUNT))
 """What no IAM policy gives. An account's metadata has the keys of signed URLs, which open all its objects."""
-_FOR_ANYBODY: Final = READS | LISTS | WRITES
+FOR_ANYBODY: Final = READS | LISTS | WRITES
 """What a policy can allow to people whom nobody knows: objects and listings, not the bucket itself."""
 
 _BY_VERSION_ID: Final = frozenset((Action.GET_OBJECT_VERSION, Action.DELETE_OBJECT_VERSION))
@@ -100,7 +103,7 @@ _DEGRADED_READS: Final = READS | LISTS
 
 _CHANGES_NOTHING: Final = frozenset(action for action in Action if action.value.startswith(("Get", "List")))
 """What a reader or a read-only access key can do."""
-_BY_BUCKET_ACL: Final = {
+BY_BUCKET_ACL: Final = {
     Action.LIST_BUCKET: READ,
     Action.LIST_BUCKET_MULTIPART_UPLOADS: READ,
     Action.LIST_BUCKET_VERSIONS: READ,
@@ -313,7 +316,7 @@ def _without_project(resource: Resource, user: User) -> Resource:
 
 def _is_granted(resource: Resource, action: Action, user: User | None) -> bool:
     """Whether an S3 ACL gives this: the object's, or that of its bucket."""
-    grants, permission = resource.settings.grants, _BY_BUCKET_ACL.get(action, "")
+    grants, permission = resource.settings.grants, BY_BUCKET_ACL.get(action, "")
     if not permission:
         grants, permission = resource.grants, _BY_OBJECT_ACL.get(action, "")
     if not (grants and permission):
@@ -329,7 +332,7 @@ def _repairs(user: User | None, action: Action) -> bool:
 
 def _counts(settings: ContainerSettings, action: Action, user: User | None) -> bool:
     """Whether the policy can allow this to people from outside of the project."""
-    if action in _ONLY_FOR_OWNERS or (user is None and action not in _FOR_ANYBODY):
+    if action in ONLY_FOR_OWNERS or (user is None and action not in FOR_ANYBODY):
         return False
     return not (settings.restrict_public_policy and compiled(settings.policy).is_public)
 

@@ -45,6 +45,11 @@ class BucketNames:
         data = (await self._store.records.read(_claim_of(bucket))).data
         return None if data is None else data.decode()
 
+    async def owners(self) -> set[str]:
+        """The accounts that own a name. Claims of one account have one ETag, so one of them is read. Raises Unavailable."""
+        samples = {etag: name for name, etag in (await self._store.records.etags(RESERVED_ACCOUNT, CLAIMS)).items()}
+        return {owner for name in samples.values() if (owner := await self.owner(name.encode()))}
+
     async def claim(self, bucket: bytes, account: str) -> str:
         """Claim the name for `account`; the account that owns it now, which may be another. Raises Unavailable."""
         records = self._store.records

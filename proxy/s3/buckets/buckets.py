@@ -195,12 +195,16 @@ class Buckets:
         return Response(200, headers)
 
     async def delete_bucket(self, call: Call) -> Response:
-        """DeleteBucket. Uploads in progress do not keep it; they go with it."""
-        await self._store.delete_container(call.account, call.bucket)
-        with suppress(StoreError):  # the aborter does the rest
-            await self._uploads.drop_all(call.account, call.bucket)
-        await self._registry.release_deleted(call.bucket, call.account)
+        """DeleteBucket."""
+        await self.delete(call.account, call.bucket)
         return Response(204)
+
+    async def delete(self, account: str, bucket: bytes) -> None:
+        """Delete an empty bucket with its unfinished uploads, and free its name. Raises StoreError."""
+        await self._store.delete_container(account, bucket)
+        with suppress(StoreError):  # the aborter does the rest
+            await self._uploads.drop_all(account, bucket)
+        await self._registry.release_deleted(bucket, account)
 
     async def get_location(self, call: Call) -> Response:
         """GetBucketLocation: empty for us-east-1."""

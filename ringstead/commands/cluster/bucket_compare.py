@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cluster.bucket_replicate import chosen_link, find_bucket, printable
+from ringstead.commands.cluster.bucket_lookup import lookup_bucket
+from ringstead.commands.cluster.bucket_replicate import chosen_link, printable
 from ringstead.commands.cluster.remotes import with_sites
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.errors import UsageError
@@ -28,9 +29,9 @@ PROGRESS_S: Final = 5.0
 @click.command()
 @click.argument("name")
 @click.option("--to", "target", metavar="REMOTE/BUCKET", help="The target, if the bucket has several.")
-@click.option("--project", metavar="NAME", help="The bucket's project. Needed for a container that Swift made.")
+@click.option("--project", metavar="NAME", help="The bucket's project. Needed if it was created through Swift.")
 @click.option("--deep", is_flag=True, help="Also compare metadata, tags and locks: two requests for each version.")
-@click.option("--repair", is_flag=True, help="Have missing versions, tags and locks sent again now.")
+@click.option("--repair", is_flag=True, help="Send missing versions, tags and locks again.")
 @data_option
 @config_option
 @json_option
@@ -39,11 +40,11 @@ def compare(
 ) -> int:
     """Compare the bucket NAME with its copy.
 
-    Exits with 1 if a version is missing or differs there. What only the target has is listed, and is not an error.
+    Exits with 1 if a version is missing or differs there. Extra versions at the target are listed, but are not an error.
     """
 
     async def run(sites: Sites) -> int:
-        return await compare_link(sites, await find_bucket(sites, name, project), target, **options)
+        return await compare_link(sites, await lookup_bucket(sites.store, name, project), target, **options)
 
     return with_sites(data, config, run)
 
@@ -83,7 +84,7 @@ async def compare_link(
     totals = ", ".join(f"{counts[kind]:,} {kind}" for kind in Finding if counts[kind]) or "no objects"
     click.echo(f"{link.target}: {totals}")
     if differs and repair:
-        click.echo("the repair runs in the background; `replicate --wait` follows it")
+        click.echo("the repair runs in the background; `replicate --wait` shows the progress")
     elif differs and await ledger.queue.page(1):
         click.echo("changes are still on their way; `replicate --wait` waits for them")
     return int(differs)

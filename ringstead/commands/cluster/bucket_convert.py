@@ -1,4 +1,4 @@
-"""`ringstead bucket convert`: gives a bucket another storage policy, and shows how far its objects are."""
+"""`ringstead bucket convert`: gives a bucket another storage policy, and shows the progress."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.figures import size_text
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, duration_text, print_table
@@ -33,9 +34,9 @@ RATE_MIN: Final = 1024
 @click.option(
     "--policy", metavar="NAME", help="Start converting to this storage policy; `default` is the built-in one."
 )
-@click.option("--project", metavar="NAME", help="The bucket's project. Needed for a container that Swift made.")
-@click.option("--rate", type=LIMIT, metavar="SIZE", help="The most to copy in a second, such as 20M; -1 is no limit.")
-@click.option("--pause/--resume", "paused", default=None, help="Hold the conversion, or let it go on.")
+@click.option("--project", metavar="NAME", help="The bucket's project. Needed if it was created through Swift.")
+@click.option("--rate", type=LIMIT, metavar="SIZE", help="The limit in bytes per second, such as 20M; -1 is no limit.")
+@click.option("--pause/--resume", "paused", default=None, help="Pause or resume the conversion.")
 @click.option("--wait", is_flag=True, help="Show the progress until the conversion is done. Ctrl-C leaves it running.")
 @data_option
 @config_option
@@ -51,9 +52,10 @@ def convert(
     config: Path | None,
     as_json: bool,
 ) -> None:
-    """Convert the bucket NAME to another storage policy in the background, or show conversions.
+    """Convert a bucket to another storage policy.
 
-    New objects get the policy at once. Objects that have a storage class keep it. Without NAME, all conversions are listed.
+    New objects get the policy at once, and existing ones in the background. Objects that have a storage class keep it.
+    Without NAME, all conversions are listed.
     """
     from proxy.conversion.progress import BucketConversions
     from ringstead.commands.access import Target, open_store, run_command
@@ -61,7 +63,7 @@ def convert(
     if not name and (name == "" or policy is not None or rate is not None or paused is not None or wait):
         raise UsageError("name a bucket; `ringstead bucket convert` alone lists all conversions")
     if rate is not None and rate != -1 and not RATE_MIN <= rate < 1 << 63:
-        raise UsageError("a rate is at least 1K, or -1 for no limit; --pause holds a conversion")
+        raise UsageError("a rate is at least 1K, or -1 for no limit; --pause pauses a conversion")
     settings = Target(data, config).settings()
 
     async def run() -> None:
@@ -70,27 +72,13 @@ def convert(
                 found = [one for one in await BucketConversions(store).all() if project in (None, _project(one))]
                 _show_all(found, store.now_us(), as_json=as_json)
                 return
-            conversion = await _apply(store, await _bucket(store, name, project), policy, rate, paused)
+            conversion = await _apply(store, await lookup_bucket(store, name, project), policy, rate, paused)
             if wait:
                 conversion = await _wait(store, conversion, quiet=as_json)
             now_us = store.now_us()
             click.echo(json.dumps(describe(conversion, now_us)) if as_json else "\n".join(_lines(conversion, now_us)))
 
     run_command(run)
-
-
-async def _bucket(store: ObjectStore, name: str, project: str | None) -> ContainerSettings:
-    from proxy.store.bucket_names import BucketNames
-    from proxy.store.model import NoSuchContainer
-
-    container = name.encode(errors="replace")
-    account = f"AUTH_{project}" if project else await BucketNames(store, store.now_us).owner(container)
-    if account is None:
-        raise UsageError(f"there is no bucket {name!r}; for a container that Swift made, add --project")
-    try:
-        return await store.settings(account, container)
-    except NoSuchContainer:
-        raise UsageError(f"the project has no bucket {name!r}; `bucket quota --project NAME` lists them") from None
 
 
 async def _apply(
@@ -216,11 +204,11 @@ def _lines(conversion: Conversion, now_us: int) -> Iterator[str]:
     yield f"  converted  {converted}"
     if conversion.paused:
         yield "Objects that were under way at the pause still finish, so these counts can rise for a few seconds."
-        yield f"`ringstead bucket convert {bucket} --resume` lets it go on."
+        yield f"`ringstead bucket convert {bucket} --resume` resumes the conversion."
     elif conversion.state(now_us) == "waiting" and now_us - conversion.started_us > LOG_LINE_US:
         yield "No node works on it: `ringstead daemon converter` shows whether a node's converter is paused or busy."
     else:
-        yield f"`ringstead bucket convert {bucket} --wait` follows it."
+        yield f"`ringstead bucket convert {bucket} --wait` shows the progress."
 
 
 def _show_all(conversions: list[Conversion], now_us: int, *, as_json: bool) -> None:
@@ -229,7 +217,7 @@ def _show_all(conversions: list[Conversion], now_us: int, *, as_json: bool) -> N
         click.echo(json.dumps(described))
         return
     if not described:
-        click.echo("No bucket has been converted. `ringstead bucket convert BUCKET --policy NAME` starts that.")
+        click.echo("No bucket has been converted. `ringstead bucket convert BUCKET --policy NAME` starts a conversion.")
         return
     rows = [
         [

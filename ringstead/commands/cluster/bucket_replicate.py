@@ -1,4 +1,4 @@
-"""`ringstead bucket replicate`: sets up a bucket's copy at another site, and shows how far it is."""
+"""`ringstead bucket replicate`: sets up a bucket's copy at another site, and shows the backlog."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.cluster.remotes import with_sites
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, duration_text, print_table
@@ -31,21 +32,21 @@ LOG_LINE_S: Final = 30.0
 @click.command()
 @click.argument("name", required=False)
 @click.option("--to", "target", metavar="REMOTE/BUCKET", help="The target. A bucket can have several.")
-@click.option("--project", metavar="NAME", help="The bucket's project. Needed for a container that Swift made.")
+@click.option("--project", metavar="NAME", help="The bucket's project. Needed if it was created through Swift.")
 @click.option("--create", is_flag=True, help="Create the target bucket, with this bucket's versioning and object lock.")
 @click.option("--prefix", help="Only keys that begin with this.")
 @click.option("--tag", "tags", multiple=True, metavar="KEY=VALUE", help="Only objects with this tag; can be repeated.")
 @click.option(
     "--deletions",
     type=click.Choice(["none", "markers", "all"]),
-    help="Which deletions follow: delete markers, or permanent deletions too.  [none]",
+    help="Which deletions to replicate: delete markers, or permanent deletions too.  [none]",
 )
-@click.option("--limit", metavar="RATE", help="The most bandwidth, such as 50MB/s or 100Mbit/s; -1 is no limit.")
-@click.option("--storage-class", metavar="CLASS", help="Of the copies.  [the target's default]")
+@click.option("--limit", metavar="RATE", help="The bandwidth limit, such as 50MB/s or 100Mbit/s; -1 is no limit.")
+@click.option("--storage-class", metavar="CLASS", help="The storage class of the copies.  [the target's default]")
 @click.option("--kms-key", metavar="KEY", help="The target's key for objects with SSE-KMS.  [the same name]")
-@click.option("--resume/--pause", "enabled", default=None, help="Go on, or copy nothing for now.")
+@click.option("--resume/--pause", "enabled", default=None, help="Resume or pause replication.")
 @click.option("--stop", is_flag=True, help="Remove the rule. The copies stay.")
-@click.option("--wait", is_flag=True, help="Show the progress until nothing waits. Exits with 1 unless it is in sync.")
+@click.option("--wait", is_flag=True, help="Wait until the backlog is empty. Exit with 1 unless the copy is in sync.")
 @data_option
 @config_option
 @json_option
@@ -81,7 +82,7 @@ def replicate(
             statuses = [one for one in await sites.statuses() if project in (None, project_of(one.account))]
             print_statuses(statuses, sites.store.now_us(), as_json)
             return 0
-        source = await find_bucket(sites, name, project)
+        source = await lookup_bucket(sites.store, name, project)
         if stop:
             await stop_link(sites, source, target, as_json)
             return 0
@@ -92,29 +93,11 @@ def replicate(
     return with_sites(data, config, run)
 
 
-async def find_bucket(sites: Sites, name: str, project: str | None) -> ContainerSettings:
-    """Raises UsageError."""
-    from proxy.store.bucket_names import BucketNames
-    from proxy.store.model import CONTAINER_NAME_BYTES_MAX, NoSuchContainer
-
-    store, container = sites.store, name.encode(errors="replace")
-    missing = UsageError(f"there is no bucket {name[:64]!r}; for a container that Swift made, add its --project")
-    if not 0 < len(container) <= CONTAINER_NAME_BYTES_MAX or "/" in name + (project or ""):
-        raise missing
-    account = f"AUTH_{project}" if project else await BucketNames(store, store.now_us).owner(container)
-    try:
-        if account is not None:
-            return await store.settings(account, container)
-    except NoSuchContainer:
-        pass
-    raise missing
-
-
 def chosen_link(source: ContainerSettings, target: str | None) -> Link:
     """The link to `target`, or the only one. Raises UsageError."""
     links, name = [link for link in source.links if _is_to(link, target)], source.container.decode()
     if not source.links:
-        raise UsageError(f"{name} is not replicated; `replicate` with --to REMOTE/BUCKET starts that")
+        raise UsageError(f"{name} is not replicated; `replicate` with --to REMOTE/BUCKET starts replication")
     if len(links) != 1:
         raise UsageError(f"name a target of {name} with --to: {', '.join(link.target for link in source.links)}")
     return links[0]
@@ -189,7 +172,7 @@ def print_statuses(statuses: Sequence[LinkStatus], now_us: int, as_json: bool) -
         click.echo(json.dumps([status_fields(one, now_us) for one in statuses]))
         return
     if not statuses:
-        click.echo("nothing is replicated; --to REMOTE/BUCKET starts that")
+        click.echo("nothing is replicated; --to REMOTE/BUCKET starts replication")
         return
     rows = [
         [

@@ -1,4 +1,4 @@
-"""`ringstead bucket`: what buckets and projects store, their quotas, and conversions to another policy."""
+"""`ringstead bucket`: the group of commands, and the usage and quotas of buckets and projects."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cluster import bucket_policies
+from ringstead.commands.cluster import bucket_basics
 from ringstead.commands.cluster.bucket_compare import compare
 from ringstead.commands.cluster.bucket_convert import convert
+from ringstead.commands.cluster.bucket_lookup import lookup_bucket
+from ringstead.commands.cluster.bucket_policies import storage_policy
 from ringstead.commands.cluster.bucket_replicate import replicate
 from ringstead.commands.cluster.default_cors import default_cors
 from ringstead.commands.cluster.project_check import check_project as check_project
@@ -26,16 +28,16 @@ if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
 
 
-@click.group(commands=[*bucket_policies.COMMANDS, convert, replicate, compare, default_cors])
+@click.group(commands=[*bucket_basics.COMMANDS, storage_policy, convert, replicate, compare, default_cors])
 def bucket() -> None:
-    """Usage, quotas, storage policies, replication and default CORS of buckets."""
+    """Create, list, limit and replicate buckets."""
 
 
 @bucket.command()
 @click.argument("name", required=False)
 @click.option("--project", metavar="NAME", help="Without a bucket: all buckets of this project together.")
-@click.option("--size", type=LIMIT, metavar="SIZE", help="The most that may be stored, such as 500G; -1 is no limit.")
-@click.option("--objects", type=click.IntRange(-1), help="The most objects; -1 is no limit.")
+@click.option("--size", type=LIMIT, metavar="SIZE", help="The size limit, such as 500G; -1 is no limit.")
+@click.option("--objects", type=click.IntRange(-1), help="The limit on the number of objects; -1 is no limit.")
 @data_option
 @config_option
 @json_option
@@ -48,7 +50,7 @@ def quota(
     config: Path | None,
     as_json: bool,
 ) -> None:
-    """Show what the bucket NAME or a project stores and may store; with options, set it."""
+    """Show or set the quota of a bucket or project."""
     from ringstead.commands.access import Target, open_store, run_command
 
     if name == "":
@@ -85,21 +87,14 @@ def quota(
 async def _of_bucket(
     store: ObjectStore, name: str, project: str | None, limits: tuple[int | None, int | None]
 ) -> dict[str, Any]:
-    from proxy.store.bucket_names import BucketNames
-    from proxy.store.model import NoSuchContainer
     from proxy.store.quota_limits import CONTAINER_QUOTA
     from proxy.store.quotas.usage import bucket_usage
 
-    container = name.encode(errors="replace")
-    account = f"AUTH_{project}" if project else await BucketNames(store, store.now_us).owner(container)
-    if account is None:
-        raise UsageError(f"there is no bucket {name!r}; for a container that Swift made, add --project")
-    try:
-        if changes := _changes(CONTAINER_QUOTA, limits):
-            await store.update_container(account, container, changes)
+    settings = await lookup_bucket(store, name, project)
+    account, container = settings.account, settings.container
+    if changes := _changes(CONTAINER_QUOTA, limits):
+        await store.update_container(account, container, changes)
         settings = await store.settings(account, container)
-    except NoSuchContainer:
-        raise UsageError(f"the project has no bucket {name!r}; `--project` alone lists its buckets") from None
     return _line(account, name, await bucket_usage(store.containers, account, container), settings.quota)
 
 

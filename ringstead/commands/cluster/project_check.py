@@ -14,7 +14,9 @@ async def check_project(store: ObjectStore, project: str) -> None:
     """Raises UsageError unless the project has an account or a user."""
     from proxy.identity.user_store import UserStore
 
-    if not project or (
+    if not (0 < len(project) <= 256 and project.isprintable()) or (
         await store.account_metadata(f"AUTH_{project}") is None and not await UserStore(store).has_project(project)
     ):
-        raise UsageError(f"there is no project {project!r}; `ringstead user list` shows PROJECT:NAME of every user")
+        raise UsageError(
+            f"there is no project {project[:64]!r}; `ringstead user list` shows PROJECT:NAME of every user"
+        )
