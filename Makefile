@@ -43,6 +43,7 @@ help:
 	@echo "make clients         the clients of the first steps, aws and swift, in the virtual environment"
 	@echo "make setup           the virtual environment, from the lock file (the others do it)"
 	@echo "make extensions      the C extensions, in place (the others do it)"
+	@echo "make novnc           noVNC for the web console, through npm or apt (the others do it)"
 	@echo "make dev             the same with what tests and lint need"
 	@echo "make libvirt         the binding that real guests need (make dev adds it where libvirt-dev is installed)"
 	@echo "make swift           OpenStack Swift and memcached, for the differential test"
@@ -60,7 +61,16 @@ extensions:
 try-extensions:
 	@$(BUILD_EXTENSIONS) || true
 
-$(STAMP): requirements.lock pyproject.toml | try-extensions
+# Downloads only once. Other targets go on after a failure: only servers' screens in the web console need it.
+FETCH_NOVNC = $(or $(wildcard $(BIN)/python),$(PYTHON),python3) packaging/fetch_novnc.py
+.PHONY: novnc try-novnc
+novnc:
+	@$(FETCH_NOVNC)
+
+try-novnc:
+	@$(FETCH_NOVNC) || true
+
+$(STAMP): requirements.lock pyproject.toml | try-extensions try-novnc
 	@test -n "$(PYTHON)" || { echo "no Python 3.11 or later with venv found; name one with PYTHON=…" >&2; exit 1; }
 	@echo "setting up $(VENV), once; this takes a minute"
 	@$(PYTHON) -m venv $(VENV)
@@ -271,5 +281,6 @@ lock: $(DEV_STAMP)
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis *.egg-info build dist .ci/javascript/node_modules
+	rm -rf ringstead/api/console/novnc
 	find $(PACKAGES) -name '*.abi3.so' -delete
 	find $(SOURCES) -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,4 +1,4 @@
-"""Hatchling's build hook: adds the C extensions to the wheel, or leaves the wheel pure where they can't be built."""
+"""Hatchling's build hook: adds noVNC and the C extensions. Where one can't be had, the build warns and goes on."""
 
 from __future__ import annotations
 
@@ -13,10 +13,19 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
-class ExtensionsHook(BuildHookInterface):
+class BuildHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         # A wheel never takes the checkout's binaries: another system may have built them.
         self._folder = TemporaryDirectory()
+        novnc = SimpleNamespace(**runpy.run_path(f"{self.root}/packaging/fetch_novnc.py"))
+        try:
+            novnc.fetch()
+        except novnc.FetchFailed as failure:
+            self.app.display_warning(str(failure))
+        if self.target_name == "wheel":
+            self._add_extensions(version, build_data)
+
+    def _add_extensions(self, version: str, build_data: dict[str, Any]) -> None:
         extensions = SimpleNamespace(**runpy.run_path(f"{self.root}/storage_node/native/extensions.py"))
         if os.environ.get(extensions.DISABLE_VARIABLE):
             return

@@ -53,6 +53,7 @@ def build_image(folder: Path) -> None:
             if mount := re.match(r"--mount=type=bind,from=(\w+),source=/(\S+),target=/(\S+)", argument):
                 shutil.copytree(folder / mount[1] / mount[2], root / mount[3])
             environment = {"PATH": PATH, "PIP_CERT": "/tmp/ca.pem", "DEBIAN_FRONTEND": "noninteractive"}
+            environment["NODE_EXTRA_CA_CERTS"] = environment["PIP_CERT"]
             run("chroot", root, "sh", "-c", argument[mount.end() if mount else 0 :], env=environment)
         else:
             assert verb in ("ENV", "USER", "WORKDIR", "VOLUME", "EXPOSE", "ENTRYPOINT", "CMD"), verb

@@ -25,6 +25,7 @@ ask(f"{account}/c", b"")
 ask(f"{account}/c/o", data)
 assert ask(f"{account}/c/o").read() == data
 assert b"<html" in ask("https://127.0.0.1:8081/console/").read()
+assert b"class RFB" in ask("https://127.0.0.1:8081/console/novnc/core/rfb.js").read()
 (parity,) = derive(Layout(2, 1), {0: data[:64], 1: data[64:128]}, [2])
 assert derive(Layout(2, 1), {1: data[64:128], 2: parity}, [0]) == [data[:64]]
 assert os.getuid() != 0

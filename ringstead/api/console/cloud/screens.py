@@ -9,12 +9,11 @@ Browsers hide why a handshake failed. So it is accepted, and a failure is the re
 
 from __future__ import annotations
 
-import zipfile
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
-from importlib.metadata import distribution
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -42,6 +41,10 @@ routes = Routes()
 SCREENS_MAX: Final = 256
 """A quarter of the service's connections."""
 LOG_LINES: Final = 1000
+_NO_NOVNC: Final = (
+    "The screen needs noVNC, which could not be downloaded when Ringstead was built. "
+    "Install npm, run `make novnc` or reinstall Ringstead, and restart it."
+)
 _REFUSED: Final = 1008
 _REASON_BYTES_MAX: Final = 123
 """RFC 6455, section 5.5: a control frame has 125 bytes, of which the code takes two."""
@@ -50,6 +53,8 @@ _REASON_BYTES_MAX: Final = 123
 @routes.page("/servers/console", "Console", cloud(CreateConsoleToken.action))
 async def console(visit: Visit) -> Page:
     server, _ = await visit.ask(ShowServer(*things.shown(visit)))
+    if not _novnc():
+        return server_page(visit, server, [Notice("noVNC is not installed", "warn", [_NO_NOVNC])])
     runs = offers(server.record, "/servers/console", busy=False, admin=False)
     values = {"tokens": url("/servers/console/open", things.key_of(server.record)), "runs": runs}
     page = server_page(visit, server, [Custom("screen.html", values)])
@@ -79,6 +84,8 @@ async def console_log(visit: Visit) -> Page:
 
 @routes.page("/vnc", "Console", PUBLIC)
 async def by_token(visit: Visit) -> Response:
+    if not _novnc():
+        return PlainTextResponse(f"{_NO_NOVNC}\n", 503)
     policy = content_security_policy().replace("frame-ancestors 'none'", "frame-ancestors *")
     page = environment().get_template("vnc.html").render(tokens="", runs=True)
     return HTMLResponse(page, headers={"Content-Security-Policy": policy, "Referrer-Policy": "no-referrer"})
@@ -93,10 +100,9 @@ def screen_routes(backend: Backend) -> list[BaseRoute]:
 
 @cache
 def _novnc() -> dict[str, bytes]:
-    """The package is not imported: that would load websockify and unpack everything into /tmp."""
-    with zipfile.ZipFile(str(distribution("novnc").locate_file("novnc/resources/novnc_server.zip"))) as archive:
-        names = [name for name in archive.namelist() if name.startswith(("core/", "vendor/")) and name.endswith(".js")]
-        return {name: archive.read(name) for name in names}
+    """Its modules by their paths. Empty if the build could not download them (packaging/fetch_novnc.py)."""
+    folder = Path(__file__).parent.parent / "novnc"
+    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*.js")}
 
 
 async def _novnc_module(request: Request) -> Response:
