@@ -20,3 +20,5 @@ services:
       # Folders of the host, so that `down --volumes` deletes no keys. Disks are mounted below /srv/ringstead.
       - {type: bind, source: /var/lib/ringstead, target: /var/lib/ringstead}
       - {type: bind, source: /srv/ringstead, target: /srv/ringstead, bind: {propagation: rslave}}
+      # Images are downloaded and converted here. /tmp is in memory.
+      - {type: volume, target: /var/tmp}

@@ -11,7 +11,6 @@ import json
 import os
 import shutil
 import subprocess
-import tempfile
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +21,7 @@ import trio
 from scheduler.errors import RequestError
 from scheduler.images.library import ImageLibrary
 from scheduler.images.receive import PIECE_BYTES, RESERVE_BYTES
+from scheduler.images.scratch import scratch_folder
 
 DIRECT_FORMATS: Final = ("raw", "vhd")
 FORMATS: Final = (*DIRECT_FORMATS, "qcow2", "vmdk", "vhdx")
@@ -56,10 +56,8 @@ async def save_converted(
     library: ImageLibrary, names: tuple[str, str], vhd: AsyncIterator[bytes], image_format: str, bytes_max: int
 ) -> tuple[Saved, Saved]:
     """Store a VHD under the first name, and in that format under the second. RequestError, ImageUnreadable."""
-    # /tmp is often in memory, and images are large.
-    parent = "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
     try:
-        with tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent) as folder:
+        with scratch_folder() as folder:
             source, target = Path(folder, "exported"), Path(folder, "converted")
             size_bytes = await _spool(vhd, source, bytes_max)
             await _convert(source, target, image_format)

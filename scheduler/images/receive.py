@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import os
 import shutil
 import socket
-import tempfile
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing, suppress
@@ -27,6 +25,7 @@ from scheduler.images.allow_list import AllowList
 from scheduler.images.download import Connected, download
 from scheduler.images.library import ImageLibrary, ImageUnreadable
 from scheduler.images.prepare import Prepared, identify, may_be_raw, prepare
+from scheduler.images.scratch import scratch_folder
 
 FORMATS: Final = ("raw", "qcow2", "vhd", "vhdx", "vmdk", "iso")
 PIECE_BYTES: Final = 1 << 20
@@ -125,9 +124,7 @@ async def _receive(
     library: ImageLibrary, name: str, fill: Callable[[Path], Awaitable[str]], declared: str, bytes_max: int
 ) -> Received:
     """`fill` writes the file, and returns its SHA-512."""
-    # /tmp is often in memory, and images are large.
-    parent = "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
-    with tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent) as folder:
+    with scratch_folder() as folder:
         path = Path(folder, "upload")
         sha512 = await fill(path)
         found, prepared = await trio.to_thread.run_sync(_prepare, path, declared, bytes_max)

@@ -7,8 +7,6 @@ Invariants:
 
 from __future__ import annotations
 
-import os
-import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,6 +20,7 @@ from ringstead.api.console.frame.view import Refused
 from ringstead.api.core.backend import Backend
 from scheduler.images.download import Checksum, download, public_part
 from scheduler.images.formats import BadImage
+from scheduler.images.scratch import scratch_folder
 
 DOWNLOADS_MAX: Final = 8
 _PIECE_BYTES: Final = 1 << 20
@@ -78,8 +77,7 @@ class ImageDownloads:
             return path.stat().st_size
 
         try:
-            parent = os.environ.get("TMPDIR", "/var/tmp")  # /tmp is often in memory
-            with job.scope, tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent) as folder:
+            with job.scope, scratch_folder() as folder:
                 path = Path(folder, "download")
                 size_bytes = await trio.to_thread.run_sync(fetch, path, abandon_on_cancel=True)
                 async with await trio.open_file(path, "rb") as file:
