@@ -119,6 +119,7 @@ MOVED = {
     "ring.topology_file": "ring.builder.topology_file",
     "ring.what_if": "ring.builder.what_if",
     "ring.wide_domain": "ring.builder.wide_domain",
+    "ringstead.api.core.audit": "proxy.audit.log",
     "ringstead.services.controller.backup_api": "ringstead.services.controller.released",
     "ringstead.services.controller.messages": "ringstead.services.controller.old_messages.reading",
     "ringstead.services.controller.network_api": "ringstead.services.controller.released",

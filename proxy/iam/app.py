@@ -23,8 +23,10 @@ from urllib.parse import urlencode
 import trio
 
 from proxy.access.conditions import Context, RequestFacts
+from proxy.audit.requests import RequestAudit
 from proxy.http.message import BodyTimeout, BodyTooLarge, MalformedBody, Refusal, Request, Response
 from proxy.iam import credentials, entities, policies, providers, tags
+from proxy.iam.audit import record_change
 from proxy.iam.call import Call, Operation, parameter_of
 from proxy.iam.issuers import Issuers
 from proxy.iam.protocol import VERSIONS, IamError, Parameters, Result, invalid, render
@@ -67,7 +69,9 @@ class IamApp:
         *,
         clock: Callable[[], float] = time.time,
         random_bytes: Callable[[int], bytes] = os.urandom,
+        audit: RequestAudit | None = None,
     ) -> None:
+        self._audit = audit
         self._store = store
         self._identity = identity
         self._clock = clock
@@ -125,7 +129,17 @@ class IamApp:
         context = context._replace(user=signer.user, account=signer.user.account)
         if service == "sts":
             return await self._sts.signed[name](signer, parameters, context)
-        return await self._run(self.operations[name], signer.user, parameters, context)
+        status = 500
+        try:
+            result = await self._run(self.operations[name], signer.user, parameters, context)
+            status = 200
+        except (IamError, IdentityError, StoreError) as error:
+            status = _as_iam_error(error).status
+            raise
+        finally:
+            if self._audit is not None:
+                record_change(self._audit, request, signer.user, name, parameters, status)
+        return result
 
     async def _authenticate(self, request: Request, body: bytes, service: str, parameters: Parameters) -> Signer:
         query, headers = request.query, request.headers

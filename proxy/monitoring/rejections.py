@@ -24,19 +24,21 @@ LINES_PER_S: Final = 5.0
 REASON_CHARS_MAX: Final = 500
 
 
-class _Allowance:
-    """Lines that may still be written for one status."""
+class Allowance:
+    """How many lines may still be written: a token bucket."""
 
-    __slots__ = ("_as_of_s", "_lines", "left_out")
+    __slots__ = ("_as_of_s", "_at_once", "_lines", "_per_s", "left_out")
 
-    def __init__(self, now_s: float) -> None:
+    def __init__(self, now_s: float, at_once: int, per_s: float) -> None:
+        self._at_once = at_once
+        self._per_s = per_s
         self._as_of_s = now_s
-        self._lines = float(LINES_AT_ONCE)
+        self._lines = float(at_once)
         self.left_out = 0
 
     def take(self, now_s: float) -> bool:
         """Use one line up. False: there is none; it is counted in `left_out`."""
-        self._lines = min(LINES_AT_ONCE, self._lines + (now_s - self._as_of_s) * LINES_PER_S)
+        self._lines = min(self._at_once, self._lines + max(0, now_s - self._as_of_s) * self._per_s)
         self._as_of_s = now_s
         if self._lines < 1:
             self.left_out += 1
@@ -50,14 +52,14 @@ class Rejections:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._allowances: dict[int, _Allowance] = {}
+        self._allowances: dict[int, Allowance] = {}
 
     def record(self, method: str, target: bytes, status: int, reason: str, client: str, transaction_id: str) -> None:
         """Log a request that was answered with an error. A `RejectionLog`."""
         now_s = self._clock()
         allowance = self._allowances.get(status)
         if allowance is None:
-            allowance = self._allowances[status] = _Allowance(now_s)
+            allowance = self._allowances[status] = Allowance(now_s, LINES_AT_ONCE, LINES_PER_S)
         if not allowance.take(now_s):
             return
         left_out = {"left_out_before": allowance.left_out} if allowance.left_out else {}

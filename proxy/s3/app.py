@@ -20,11 +20,13 @@ from collections.abc import Callable, Mapping
 
 from proxy.access.authorization import Action, Refused, authorize, owned
 from proxy.access.operations import NEEDS
+from proxy.audit.requests import RequestAudit
 from proxy.http import stages
 from proxy.http.message import BodyTimeout, BodyTooLarge, HeaderList, MalformedBody, Request, Response, parse_query
 from proxy.identity.identity import Identity
 from proxy.networks import parse_networks
 from proxy.s3.access import BucketAccess, access_denied, action_of, check_initial_settings, prefix_of
+from proxy.s3.audit import record_change
 from proxy.s3.authentication import Authenticator
 from proxy.s3.body.checksums import HashPool
 from proxy.s3.body_facts import read_ahead
@@ -100,7 +102,9 @@ class S3App:
         now_us: Callable[[], int] = wall_clock_us,
         random_bytes: Callable[[int], bytes] = os.urandom,
         operations: Mapping[str, Operation] | None = None,
+        audit: RequestAudit | None = None,
     ) -> None:
+        self._audit = audit
         self._settings = settings
         self._store = store
         registry = BucketNames(store, now_us)
@@ -175,6 +179,8 @@ class S3App:
             response = self._error(request, S3Error("EntityTooLarge", close=True))
         except BodyTimeout:
             response = self._error(request, S3Error("RequestTimeout", close=True))
+        if not key and self._audit is not None:
+            record_change(self._audit, request, bucket, response)
         headers: HeaderList = response.headers
         if b"origin" in request.headers and request.method != "OPTIONS":
             await self._cors.expose(request, bucket, headers)

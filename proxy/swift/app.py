@@ -23,6 +23,7 @@ from proxy.access.authorization import Action, Refused, SignedUrl, owned
 from proxy.access.container_acl import owns
 from proxy.access.operations import NEEDS
 from proxy.access.side_permissions import authorize_side, authorize_sides, has_policies
+from proxy.audit.requests import RequestAudit
 from proxy.http import stages
 from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
@@ -34,6 +35,7 @@ from proxy.store.names import ObjectName
 from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift import auth, callers, cors
+from proxy.swift.audit import audited
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.containers import (
     delete_account,
@@ -138,10 +140,11 @@ class SwiftApp:
         identity: Identity,
         settings: SwiftSettings | None = None,
         clock: Callable[[], float] = time.time,
+        audit: RequestAudit | None = None,
     ) -> None:
         settings = settings or SwiftSettings()
         self._service = Service(store, identity, settings, clock)
-        self._service.perform = perform
+        self._service.perform = perform if audit is None else audited(audit, perform)
         self.sites = self._service.sites = Sites(store, identity.sealer(SEALING_PURPOSE))
         self._quoting_accounts = store.accounts.quoted_etags
         self._with_cors, self._default_cors = store.containers.with_cors, store.default_cors
@@ -197,8 +200,10 @@ class SwiftApp:
         try:
             if (user is None or b"x-web-mode" in headers) and static.is_visit(call):
                 response = await static.serve(service, call)
-            else:
+            elif call.name:  # objects are not audited
                 response = await perform(service, call)
+            else:
+                response = await service.perform(service, call)
         except SwiftError as error:
             if error.headers and etags.wants_quotes(service, service.store.cached_settings(*target[:2])):
                 error.headers = etags.quoted(list(error.headers))

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
+from proxy.audit.requests import RequestAudit
 from proxy.forwarding import TrustedProxies
 from proxy.http.limits import HttpLimits
 from proxy.http.listeners import open_listeners
@@ -45,6 +46,7 @@ from proxy.swift.settings import SwiftSettings
 from proxy.swift.web.domains import StorageDomains
 from proxy.website import Websites
 from ringstead.errors import ClusterBusy, ConfigError
+from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.file_limit import connections_within, raise_file_limit
 from ringstead.processes.life import Stop
@@ -135,10 +137,17 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         "Lines of buckets' access logs that could not be stored.",
         lambda: activity.logs.dropped,
     )
+    collector = AuditCollector(store, config.socket_dir, config.title)
+    audit = RequestAudit(collector.add, now_s)
     s3 = S3App(
-        store, identity, s3_settings, now_us=store.now_us, operations=replication_operations(store, identity)
+        store,
+        identity,
+        s3_settings,
+        now_us=store.now_us,
+        operations=replication_operations(store, identity),
+        audit=audit,
     ).handle
-    swift = SwiftApp(store, identity, _swift_settings(config), clock=now_s)
+    swift = SwiftApp(store, identity, _swift_settings(config), clock=now_s, audit=audit)
     websites = Websites(store, s3, config.website_domains)
     issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))
     swift_handler = activity.of_swift(swift.handle)
@@ -154,7 +163,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         access_log=log_access if config.access_log else None,
         metrics_networks=config.metrics_networks,
         server_metrics_networks=config.server_metrics_networks,
-        iam=IamApp(store, identity, issuers, clock=now_s).handle,
+        iam=IamApp(store, identity, issuers, clock=now_s, audit=audit).handle,
         proxies=TrustedProxies(config.trusted_proxies),
         storage_domains=storage_domains if config.swift_domains else None,
         cross_domain_policy=config.cross_domain_policy,
@@ -202,6 +211,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         nursery.start_soon(activity.logs.run, config.bucket_log_interval_s)
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), {"statistics": statistics})
         await nursery.start(Neighbours(store, config.socket_dir, config.title).run)
+        await nursery.start(collector.run)
         async with trio.open_nursery() as serving:
             await serving.start(partial(server.serve, listeners))
             ready()

@@ -16,6 +16,7 @@ from contextlib import suppress
 
 import trio
 
+from proxy.audit.requests import Unchanged
 from proxy.http.message import HeaderList, Response
 from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.buckets.listed_metadata import listed_metadata
@@ -129,6 +130,7 @@ class Buckets:
             settings = ContainerSettings(call.account, ownership=metadata.get(OWNERSHIP, ""))
             granted = await self._acls.requested(call.user, settings, call.headers)
             metadata |= {ACL: pack_grants(granted)} if granted else {}
+        headers: HeaderList = [(b"location", b"/" + call.bucket)]
         owner = await self._registry.claim(call.bucket, call.account)
         try:
             info = await self._store.head_container(call.account, call.bucket, totals=False)
@@ -152,7 +154,7 @@ class Buckets:
                 raise S3Error("BucketAlreadyOwnedByYou", fields=(("BucketName", call.bucket_text),))
             if VERSIONING in metadata:
                 await trio.sleep(self._settings.settle_s)  # the first attempt may have ended before its wait did
-        headers: HeaderList = [(b"location", b"/" + call.bucket)]
+            return Unchanged(200, headers)
         return Response(200, headers)
 
     async def _metadata_of_document(self, call: Call) -> dict[str, str]:

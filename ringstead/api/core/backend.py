@@ -9,12 +9,12 @@ from functools import cached_property
 
 from starlette.requests import HTTPConnection
 
+from proxy.audit.log import AuditLog
 from proxy.identity.identity import Identity
 from proxy.identity.logins import ExternalUsers, Logins
 from proxy.monitoring.request_rates import RequestRates
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
-from ringstead.api.core.audit import AuditLog
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from scheduler.service.service import CloudService

@@ -26,10 +26,10 @@ from starlette import routing
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
+from proxy.audit.log import Entry
 from proxy.identity.profiles import DEFAULT_PROJECT, ProjectRole
 from proxy.identity.scopes import in_role
 from proxy.identity.users import NotForProject, User
-from ringstead.api.core.audit import Entry
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import Call, Json, Version, json_response
 from ringstead.api.core.errors import ApiError, api_error, error_body

@@ -32,6 +32,7 @@ from proxy.store.store import ObjectStore
 from ringstead.api.core.rights import may
 from ringstead.control_data.sqlite_file import sqlite_path
 from ringstead.errors import ConfigError, RingsteadError
+from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.rings.following import RingFollower
@@ -178,6 +179,7 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)
         nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
+        await nursery.start(AuditCollector(objects, config.socket_dir, config.title).run)
         if path is None:
             await _control(config, key, objects, None, stop, ready)
         else:

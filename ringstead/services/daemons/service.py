@@ -52,6 +52,7 @@ from replicator.memory import Memory
 from replicator.peers import Peers
 from ring.generations import Generations, finish
 from ringstead.errors import ClusterBusy, ConfigError
+from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.rings.following import RingFollower
@@ -120,6 +121,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
             await serve_metrics(nursery, config)
         operations = {**control.operations(), "rings": rings}
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
+        await nursery.start(AuditCollector(store, config.socket_dir, config.title).run)
         ready()
         await stop.wait()
         nursery.cancel_scope.cancel()

@@ -14,10 +14,10 @@ import trustme
 from hypothesis import example, given, strategies
 from starlette.routing import Router
 
+from proxy.audit.log import Entry
 from proxy.http.listeners import open_listeners
 from proxy.store.row_table import RowTable
 from ringstead.api.app import OPENSTACK_APIS
-from ringstead.api.core.audit import Entry
 from ringstead.api.core.call import BODY_BYTES_MAX, time_us, time_z
 from ringstead.api.core.errors import fault_body
 from ringstead.api.core.lists import filtered, listing, ordered

@@ -8,11 +8,11 @@ from typing import Final
 import orjson
 from starlette.responses import Response, StreamingResponse
 
+from proxy.audit.log import KEPT_DAYS, Entry
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.tables import PAGE_ROWS
 from ringstead.api.console.frame.view import Badge, Button, Code, Page, Table, Time, Tone
 from ringstead.api.console.frame.visit import Visit
-from ringstead.api.core.audit import KEPT_DAYS, Entry
 
 routes = Routes()
 
@@ -38,7 +38,7 @@ async def audit_log(visit: Visit) -> Page:
         key=lambda one: {"time": str(one.time_s)},
         marker=marker,
     )
-    subtitle = f"Changes through the console and the OpenStack APIs in the last {KEPT_DAYS} days."
+    subtitle = f"Changes made through the console, the command line and the APIs in the last {KEPT_DAYS} days."
     return Page("Audit log", [table], subtitle=subtitle, buttons=[Button("/audit/export", {"q": words})])
 
 

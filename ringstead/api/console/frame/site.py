@@ -24,6 +24,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from proxy.audit.log import Entry
 from proxy.iam.protocol import IamError
 from proxy.identity.users import IdentityError
 from proxy.s3.errors import S3Error
@@ -37,7 +38,6 @@ from ringstead.api.console.frame.routes import Answer, Route
 from ringstead.api.console.frame.sessions import RENEW_S
 from ringstead.api.console.frame.view import ROOT, Button, Done, Form, Notice, Page, Refused, url
 from ringstead.api.console.frame.visit import Visit
-from ringstead.api.core.audit import Entry
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import json_response, read_body
 from ringstead.api.core.errors import api_error

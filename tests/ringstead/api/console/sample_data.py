@@ -12,6 +12,7 @@ import boto3
 import trio
 from click.testing import CliRunner
 
+from proxy.audit.log import AuditLog, Entry
 from proxy.concurrency import for_each
 from proxy.identity.identity import Identity
 from proxy.identity.members import Members
@@ -19,7 +20,6 @@ from proxy.identity.registry import Project
 from proxy.identity.users import User, UserRecord
 from proxy.store.model import PutObjectRequest
 from proxy.store.streams import BytesBody
-from ringstead.api.core.audit import AuditLog, Entry
 from ringstead.cli import cli
 from ringstead.commands.access import Target, open_identity, run_command
 from scheduler.records import store

@@ -9,13 +9,13 @@ from dataclasses import replace
 
 import pytest
 
+from proxy.audit.log import KEPT_DAYS, Entry
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.directory_store import read_directory
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import UnknownAccessKey
 from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from ringstead.api.console.app import ROUTES
-from ringstead.api.core.audit import KEPT_DAYS, Entry
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.service.volumes import CreateVolume
 from tests.ringstead.api.console.visitor import Visitor, new_visitor

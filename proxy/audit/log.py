@@ -1,9 +1,12 @@
-"""The audit log: who changed what through the HTTP service, from where, and with what outcome.
+"""The audit log: who changed what, from where, and with what outcome.
 
 Entries are rows of an internal container, in the order of time, so all machines write one replicated log.
 
-A store that takes no writes must not keep an operator from repairing it. So an entry goes to the process's log first, and
-waits in memory until the store takes it.
+A store that takes no writes must not keep an operator from repairing it. So an entry of the HTTP service goes to the
+process's log first, and waits in memory until the store takes it. Entries of commands and proxies wait in files
+(`ringstead.processes.audit_spool`).
+
+Invariant: a row has exactly the fields of `Entry`. Earlier releases can't read a row with more.
 """
 
 from __future__ import annotations
@@ -12,8 +15,8 @@ import math
 import secrets
 from collections import deque
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from typing import Final
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Any, Final
 
 import orjson
 import structlog
@@ -52,6 +55,20 @@ class Entry:
     status: int
     message: str = ""
 
+    @classmethod
+    def of(cls, document: object) -> Entry:
+        """An entry from its JSON, without any fields that a later release adds. Raises ValueError."""
+        kinds: dict[str, Any] = {field.name: str for field in fields(cls)}
+        kinds |= {"time_s": (int, float), "status": int}
+        if not isinstance(document, dict) or not all(isinstance(document.get(name), kinds[name]) for name in kinds):
+            raise ValueError("this is not an entry of the audit log")
+        return cls(**{name: document[name] for name in kinds})
+
+    def shortened(self) -> Entry:
+        """The entry with texts of limited length, in valid UTF-8."""
+        texts: dict[str, Any] = {name: _short(value) for name, value in asdict(self).items() if isinstance(value, str)}
+        return replace(self, **texts)
+
     @property
     def outcome(self) -> str:
         """`done`, `denied` or `failed`."""
@@ -65,24 +82,31 @@ class Entry:
 
 
 class AuditLog:
-    """That of one cluster."""
+    """The audit log of one cluster."""
 
     def __init__(self, store: ObjectStore) -> None:
         self._catalogs = store.catalogs
+        self._now_us = store.now_us
         self._table = RowTable(store.containers, AUDIT_LOG)
         self._waiting: deque[tuple[bytes, bytes]] = deque(maxlen=WAITING_MAX)
         self._none_old_at_s = -math.inf
 
     async def record(self, entry: Entry) -> None:
         """Add an entry, also if the caller is being cancelled. Never raises."""
-        entry = replace(entry, user=_short(entry.user), target=_short(entry.target), message=_short(entry.message))
-        payload = orjson.dumps(entry)
+        payload = orjson.dumps(entry.shortened())
         log.info("audit", **orjson.loads(payload))
         self._waiting.append((_name(entry.time_s) + secrets.token_hex(4).encode(), payload))
         with trio.move_on_after(_WRITE_S_MAX, shield=True), suppress(StoreError):
             await self._flush()
-            if abs(entry.time_s - self._none_old_at_s) >= _TRIM_PAUSE_S:
-                await self._trim(entry.time_s)
+            await self._trim(entry.time_s)
+
+    async def store(self, entry: Entry, entry_id: str) -> None:
+        """Add an entry that has waited elsewhere. Repeating this adds no second one. Raises StoreError."""
+        entry = entry.shortened()
+        await self._table.put(_name(entry.time_s) + entry_id.encode(), orjson.dumps(entry))
+        log.info("audit", **asdict(entry))
+        with suppress(StoreError):
+            await self._trim(self._now_us() / 1e6)  # not by the entry's time: one machine's clock may be wrong
 
     async def search(self, words: str, marker: str, count: int) -> tuple[list[Entry], str]:
         """Entries before `marker`, newest first, and the marker to go on with, if any. Raises StoreError."""
@@ -92,7 +116,7 @@ class AuditLog:
         rows = await self._catalogs.list_rows(CONTAINER, container_key(RESERVED_ACCOUNT, AUDIT_LOG), query)
         found: list[Entry] = []
         for row in rows:
-            entry = Entry(**orjson.loads(row.payload))
+            entry = Entry.of(orjson.loads(row.payload))
             if entry.matches(words):
                 if len(found) == count:
                     return found, marker
@@ -101,6 +125,8 @@ class AuditLog:
         return found, marker if len(rows) == query.limit else ""
 
     async def _trim(self, now_s: float) -> None:
+        if abs(now_s - self._none_old_at_s) < _TRIM_PAUSE_S:
+            return
         old = [row for row in await self._table.page(_TRIM_ROWS) if row.name < _name(now_s - KEPT_DAYS * 86_400)]
         for row in old:
             await self._table.remove(row)

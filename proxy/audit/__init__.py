@@ -1,0 +1,1 @@
+"""The audit log, and what S3, Swift and IAM write into it."""

@@ -1,0 +1,52 @@
+"""The hook that every command passes: click runs a command's function through its context.
+
+A command that only reads imports nothing but this file and the table of kinds.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import click
+from click.core import ParameterSource
+
+from ringstead.commands.audit.kinds import is_change
+
+_COMMON: Final = frozenset({"as_json", "config", "data"})
+
+
+def audit_commands() -> None:
+    """From now on, record this process's commands that change a cluster."""
+    click.Command.context_class = AuditedContext
+
+
+class AuditedContext(click.Context):
+    """A context that records its command."""
+
+    def invoke(self, callback: Any, /, *args: Any, **kwargs: Any) -> Any:
+        is_command = callback is self.command.callback and self.parent is not None and not self.invoked_subcommand
+        if not is_command:
+            return super().invoke(callback, *args, **kwargs)
+        command, given = command_name(self), given_parameters(self)
+        if is_change(command, given) is False:
+            return super().invoke(callback, *args, **kwargs)
+        from ringstead.commands.audit.recording import recorded
+
+        with recorded(self, command, given):
+            return super().invoke(callback, *args, **kwargs)
+
+
+def command_name(ctx: click.Context) -> str:
+    """Such as `user key add`, whichever alias was typed."""
+    return f"{command_name(ctx.parent)} {ctx.command.name}".strip() if ctx.parent else ""
+
+
+def given_parameters(ctx: click.Context) -> dict[str, click.Parameter]:
+    """The parameters that the user gave, by name, without those that every command has."""
+    return {
+        name: parameter
+        for parameter in ctx.command.params
+        if (name := parameter.name or "") in ctx.params.keys() - _COMMON
+        and ctx.get_parameter_source(name) is not ParameterSource.DEFAULT
+        and not (isinstance(parameter, click.Argument) and ctx.params[name] in ((), parameter.default))
+    }
