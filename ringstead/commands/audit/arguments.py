@@ -31,6 +31,8 @@ _SHOWN: Final = frozenset({
 })  # fmt: skip
 _URL: Final = re.compile(r"([A-Za-z][\w+.-]*:/+)?(?:[^/?#]*@)?([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d+)?([/?#][^@]*)?")
 _LOOKS_LIKE_URL: Final = re.compile(r":/|:.*@|\?.*=", re.DOTALL)
+_JOIN_TOKEN: Final = re.compile("rs1[a-z2-7]{26}", re.IGNORECASE)
+"""Also where it was given in the place of another argument."""
 
 
 def arguments_text(given: Mapping[str, click.Parameter], values: Mapping[str, object]) -> str:
@@ -53,6 +55,8 @@ def _text(name: str, parameter: click.Parameter, value: object) -> str:
     if _SECRET.search(name) or not (is_plain or name in _SHOWN or isinstance(parameter, click.Argument)):
         return HIDDEN
     text = str(value)
+    if _JOIN_TOKEN.search(text):
+        return HIDDEN
     is_user_id = name in ("name", "user") and "/" not in text  # PROJECT:ann@example.org
     if name.endswith("url") or (_LOOKS_LIKE_URL.search(text) and not is_user_id):
         return _origin(text)
