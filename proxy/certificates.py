@@ -144,7 +144,7 @@ def _key(path: Path, blocks: Sequence[tuple[bytes, bytes]]) -> tuple[bytes, byte
     try:
         key = load_pem_private_key(keys[0], None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise CertificateError(f"{path}: the private key is damaged, or of a kind that is not known here") from error
+        raise CertificateError(f"{path}: the private key is damaged or of an unsupported type") from error
     return keys[0], key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
@@ -187,9 +187,9 @@ def _context(chain: Sequence[x509.Certificate], key: bytes, path: Path) -> ssl.S
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     except ssl.SSLError as error:
         reason = (error.reason or str(error)).replace("_", " ").lower()
-        raise CertificateError(f"{path}: OpenSSL does not take this certificate: {reason}") from error
+        raise CertificateError(f"{path}: OpenSSL rejects this certificate: {reason}") from error
     except OSError as error:
-        raise CertificateError(f"{path}: OpenSSL can't be given this certificate: {error}") from error
+        raise CertificateError(f"{path}: OpenSSL can't load this certificate: {error}") from error
     return context
 
 

@@ -45,7 +45,7 @@ def with_weight(device: Device, weight: float) -> Device:
 def with_class(device: Device, name: str | None = None, *, bodies_only: bool | None = None) -> Device:
     """With another class (empty for none) or role, and the same weight. None changes nothing. Raises TopologyError."""
     if device.kind != "disk" and (name or bodies_only):
-        raise TopologyError(f"{device} is no disk, and only disks have a class")
+        raise TopologyError(f"{device} is not a disk, and only disks have a class")
     if name is not None and name not in DEVICE_CLASSES:
         raise TopologyError(f"the device class {name!r} is neither ssd nor hdd")
     if name is not None:

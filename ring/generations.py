@@ -54,7 +54,7 @@ def _install(path: Path, ring: Ring) -> None:
     if path.exists():
         before = load(path)
         if before.seed != ring.seed:
-            raise ValueError(f"{path}: the new ring has another seed: every name would be somewhere else")
+            raise ValueError(f"{path}: the new ring has another seed, which would move every object")
         if before.epoch >= ring.epoch:
             raise ValueError(f"{path}: epoch {ring.epoch} is not newer than {before.epoch}")
         keep(path, before)
@@ -96,7 +96,9 @@ def join(path: Path, rings: Iterable[Ring], state: MoveState) -> None:
         newest = load(path)
         for ring in sorted(rings, key=lambda ring: ring.epoch):
             if ring.seed != newest.seed:
-                raise ValueError(f"{path}: the ring with epoch {ring.epoch} is another cluster's, its seed differs")
+                raise ValueError(
+                    f"{path}: the ring with epoch {ring.epoch} belongs to another cluster: its seed differs"
+                )
             if ring.epoch > newest.epoch:
                 if newest.epoch < joined.settled_epoch:
                     replace_file(path, dumps(ring))
@@ -167,9 +169,11 @@ class Generations:
         known = {ring.epoch: ring for ring in self.rings}
         newest = load(self.path)
         if newest.seed != self.rings[0].seed:
-            raise RingFileError(f"{self.path}: this ring is another cluster's, its seed differs")
+            raise RingFileError(f"{self.path}: this ring belongs to another cluster: its seed differs")
         if newest.epoch < self.rings[0].epoch:
-            raise RingFileError(f"{self.path}: epoch {newest.epoch} is older than {self.rings[0].epoch}, in force")
+            raise RingFileError(
+                f"{self.path}: epoch {newest.epoch} is older than {self.rings[0].epoch}, which is in force"
+            )
         older = []
         for file in sorted(moving_dir(self.path).glob("*.ring"), reverse=True)[: GENERATIONS_MAX - 1]:
             ring = known.get(int(file.stem)) if file.stem.isdecimal() else None

@@ -61,7 +61,7 @@ class MoveOrders:
             raise MoveStateError(f"version {self.version} or epoch {self.planned_epoch} is out of range")
         for rate in (self.bytes_per_s, self.device_bytes_per_s, self.planned_bytes):
             if not 0 <= rate < _RATE_MAX:
-                raise MoveStateError(f"{rate} is no number of bytes")
+                raise MoveStateError(f"{rate} is not a number of bytes")
 
 
 @dataclass(frozen=True)
@@ -91,7 +91,7 @@ def dumps(state: MoveState) -> bytes:
 def loads(data: bytes) -> MoveState:
     """What `dumps` wrote. Raises MoveStateError."""
     if len(data) > STATE_BYTES_MAX:
-        raise MoveStateError(f"{len(data)} bytes are no state of moves")
+        raise MoveStateError(f"the move state has an invalid length of {len(data)} bytes")
     try:
         sealed = unseal(data, MAGIC, VERSION)
         values = orjson.loads(sealed.sections["orders"])
@@ -107,7 +107,7 @@ def loads(data: bytes) -> MoveState:
     except SealError as error:
         raise MoveStateError(str(error)) from error
     except (KeyError, TypeError, ValueError) as error:
-        raise MoveStateError(f"sound, but not as a state of moves is written: {error!r}") from error
+        raise MoveStateError(f"the checksums match, but the move state is invalid: {error!r}") from error
 
 
 def moving_dir(path: Path) -> Path:

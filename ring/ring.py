@@ -242,7 +242,7 @@ def _check_shape(ring: Ring) -> None:
     if ring.transition_power is not None and abs(ring.transition_power - ring.part_power) != 1:
         raise RingError(f"transition power {ring.transition_power} is not next to part power {ring.part_power}")
     if any(device is not None and device.id != number for number, device in enumerate(ring.devices)):
-        raise RingError("a device stands at a place that is not its id")
+        raise RingError("a device's index differs from its id")
 
 
 def load(path: str | Path) -> Ring:
@@ -291,7 +291,7 @@ def loads(data: bytes) -> Ring:
         devices = load_devices(sealed.sections["devices"])
         rows, part_power = int(settings["rows"]), int(settings["part_power"])
         if not 1 <= rows <= REPLICA_COUNT_MAX or not 0 <= part_power <= PART_POWER_MAX:
-            raise RingFileError(f"{rows} replicas of 2**{part_power} partitions are beyond every limit")
+            raise RingFileError(f"{rows} replicas of 2**{part_power} partitions exceed the limits")
         table = load_table(sealed.sections, rows, 1 << part_power)
         ring = Ring(
             part_power=part_power,
@@ -304,7 +304,7 @@ def loads(data: bytes) -> Ring:
     except (SealError, RingError, TopologyError) as error:
         raise RingFileError(str(error)) from error
     except (KeyError, TypeError, ValueError) as error:
-        raise RingFileError(f"sound, but not as a ring is written: {error!r}") from error
+        raise RingFileError(f"the checksums match, but the ring is invalid: {error!r}") from error
     check_table(ring)
     return ring
 

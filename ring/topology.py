@@ -100,7 +100,7 @@ class Device:
         _check_text("device name", self.name, _NAME, NAME_BYTES_MAX)
         check_weight(self.weight)
         if self.kind not in KINDS:
-            raise TopologyError(f"kind {self.kind!r} is none of {', '.join(KINDS)}")
+            raise TopologyError(f"kind {self.kind!r} is not one of {', '.join(KINDS)}")
         _check_meta(self.meta)
 
     @property
@@ -143,7 +143,7 @@ class Topology:
             last_id = device.id
             twin = places.setdefault(device.place, device)
             if twin is not device:
-                raise TopologyError(f"device {device} is there already, as id {twin.id}")
+                raise TopologyError(f"device {device} already exists, as id {twin.id}")
 
     def __iter__(self) -> Iterator[Device]:
         return iter(self.devices)
@@ -178,7 +178,7 @@ def tier_name(tier: Tier) -> str:
 def check_weight(weight: float) -> float:
     """The weight, if it can be one: finite, not negative, not beyond WEIGHT_MAX. TopologyError otherwise."""
     if not math.isfinite(weight):
-        raise TopologyError(f"weight {weight} is not a number that one can compute with")
+        raise TopologyError(f"weight {weight} is not a finite number")
     if weight < 0:
         raise TopologyError(f"weight {weight:g} is negative; 0 drains a device")
     if weight > WEIGHT_MAX:

@@ -47,7 +47,7 @@ def pack_age(timestamp: int) -> bytes:
 def timestamp_of(age: bytes) -> int:
     """The reverse of `pack_age`. Raises ValueError."""
     if len(age) != AGE_BYTES or not 0x80 <= age[0] <= 0x8F or any(byte >> 6 != 2 for byte in age):
-        raise ValueError(f"{age!r} is no age of a version")
+        raise ValueError(f"{age!r} is not a valid age for a version")
     value = 0
     for byte in age:
         value = value << 6 | byte & 0x3F

@@ -123,7 +123,7 @@ class Booking:
             fresh = False
         what = f"server {request.server_id}" if isinstance(request, ServerRequest) else f"volume {request.disk.disk_id}"
         raise Conflict(
-            f"{what}: others were faster at each of {tries} tries, the last time because {last}; try again",
+            f"{what}: all {tries} attempts conflicted with other requests, the last because {last}; try again",
             kind=reasons.CONTENDED,
             resource=last.resource if last is not None else "",
         )

@@ -214,7 +214,7 @@ _ACCOUNT_ACL: Final = Decision(True, "the account's ACL")
 _POLICY: Final = Decision(True, "the bucket policy")
 _IAM_POLICY: Final = Decision(True, "an IAM policy")
 _GRANT: Final = Decision(True, "a grant of the S3 ACL")
-_EACH_KEY: Final = Decision(True, "each key is asked about by itself")
+_EACH_KEY: Final = Decision(True, "each key is authorized separately")
 
 
 def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Decision:
@@ -262,7 +262,7 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
             return _ADMINISTRATOR
         if action is not _ADMINISTER_ACCOUNT:
             return _OWNER
-        return Decision(False, f"{who} is no administrator")
+        return Decision(False, f"{who} is not an administrator")
     if signed is not None and _opens(signed, action, resource):
         return _SIGNED_URL
     if by_policy and _counts(settings, who.part_of or action, user):
@@ -281,7 +281,7 @@ def _by_acls(who: Who, action: Action, resource: Resource) -> Decision:
     if level is not None and action in ACTIONS_OF[level]:
         return _ACCOUNT_ACL
     if who.swift and action in _BY_VERSION_ID:
-        missing = "a container's ACLs don't open older versions"
+        missing = "a container's ACLs don't grant access to older versions"
     elif action in WRITES:
         if may_write(settings.write_acl, user, settings.account):
             return _WRITE_ACL
@@ -289,7 +289,7 @@ def _by_acls(who: Who, action: Action, resource: Resource) -> Decision:
     elif action in READS or action in LISTS:
         if may_read(settings.read_acl, user, referrer, listing=action in LISTS, account=settings.account):
             return _READ_ACL
-        missing = "the read ACL does not let them in"
+        missing = "the read ACL does not grant them access"
     else:
         missing = "no ACL gives that right"
     first = "no policy allows it" if user is not None and user.iam is not None else "not its owner"

@@ -498,7 +498,7 @@ def _key(name: str) -> tuple[str, Key]:
     known_names = ", ".join(
         (*_KEYS, "aws:PrincipalTag/NAME", "s3:ExistingObjectTag/NAME", "s3:RequestObjectTag/NAME", "ISSUER:CLAIM")
     )
-    raise MalformedPolicy(f"The condition key {name[:64]} is not implemented; known are {known_names}")
+    raise MalformedPolicy(f"The condition key {name[:64]} is not implemented; the supported keys are {known_names}")
 
 
 def variable_keys(texts: Sequence[str]) -> dict[str, Key]:
@@ -509,7 +509,7 @@ def variable_keys(texts: Sequence[str]) -> dict[str, Key]:
         raise MalformedPolicy(f"Invalid policy variable: {error}") from None
     for name, key in keys.items():
         if not key.is_variable:
-            raise MalformedPolicy(f"{name[:64]} can't be a policy variable; keys that describe the caller can")
+            raise MalformedPolicy(f"{name[:64]} can't be a policy variable; use a key that describes the caller")
     return keys
 
 

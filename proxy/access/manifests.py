@@ -74,7 +74,7 @@ async def check_parts(store: ObjectStore, who: Who, account: str, info: ObjectIn
     if info.manifest is None or info.manifest.owned:
         return
     if depth > DEPTH_MAX:
-        raise TooDeep(f"the object is made of manifests within manifests, more than {DEPTH_MAX} deep")
+        raise TooDeep(f"the object's manifests are nested more than {DEPTH_MAX} deep")
     segments = info.manifest.stored_segments
     names = [ObjectName(segment.account, segment.container, segment.name) for segment in segments]
     dynamic = parse_dlo(info.metadata[DLO]) if DLO in info.metadata else None

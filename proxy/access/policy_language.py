@@ -102,7 +102,7 @@ def parse_policy(text: str, kind: Kind) -> Policy:
     if version not in _VERSIONS:
         raise MalformedPolicy(f"The policy must contain a valid version string: {' or '.join(_VERSIONS)}")
     if not isinstance(root.get("Id", ""), str):
-        raise MalformedPolicy("Id must be a text")
+        raise MalformedPolicy("Id must be a string")
     written = root.get("Statement")
     if isinstance(written, dict):
         written = [written]
@@ -127,7 +127,7 @@ def _statement(written: object, index: int, kind: Kind, variables: bool) -> Stat
     _only(written, _ELEMENTS[kind], f"statement of a {kind.value}")
     sid = written.get("Sid", "")
     if not isinstance(sid, str):
-        raise MalformedPolicy("Sid must be a text")
+        raise MalformedPolicy("Sid must be a string")
     effect = written.get("Effect")
     if effect not in ("Allow", "Deny"):
         raise MalformedPolicy(f"Invalid effect: {effect!s:.64}")
@@ -171,7 +171,7 @@ def _texts(value: object, name: str) -> list[str]:
     values = value if isinstance(value, list) else [value]
     texts = [one for one in values if isinstance(one, str)]
     if not texts or len(texts) < len(values):
-        raise MalformedPolicy(f"{name[:64]} must be a text or a list of texts")
+        raise MalformedPolicy(f"{name[:64]} must be a string or a list of strings")
     return texts
 
 

@@ -337,7 +337,7 @@ class Connection:
             "request failed", transaction_id=request.transaction_id, method=request.method,
             path=request.path.decode("latin-1"), client=request.client, exc_info=error,
         )  # fmt: skip
-        return HttpError(500, "internal error; the transaction id tells us where to look")
+        return HttpError(500, "internal error; search the proxy's log for the transaction id")
 
     async def _refuse(self, error: HttpError) -> None:
         """Answer what never became a request."""

@@ -213,7 +213,7 @@ class HeadParser:
         self._parser = httptools.HttpRequestParser(self)
         if not is_http11:
             raise HttpError(400, "HTTP/1.0 has no Transfer-Encoding")
-        raise HttpError(501, "the only transfer coding that is understood is chunked")
+        raise HttpError(501, "only the transfer coding chunked is supported")
 
     def _with_utf8_names(self, head: bytes) -> RequestHead | None:
         """The head, if llhttp has refused it for the names of metadata. It gets to see them percent-encoded."""
@@ -319,7 +319,7 @@ def origin_form(target: bytes, headers: dict[bytes, bytes]) -> bytes:
 def method_name(raw_method: bytes) -> str:
     """The name of a method that llhttp knows and that is not among the usual ones."""
     if raw_method == b"CONNECT":
-        raise HttpError(501, "this server is no proxy for other hosts")
+        raise HttpError(501, "this server does not forward requests to other hosts")
     return raw_method.decode("ascii")
 
 
@@ -327,9 +327,9 @@ def bad_version(head: bytes) -> HttpError:
     """The error for a request line that does not end in HTTP/1.0 or HTTP/1.1."""
     line = head[: head.find(b"\r\n")]
     if line.startswith(b"PRI * HTTP/2"):
-        return HttpError(505, "HTTP/2 is not spoken here; use HTTP/1.1")
+        return HttpError(505, "HTTP/2 is not supported; use HTTP/1.1")
     if b" HTTP/" in line:
-        return HttpError(505, "the HTTP versions spoken here are 1.0 and 1.1")
+        return HttpError(505, "only HTTP/1.0 and HTTP/1.1 are supported")
     return HttpError(400, "the request line must end in HTTP/1.1")
 
 
@@ -342,12 +342,12 @@ def explain(head: bytes, error: httptools.HttpParserError, headers: dict[bytes, 
     if isinstance(error, httptools.HttpParserInvalidMethodError):
         method = line.partition(b" ")[0]
         if line.endswith((b" HTTP/1.1", b" HTTP/1.0")) and TOKEN.fullmatch(method) and len(method) <= METHOD_BYTES_MAX:
-            return HttpError(501, f"the method {method.decode()} is not known here")
+            return HttpError(501, f"the method {method.decode()} is not supported")
         return HttpError(400, "this is not an HTTP request")
     if isinstance(error, httptools.HttpParserInvalidURLError):
         return HttpError(400, "the request target holds a character that must be percent-encoded")
     if line.startswith(b"PRI ") or "HTTP version" in str(error):
         return bad_version(head)
     if "invalid `Transfer-Encoding`" in str(error) and b"content-length" not in headers:
-        return HttpError(501, "the only transfer coding that is understood is chunked")
+        return HttpError(501, "only the transfer coding chunked is supported")
     return HttpError(400, f"the request's head is malformed: {error}")

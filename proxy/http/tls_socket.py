@@ -43,7 +43,7 @@ _REASONS: Final = {
     "SSLV3_ALERT_BAD_CERTIFICATE": "the client does not accept the certificate",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "the client does not accept the certificate",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the client found the certificate expired",
-    "UNSUPPORTED_PROTOCOL": "the client speaks no TLS version from 1.2 on",
+    "UNSUPPORTED_PROTOCOL": "the client does not support TLS 1.2 or later",
     "NO_SHARED_CIPHER": "the client has no cipher in common with this server",
 }
 """Of OpenSSL's names of errors, what those mean that operators meet."""
@@ -125,7 +125,7 @@ class TlsClientSocket(ClientSocket):
             reason = error.reason or str(error)
             raise HandshakeFailed(_REASONS.get(reason) or reason.replace("_", " ").lower()) from error
         except OSError as error:
-            raise HandshakeFailed("the client broke it off; some do when they do not trust the certificate") from error
+            raise HandshakeFailed("the client closed the connection; it may not trust the certificate") from error
         self.tls_version = self._tls.version.removeprefix("TLSv")
         self.buffer = b""
 

@@ -58,7 +58,7 @@ class KeyLimits:
             raise ValueError(f"a key has at most {BUCKETS_MAX} buckets and {PREFIXES_MAX} prefixes")
         for bucket in self.buckets:
             if not _BUCKET.fullmatch(bucket.decode()):
-                raise ValueError(f"{bucket.decode()!r} is no bucket's name (a part of a bucket is a prefix)")
+                raise ValueError(f"{bucket.decode()!r} is not a bucket name (use a prefix for part of a bucket)")
         for prefix in self.prefixes:
             if not 0 < len(prefix) <= _PREFIX_BYTES_MAX or b"\x00" in prefix:
                 raise ValueError(f"a prefix has 1 to {_PREFIX_BYTES_MAX} bytes, and no NUL")

@@ -441,7 +441,7 @@ def decode_record(full_name: str, data: bytes, etag: str = "") -> UserRecord:
             decode_profile(stored["profile"]) if "profile" in stored else None,
         )
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise CorruptRecord(f"the record of user {full_name} makes no sense: {error}") from error
+        raise CorruptRecord(f"the record of user {full_name} is corrupt: {error}") from error
 
 
 def _encodable(text: str) -> bool:

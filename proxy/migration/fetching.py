@@ -201,5 +201,5 @@ class _PartReader:
             self._spans = await self._found.spans(self._count)
         start, stop = self._spans[number - 1]
         if start != self._offset:
-            raise SourceUnavailable("the old server does not tell the object's parts; only the import copies it")
+            raise SourceUnavailable("the old server does not list the object's parts; only the import copies it")
         return await self._found.get(span=(start, stop)) if stop > start else None

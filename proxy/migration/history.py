@@ -86,7 +86,7 @@ def parse_page(document: bytes, *, versions: bool) -> SourcePage:
         "version-id-marker": _text(root, "NextVersionIdMarker"),
     }
     if not any(position.values()):
-        raise MalformedDocument("a truncated listing does not say where it goes on")
+        raise MalformedDocument("a truncated listing has no continuation marker")
     return SourcePage(rows, prefixes, {name: value for name, value in position.items() if value})
 
 

@@ -53,7 +53,7 @@ class SourceObject:
         response = await self.client.request("GET", self.target.name, query, headers)
         if not part and response.length != stop - start:
             await response.aclose()
-            raise SourceUnavailable("the old server sends another number of bytes than was asked for")
+            raise SourceUnavailable("the old server sent more or fewer bytes than requested")
         return response
 
     async def spans(self, count: int) -> list[tuple[int, int]]:
@@ -69,7 +69,7 @@ class SourceObject:
         first = await self.client.request("HEAD", name, {**self.query, "partNumber": "1"})
         if spans := part_spans(self.info.size_bytes, count, told, first.length or 0):
             return spans
-        raise SourceUnavailable("the old server does not tell the object's parts; only the import copies it")
+        raise SourceUnavailable("the old server does not list the object's parts; only the import copies it")
 
 
 async def describe(client: SourceClient, target: ObjectName, row: SourceRow | None = None) -> SourceObject:
@@ -82,7 +82,7 @@ async def describe(client: SourceClient, target: ObjectName, row: SourceRow | No
     headers = response.headers
     modified_us = parse_http_date_us(headers.get("last-modified", "").encode())
     if response.length is None or modified_us is None or "etag" not in headers:
-        raise SourceUnavailable("the old server does not tell the object's size, time and ETag")
+        raise SourceUnavailable("the old server does not report the object's size, time and ETag")
     try:
         content_type, metadata = _metadata(headers)
         if headers.get("x-amz-tagging-count", "0") != "0":

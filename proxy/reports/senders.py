@@ -55,7 +55,7 @@ class Endpoint(NamedTuple):
         except ValueError:
             valid = False
         if not valid or not re.fullmatch(f"[!-~]{{1,{URL_CHARS_MAX}}}", self.url):
-            return "that is no URL of a target: write https://HOST/PATH or amqps://USER@HOST/VHOST"
+            return "the target's URL is invalid: write https://HOST/PATH or amqps://USER@HOST/VHOST"
         if url.password is not None:
             return f"a URL is not kept secret: move the URL's password to {secret_input}"
         if not (self.secret.isprintable() and (url.username or self.secret.isascii())):
@@ -141,7 +141,7 @@ class _Broker:
         except pika.exceptions.UnroutableError as error:
             raise NotDelivered(f"the broker has no queue for the routing key {endpoint.routing_key!r}") from error
         except (pika.exceptions.AMQPError, AMQPConnectorException, OSError) as error:
-            raise NotDelivered(f"the broker took no message: {str(error) or 'no connection'}") from error
+            raise NotDelivered(f"the broker did not accept the message: {str(error) or 'no connection'}") from error
 
     def _connect(self) -> None:
         import pika

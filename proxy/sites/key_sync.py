@@ -78,7 +78,7 @@ class KeySync:
         if refusals:
             raise refusals[0]
         if unseen:
-            raise SiteError("a change has not moved from handoffs to its own devices yet; it will be tried again")
+            raise SiteError("a change has not moved from handoffs to its primaries yet; it will be retried")
 
     def _as_changed_now(self, item: Item) -> Item:
         """For a repair (`mark_outdated`), which has to win over a later change at the target."""

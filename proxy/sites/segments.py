@@ -40,7 +40,7 @@ async def check_segments(
                 below += info.manifest.stored_segments
         if not (level := below):
             return envelope
-    raise SiteError(f"it is made of manifests within manifests, more than {DEPTH_MAX} deep")
+    raise SiteError(f"its manifests are nested more than {DEPTH_MAX} deep")
 
 
 async def _describe(store: ObjectStore, segment: Segment) -> ObjectInfo:

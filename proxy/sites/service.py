@@ -323,7 +323,9 @@ def _check_links(links: Sequence[Link]) -> None:
             raise SiteError("a bandwidth limit must be between 10 kB/s and 1 PB/s")
         for rule in link.rules:
             if rule.tags and (rule.delete_markers or rule.deletions):
-                raise SiteError("deletions can't follow under a filter by tags, since they have none; use a prefix")
+                raise SiteError(
+                    "deletions have no tags, so a rule that filters by tags can't replicate them; use a prefix"
+                )
             if len(rule.prefix.encode()) > OBJECT_NAME_BYTES_MAX or "\x00" in rule.prefix:
                 raise SiteError(f"a prefix can have {OBJECT_NAME_BYTES_MAX} bytes at most, and no NUL")
             if not _HEADER_VALUE.fullmatch(rule.storage_class + rule.kms_key):

@@ -134,7 +134,7 @@ class Target(ABC):
 
         opened = await exempt(OPEN_EXPIRED, look_up, granted=self.source.keeps_expired and bool(item.version))()
         if opened.info.timestamp != info.timestamp:
-            raise Overwritten("the object is being overwritten; it will be tried again")
+            raise Overwritten("the object is being overwritten; it will be retried")
         if (manifest := opened.info.manifest) is not None and not manifest.owned:
             envelope = await check_segments(store, self.source, self.link, manifest)
             opened.info = replace(opened.info, envelope=envelope)

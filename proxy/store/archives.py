@@ -241,7 +241,7 @@ class Archives:
                 raise NotArchived("the archive container does not exist") from None
             except (EncryptionRefused, ObjectLocked) as error:
                 raise NotArchived(str(error)) from error
-        raise Unavailable("the archive is being written by others all the time; retry")
+        raise Unavailable("other requests keep writing to the archive; retry")
 
     async def _archived(self, name: ObjectName) -> ObjectInfo | None:
         try:

@@ -63,7 +63,7 @@ class BucketNames:
             with suppress(RecordChanged):
                 await records.replace(_claim_of(bucket), claim.etag, account.encode(), "text/plain")
                 return account
-        raise Unavailable("others claim and release this bucket's name all the time; retry")
+        raise Unavailable("other requests keep creating and deleting a bucket of this name; retry")
 
     async def release(self, bucket: bytes, account: str) -> None:
         """Give the name up, if it is the account's."""

@@ -253,7 +253,7 @@ class Catalogs:
         catalog = await self.certain_catalog(space, key)
         if not create and (catalog is None or not is_live(catalog)):
             return 0
-        raise Unavailable("too few devices that should have these settings took the change; retry")
+        raise Unavailable("too few replicas stored the changed settings; retry")
 
     async def delete_catalog(
         self,

@@ -57,7 +57,7 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
         )
         if result.applied < placement.need:
             await containers.head_container(target.account, target.container, totals=False)
-            raise Unavailable("too few devices that should have this listing know its container; retry")
+            raise Unavailable("too few replicas of this listing have its container; retry")
         if result.degraded:
             return False
         shown = state

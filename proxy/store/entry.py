@@ -139,7 +139,7 @@ def object_info(
             storage,
         )
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
-        raise CorruptEntry(f"object metadata does not unpack: {error}") from error
+        raise CorruptEntry(f"object metadata is corrupt: {error}") from error
 
 
 def pack_manifest(manifest: Manifest) -> bytes:
@@ -200,7 +200,7 @@ def unpack_manifest(data: bytes) -> Manifest:
             )
         return Manifest(tuple(segments), owned)
     except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
-        raise CorruptEntry(f"manifest does not unpack: {error}") from error
+        raise CorruptEntry(f"the manifest is corrupt: {error}") from error
 
 
 def listed_objects(rows: Sequence[Row]) -> tuple[ListedObject, ...]:
@@ -237,7 +237,7 @@ def listed_object(name: bytes, timestamp: int, size_bytes: int, payload: bytes) 
     try:
         etag, content_type, algorithm, modified, storage_class, items = _unpack(payload) + _ROW_DEFAULTS[payload[0]]
     except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
-        raise CorruptEntry(f"a listing's row does not unpack: {error}") from error
+        raise CorruptEntry(f"a listing's row is corrupt: {error}") from error
     return tuple.__new__(
         ListedObject, (name, modified or timestamp, size_bytes, etag, content_type, algorithm, storage_class, items)
     )

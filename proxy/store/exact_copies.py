@@ -30,7 +30,7 @@ from proxy.store.object_reads import Reads
 from proxy.store.policies.policy import Storage
 from proxy.store.streams import StreamBody
 
-_CHANGED: Final = "the object is being written by others all the time; retry"
+_CHANGED: Final = "other requests keep writing this object; retry"
 
 
 class Writer(Protocol):

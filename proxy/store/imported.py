@@ -85,7 +85,7 @@ async def check_import(containers: Containers, target: ObjectName, timestamp: in
     newest = await find_newest(containers.cluster, target, data=False)
     by_client = newest.live and newest.entry is not None and IMPORTED not in object_info(newest.entry).metadata
     if by_client and version_id(name_of(newest)) < version:
-        raise Superseded("it would cover a version that a client wrote here")
+        raise Superseded("it would hide a version that a client wrote here")
 
 
 async def find_replica(containers: Containers, target: ObjectName, timestamp: int) -> tuple[Version, Version]:

@@ -314,7 +314,7 @@ class Commits:
             archived = await keep()
             with suppress(PreconditionFailed):
                 return await self.hold(target, archived)
-        raise Unavailable("the object is being written by others all the time; retry")
+        raise Unavailable("other requests keep writing this object; retry")
 
     async def hold_for_body(self, target: ObjectName, conditions: Conditions) -> Hold:
         """Hold the object for a record that names a body. Only devices that are locked by now can take that record.
@@ -332,7 +332,7 @@ class Commits:
                 return await hold_object(self._cluster, own_name(target).key, lambda _: None)
             except PreconditionFailed:
                 if trio.current_time() >= until_s:
-                    raise Unavailable("the object is being written by others all the time; retry") from None
+                    raise Unavailable("other requests keep writing this object; retry") from None
 
     async def _hold_confirmed(
         self, target: ObjectName, conditions: Conditions, confirm: Confirm | None, patience_s: float = 0.0
@@ -380,7 +380,7 @@ class Commits:
         try:
             newest = await find_newest(self._cluster, target, data=False)
             if newest.degraded:
-                raise Unavailable("a conditional write needs a majority of the object's own devices; retry")
+                raise Unavailable("a conditional write needs a majority of the object's primary devices; retry")
             check_write(conditions, await self._info_of(target, newest))
             # The id was chosen before the lock. The write must not go below the version that it was decided on.
             top = position(name_of(newest), newest.entry.timestamp) if newest.entry and newest.live else 0

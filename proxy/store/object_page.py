@@ -91,7 +91,7 @@ def spelled_tails(spell: Callable[[str, str], bytes]) -> InternedText[bytes]:
             content_type, algorithm = msgpack.unpackb(_TAIL_HEAD + tail)
             return spell(content_type, algorithm)
         except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
-            raise CorruptEntry(f"a listing's row does not unpack: {error}") from error
+            raise CorruptEntry(f"a listing's row is corrupt: {error}") from error
 
     return InternedText(spell_tail, TAILS_MAX)
 

@@ -101,7 +101,7 @@ class OpenObject:
             if manifest is None or not manifest.owned:
                 raise
             # An upload's parts go only after its manifest has.
-            raise Overwritten("the object is being overwritten all the time; retry") from error
+            raise Overwritten("other requests keep overwriting the object; retry") from error
         return stream
 
     def stream(self, start: int, stop: int) -> BytesStream | DecryptingStream | ManifestStream | StoredStream:

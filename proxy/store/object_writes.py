@@ -276,7 +276,7 @@ class Writes:
             on_handoffs = entry[:2] if result.degraded else None
             await self.changes.add(own, updated, Kind.UPDATED, on_handoffs=on_handoffs)
             return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
-        raise Unavailable("the object is being written by others all the time; retry")
+        raise Unavailable("other requests keep writing this object; retry")
 
     async def change_held(
         self,

@@ -141,8 +141,8 @@ class PolicyRegistry:
             name = f"{replica.device.node}/{replica.device.name}"
             if not replica.client.connected:
                 raise PolicyRefused(
-                    f"the device {name} is down; a policy is created only while all devices are up, to see that "
-                    "`ringstead upgrade finish` has reached them"
+                    f"the device {name} is down; to create a policy, all devices must be up and confirm `ringstead "
+                    "upgrade finish`"
                 )
             if replica.client.version < PROTOCOL_OF_FRAGMENTS:
                 raise PolicyRefused(

@@ -54,7 +54,7 @@ async def repeated(attempt: Callable[[], Awaitable[Result]], attempt_count: int 
     for _ in range(attempt_count):
         with suppress(Overwritten):
             return await attempt()
-    raise Unavailable("the object is being written by others all the time; retry")
+    raise Unavailable("other requests keep writing this object; retry")
 
 
 async def read_all(stream: ObjectStream) -> bytes:
@@ -153,9 +153,9 @@ class VersionStream:
                 gone = True
             gone = gone or far is Status.MISSING
         if gone:
-            raise Overwritten("the object is being overwritten all the time; retry")
+            raise Overwritten("other requests keep overwriting the object; retry")
         self._cluster.note_failure()
-        raise Unavailable("no replica can give the rest of this object; retry")
+        raise Unavailable("the rest of this object can't be read from any replica; retry")
 
     async def _read_open(self) -> bytes | memoryview:
         """A piece from the open source; empty if it cannot give one."""

@@ -245,7 +245,7 @@ class Transitions:
         try:
             hold = await hold_object(self._cluster, order.stored.key, check)
         except PreconditionFailed:
-            raise Unavailable("the object is being written by others all the time; retry") from None
+            raise Unavailable("other requests keep writing this object; retry") from None
         hold.drop_unheard()
         try:
             await order.confirm()

@@ -137,14 +137,14 @@ class Aborter:
         """As a service runs it."""
         return Daemon(
             name="aborter",
-            text="Removes multipart uploads that nobody finishes, and counts what the others hold.",
-            waits="buckets whose unfinished uploads could not be looked at",
+            text="Aborts abandoned multipart uploads, and counts the bytes of unfinished ones.",
+            waits="buckets whose unfinished uploads could not be checked",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("looks", "aborted", "failed")),
             pause=self.pace.pause,
             resume=self.pace.resume,
-            rates=(Rate.of(self.pace, "uploads_per_s", "Unfinished uploads looked at."),),
+            rates=(Rate.of(self.pace, "uploads_per_s", "Unfinished uploads checked."),),
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -202,8 +202,8 @@ class Auditor:
         pace, throttle = self.entries_pace, self.throttle
         return Daemon(
             name="auditor",
-            text="Reads everything on this machine's devices again and again, and mends what is rotten.",
-            waits="rotten things that could not be mended",
+            text="Verifies all data on this machine's devices, and repairs corrupt copies.",
+            waits="corrupt copies that could not be repaired",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("passes", "entries", "bytes", "suspects", "rotten", "mended", "relisted")),
@@ -212,11 +212,13 @@ class Auditor:
             rates=(
                 Rate(
                     "bytes_per_s",
-                    "Read, over all devices.",
+                    "Bytes read from all devices together.",
                     lambda: throttle.bytes_per_s,
                     lambda value: throttle.set_rates(value, value),
                 ),
-                Rate.of(pace, "entries_per_s", "Objects, tombstones, rows and catalogs looked at, over all devices."),
+                Rate.of(
+                    pace, "entries_per_s", "Objects, tombstones, rows and catalogs checked on all devices together."
+                ),
             ),
         )
 
@@ -250,7 +252,7 @@ class Auditor:
             suspects = take_suspects(str(peer.path))
             for hash_, key in suspects:
                 self._suspects += 1
-                await self._mend(peer, Finding(_space_of(key), hash_, key, b"", "met by a read"))
+                await self._mend(peer, Finding(_space_of(key), hash_, key, b"", "found by a read"))
             if suspects:
                 forget_suspects(str(peer.path))
 

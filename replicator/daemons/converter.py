@@ -100,7 +100,7 @@ class Converter:
         described = WorkerSettings(
             name="converter",
             text="Encodes objects that were stored replicated during an outage, and converts buckets.",
-            waits="objects that are to be converted",
+            waits="objects waiting for conversion",
             unit="bytes",
             units_per_s=settings.bytes_per_s,
             interval_s=settings.interval_s,

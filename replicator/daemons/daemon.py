@@ -102,4 +102,4 @@ class Daemon:
     def check_rate(value: float) -> None:
         """Raises ValueError for a value that no rate can have."""
         if not (isinstance(value, (int, float)) and isfinite(value) and value > 0):
-            raise ValueError(f"a rate must be above 0, not {value!r}; to hold a daemon, pause it")
+            raise ValueError(f"a rate must be above 0, not {value!r}; to stop a daemon, pause it")

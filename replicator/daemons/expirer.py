@@ -171,14 +171,14 @@ class Expirer:
         """As a service runs it."""
         return Daemon(
             name="expirer",
-            text="Deletes objects whose time (X-Delete-At) is over.",
-            waits="objects whose time is over",
+            text="Deletes expired objects (X-Delete-At).",
+            waits="expired objects waiting for deletion",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("looks", "deleted", "dropped", "failed")),
             pause=self.pace.pause,
             resume=self.pace.resume,
-            rates=(Rate.of(self.pace, "objects_per_s", "Objects looked at, and parts of objects deleted."),),
+            rates=(Rate.of(self.pace, "objects_per_s", "Objects checked, and parts of objects deleted."),),
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

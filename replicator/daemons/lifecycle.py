@@ -308,15 +308,15 @@ class Lifecycle:
         """As a service runs it."""
         return Daemon(
             name="lifecycle",
-            text="Deletes and converts what buckets' lifecycle rules say, once a day.",
-            waits="buckets that today's walk is not through with",
+            text="Applies the lifecycle rules of buckets once a day.",
+            waits="buckets that today's scan has not finished",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("walks", "rows", "expired", "aborted", "failed", "transitioned", "transitioned_bytes")),
             pause=self.pause,
             resume=self.resume,
             rates=(
-                Rate.of(self.pace, "objects_per_s", "Objects looked at because they may be due, and parts deleted."),
+                Rate.of(self.pace, "objects_per_s", "Objects checked because they may be due, and parts deleted."),
                 Rate.of(self.row_pace, "rows_per_s", "Rows read from the listings of buckets with rules."),
                 Rate.of(self.byte_pace, "bytes_per_s", "Bytes copied by transitions."),
             ),

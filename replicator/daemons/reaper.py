@@ -133,8 +133,8 @@ class Reaper:
         """As a service runs it."""
         return Daemon(
             name="reaper",
-            text="Removes what deleted accounts held, some time after they were deleted.",
-            waits="deleted accounts whose time has come",
+            text="Removes the contents of deleted accounts after a delay.",
+            waits="deleted accounts that are due for removal",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("accounts", "containers", "objects", "failed")),

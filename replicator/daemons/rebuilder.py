@@ -279,17 +279,17 @@ class Rebuilder:
             rates=(
                 Rate(
                     "bytes_per_s",
-                    "Written to all devices together.",
+                    "Bytes written to all devices together.",
                     lambda: throttle.bytes_per_s,
                     lambda value: throttle.set_rates(bytes_per_s=value),
                 ),
                 Rate(
                     "device_bytes_per_s",
-                    "Written to one device.",
+                    "Bytes written to one device.",
                     lambda: throttle.device_bytes_per_s,
                     lambda value: throttle.set_rates(device_bytes_per_s=value),
                 ),
-                Rate.of(self._work.time, "work_s_per_s", "The share of the time in which it works; 1 for all."),
+                Rate.of(self._work.time, "work_s_per_s", "The fraction of time that it works; 1 means no pauses."),
             ),
         )
 

@@ -156,14 +156,14 @@ class Reclaimer:
         pace = self.pace
         return Daemon(
             name="reclaimer",
-            text="Removes notes of deletions once every device has confirmed that nothing older is left.",
-            waits="tombstones old enough to go that are not confirmed everywhere",
+            text="Removes tombstones once every device has confirmed that it has no older copy.",
+            waits="old tombstones that some device has not confirmed",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("objects", "rows", "catalogs", "passes", "looked_at")),
             pause=pace.pause,
             resume=pace.resume,
-            rates=(Rate.of(pace, "entries_per_s", "Entries and rows looked at."),),
+            rates=(Rate.of(pace, "entries_per_s", "Entries and rows checked."),),
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

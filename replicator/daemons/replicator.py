@@ -227,8 +227,8 @@ class Replicator:
         throttle = self.throttle
         return Daemon(
             name="replicator",
-            text="Gives every replica the newest of everything, and brings home what lies on handoffs.",
-            waits="partitions that could not be settled",
+            text="Brings all replicas up to date, and moves data from handoffs back to primaries.",
+            waits="partitions that could not be synchronized",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("rounds", *Moved.__dataclass_fields__)),
@@ -237,13 +237,13 @@ class Replicator:
             rates=(
                 Rate(
                     "bytes_per_s",
-                    "Copied to all devices together.",
+                    "Bytes copied to all devices together.",
                     lambda: throttle.bytes_per_s,
                     lambda value: throttle.set_rates(bytes_per_s=value),
                 ),
                 Rate(
                     "device_bytes_per_s",
-                    "Copied to one device.",
+                    "Bytes copied to one device.",
                     lambda: throttle.device_bytes_per_s,
                     lambda value: throttle.set_rates(device_bytes_per_s=value),
                 ),

@@ -155,8 +155,8 @@ class Updater:
         look, update = self.look_pace, self.update_pace
         return Daemon(
             name="updater",
-            text="Brings what containers hold into their accounts' listings and totals.",
-            waits="containers whose account does not show what they hold",
+            text="Updates the listings and totals of accounts from their containers.",
+            waits="containers whose totals are out of date in their account",
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("looks", "compared", "updated", "failed")),

@@ -41,7 +41,7 @@ def check(quotas: Quotas, table: Table) -> None:
     present = table != NO_DEVICE
     extra_count = quotas.replica_total - (rows - 1) * quotas.part_count
     if not present[:-1].all() or not present[-1, :extra_count].all() or present[-1, extra_count:].any():
-        wrong.append("a partition has another number of replicas than it should have")
+        wrong.append("a partition has the wrong number of replicas")
     _, numbers = device_numbers(tree.devices, table, tree)
     if np.any((numbers < 0) & present):
         raise CheckError("; ".join([*wrong, "a replica is on a device that takes none"]))

@@ -127,7 +127,7 @@ def parse_device(text: str, weight: str, device_id: int, kind: Kind = "disk") ->
     """The device of `r1z2-10.0.0.1:6200/sdb` and a weight. DeviceTextError quotes what can't be understood."""
     match = _ADD.fullmatch(text)
     if match is None:
-        raise DeviceTextError(f"{text!r} is no device: write r1z2-10.0.0.1:6200/sdb")
+        raise DeviceTextError(f"{text!r} is not a device: write r1z2-10.0.0.1:6200/sdb")
     region = match["region"]
     try:
         return Device(
@@ -142,14 +142,14 @@ def parse_device(text: str, weight: str, device_id: int, kind: Kind = "disk") ->
             meta=make_meta(match["replication_ip"], match["replication_port"], match["note"]),
         )
     except TopologyError as error:
-        raise DeviceTextError(f"{text!r} is no device: {error}") from error
+        raise DeviceTextError(f"{text!r} is not a device: {error}") from error
 
 
 def parse_search(text: str) -> Search:
     """The search of `z2-10.0.0.1` and the like. DeviceTextError quotes what can't be understood."""
     match = _SEARCH.fullmatch(text)
     if match is None or not text or text in ("-", "R"):
-        raise DeviceTextError(f"{text!r} is no search: write d0, r1z2, z2-10.0.0.1:6200/sdb or a part of it")
+        raise DeviceTextError(f"{text!r} is not a search value: write d0, r1z2, z2-10.0.0.1:6200/sdb or a part of it")
     node = match["host"] or match["node"]
     return Search(
         id=_number(match["id"]),
@@ -168,7 +168,9 @@ def parse_change(text: str) -> InfoChange:
     """The change of `10.0.0.2:6200/sdc_new shelf` and parts of it. DeviceTextError quotes what can't be understood."""
     match = _CHANGE.fullmatch(text)
     if match is None or not text:
-        raise DeviceTextError(f"{text!r} is no change: write 10.0.0.1:6200R10.1.0.1:6200/sdb_note or a part of it")
+        raise DeviceTextError(
+            f"{text!r} is not valid device information: write 10.0.0.1:6200R10.1.0.1:6200/sdb_note or a part of it"
+        )
     return InfoChange(
         node=None if match["node"] is None else normal_address(match["node"]),
         port=_number(match["port"]),
@@ -182,7 +184,7 @@ def parse_change(text: str) -> InfoChange:
 def parse_weight(text: str) -> float:
     """The weight in this text. DeviceTextError if it is no number, negative, or not finite."""
     if not _WEIGHT.fullmatch(text):
-        raise DeviceTextError(f"weight {text!r} is no number")
+        raise DeviceTextError(f"weight {text!r} is not a number")
     try:
         return check_weight(float(text))
     except TopologyError as error:
@@ -208,7 +210,7 @@ def normal_address(text: str) -> str:
         return ipaddress.ip_address(bare).compressed
     except ValueError:
         if text.startswith("[") or re.fullmatch(r"[0-9.]+", bare) or ":" in bare:
-            raise DeviceTextError(f"{text!r} is no IP address") from None
+            raise DeviceTextError(f"{text!r} is not an IP address") from None
         return bare.lower().rstrip(".")
 
 

@@ -161,7 +161,7 @@ class BuilderFiles:
     def lock(self, command: str, *, to_create: bool = False) -> Iterator[None]:
         """Keep other operators off while a change is made. LockedError says who is at it."""
         if not self.path.parent.is_dir():
-            raise BuilderFileError(f"{self.path.parent}: there is no such directory; make it first")
+            raise BuilderFileError(f"{self.path.parent}: there is no such directory; create it first")
         if not (to_create or self.path.exists() or self._pending()):
             raise self._missing()
         handle = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
@@ -191,7 +191,9 @@ class BuilderFiles:
                 raise BuilderFileError(f"{self.path}: there is a ring already; choose another file with --file")
             for rest in (self.memory_path, self.ring_path):
                 if rest.exists() and not from_ring:
-                    raise BuilderFileError(f"{rest}: left of an earlier ring; `write_builder`, or move it away")
+                    raise BuilderFileError(
+                        f"{rest}: left over from an earlier ring; run `write_builder`, or move it away"
+                    )
             ring = None if memory is None else dump_ring(memory.ring)
             self._commit(
                 Contents(_encode(design), None if memory is None else memory_file.dumps(memory), ring), command
@@ -250,7 +252,7 @@ class BuilderFiles:
         return Contents(self.path.read_bytes(), _read(self.memory_path), _read(self.ring_path))
 
     def _missing(self) -> BuilderFileError:
-        return BuilderFileError(f"{self.path}: there is no such file; begin one with `create`, or name one with --file")
+        return BuilderFileError(f"{self.path}: there is no such file; run `create`, or name another file with --file")
 
     def _contents_of(self, version: Path) -> Contents:
         topology = _read(version / _TOPOLOGY)
@@ -271,7 +273,7 @@ class BuilderFiles:
         try:
             text = topology_file.read(text_of(contents.topology), known)
         except NotText as error:
-            what = "it is a builder of Swift: `import` it" if contents.topology[:1] == b"\x80" else error
+            what = "it is a Swift builder file: `import` it" if contents.topology[:1] == b"\x80" else error
             raise BuilderFileError(f"{self.path}: {what}") from error
         except TopologyFileError as error:
             raise BuilderFileError(f"{self.path}: {error}") from error
@@ -287,7 +289,7 @@ class BuilderFiles:
         try:
             return Version(**json.loads((path / _ABOUT).read_bytes()))
         except (OSError, TypeError, ValueError) as error:
-            raise BuilderFileError(f"{path}: it is no version that this program wrote: {error}") from error
+            raise BuilderFileError(f"{path}: this saved version can't be read: {error}") from error
 
     def _commit(self, contents: Contents, command: str, origin: int | None = None) -> None:
         self.versions_path.mkdir(parents=True, exist_ok=True)

@@ -76,4 +76,4 @@ def loads(data: bytes) -> Memory:
     except (SealError, RingFileError) as error:
         raise MemoryFileError(str(error)) from error
     except (KeyError, IndexError, TypeError, ValueError) as error:
-        raise MemoryFileError(f"sound, but not as a memory is written: {error!r}") from error
+        raise MemoryFileError(f"the checksums match, but the builder's state is invalid: {error!r}") from error

@@ -41,7 +41,7 @@ def prepare_increase(design: Design, memory: Memory) -> tuple[Design, Memory]:
     if ring.transition_power is not None:
         raise PartPowerError("the ring is prepared for a part power increase already: increase it, or cancel")
     if ring.part_power >= PART_POWER_MAX:
-        raise PartPowerError(f"part power {ring.part_power} is the largest there is")
+        raise PartPowerError(f"part power {ring.part_power} is the maximum")
     return design, replace(memory, ring=_ring(ring, transition_power=ring.part_power + 1))
 
 

@@ -223,8 +223,8 @@ def _check_powers(design: Design, old: Ring) -> None:
         )
     if old.part_power != design.settings.part_power:
         raise RebalanceError(
-            f"part_power is {design.settings.part_power} in the topology file and {old.part_power} in the ring: it changes "
-            "by prepare_increase_partition_power alone, so set it back"
+            f"part_power is {design.settings.part_power} in the topology file and {old.part_power} in the ring: set "
+            "it back, and use prepare_increase_partition_power to change it"
         )
     if old.seed != design.settings.seed:
         raise RebalanceError(

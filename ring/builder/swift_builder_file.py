@@ -34,14 +34,14 @@ def loads(data: bytes, seed: int) -> tuple[Design, Memory | None]:
     Devices that are marked for removal are not in the design; the memory knows them as long as they hold replicas.
     """
     if len(data) > FILE_BYTES_MAX:
-        raise SwiftFileError(f"{len(data)} bytes are more than any builder file has")
+        raise SwiftFileError(f"{len(data)} bytes is too large for a builder file")
     builder = _read(data)
     try:
         return _convert(builder, seed)
     except (KeyError, TypeError, ValueError, OverflowError, TopologyError, RingError, RingFileError) as error:
         if isinstance(error, SwiftFileError):
             raise
-        raise SwiftFileError(f"it is no builder of a version that is known: {error!r}") from error
+        raise SwiftFileError(f"the builder file has an unknown format: {error!r}") from error
 
 
 def _convert(builder: dict[str, Any], seed: int) -> tuple[Design, Memory | None]:
@@ -95,11 +95,11 @@ def _read(data: bytes) -> dict[str, Any]:
         raise
     # A pickle is a small program; a damaged one fails in every way that programs do.
     except (pickle.UnpicklingError, EOFError, ValueError, TypeError, KeyError, IndexError, AttributeError) as error:
-        raise SwiftFileError(f"it is no pickle, or damaged: {error}") from error
+        raise SwiftFileError(f"it is not a pickle, or is damaged: {error}") from error
     except (MemoryError, OverflowError, RecursionError) as error:
         raise SwiftFileError("it is damaged: it asks for more memory than there is") from error
     if not isinstance(builder, dict):
-        raise SwiftFileError("it is a pickle, but no builder")
+        raise SwiftFileError("it is a pickle, but not a builder file")
     return builder
 
 

@@ -51,7 +51,7 @@ def loads(data: bytes, seed: int, epoch: int = 1) -> Ring:
     """The ring in the bytes of a `.ring.gz`, to be used with a hash seed of ours. SwiftFileError says what is wrong."""
     plain = _inflate(data)
     if plain[:4] != MAGIC or len(plain) < 6:
-        raise SwiftFileError("it is gzip, but no Swift ring: it does not begin with R1NG")
+        raise SwiftFileError("it is gzip, but not a Swift ring: it does not begin with R1NG")
     (version,) = struct.unpack_from("!H", plain, 4)
     try:
         if version == 1:
@@ -87,18 +87,18 @@ def dumps(ring: Ring, version: int = 1) -> bytes:
 def devices_of(rows: object) -> tuple[Device | None, ...]:
     """Swift's list of device dicts (None for a hole) as devices by id. SwiftFileError names what can't be."""
     if not isinstance(rows, list) or len(rows) > DEVICE_COUNT_MAX:
-        raise SwiftFileError("its devices are no list")
+        raise SwiftFileError("its devices are not a list")
     devices = [None if row is None else device_of(row) for row in rows]
     for number, device in enumerate(devices):
         if device is not None and device.id != number:
-            raise SwiftFileError(f"device {device.id} stands at place {number}")
+            raise SwiftFileError(f"device {device.id} is at index {number}")
     return tuple(devices)
 
 
 def device_of(row: Mapping[str, Any]) -> Device:
     """One of Swift's device dicts as a device."""
     if not isinstance(row, Mapping):
-        raise SwiftFileError(f"{row!r} is no device")
+        raise SwiftFileError(f"{row!r} is not a device")
     try:
         node, port = str(row["ip"]), int(row["port"])
         replication_ip = str(row.get("replication_ip") or node)
@@ -156,7 +156,7 @@ def _inflate(data: bytes) -> bytes:
     try:
         plain = inflater.decompress(data, PLAIN_BYTES_MAX)
     except zlib.error as error:
-        raise SwiftFileError(f"it is no gzip, or damaged: {error}") from error
+        raise SwiftFileError(f"it is not a gzip file, or is damaged: {error}") from error
     if not inflater.eof:
         raise SwiftFileError("truncated: the gzip stream has no end")
     return plain

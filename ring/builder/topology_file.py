@@ -91,7 +91,7 @@ class Settings:
         if not 0 <= self.seed <= SEED_MAX:
             raise TopologyError(f"seed {self.seed} is outside 0..2**64-1")
         if self.kind not in get_args(Kind):
-            raise TopologyError(f"kind {self.kind!r} is none of {', '.join(get_args(Kind))}")
+            raise TopologyError(f"kind {self.kind!r} is not one of {', '.join(get_args(Kind))}")
 
     @property
     def part_count(self) -> int:
@@ -139,14 +139,14 @@ def read(text: str, known: Mapping[Place, int] | None = None) -> Text:
         raise TopologyFileError(f"invalid TOML: {error}") from error
     version = document.pop("version", None)
     if not isinstance(version, int):
-        raise TopologyFileError("it has no `version`: another kind of file")
+        raise TopologyFileError("it has no `version`, so it is not a topology file")
     if version > VERSION:
         raise TopologyFileError(f"it has version {version}, and this program knows up to {VERSION}: use a newer one")
     try:
         settings = _settings(document.pop("ring", None))
         rows = list(_rows(document.pop("region", {})))
         if document:
-            raise TopologyFileError(f"there is no `{next(iter(document))}` in a topology file")
+            raise TopologyFileError(f"`{next(iter(document))}` is not a key of a topology file")
         design = Design(settings, Topology.of(_numbered(rows, known or {})))
         return Text(design, all(row["id"] is not None for row in rows))
     except TopologyError as error:
@@ -236,7 +236,7 @@ def _rows(regions: object) -> Iterator[dict[str, Any]]:
             for node, table in _entries(_only(nodes, "node", where), where):
                 lines = _only(table, "devices", f"{where}, node {node}")
                 if not isinstance(lines, list):
-                    raise TopologyFileError(f"{where}, node {node}: `devices` is no list")
+                    raise TopologyFileError(f"{where}, node {node}: `devices` is not a list")
                 for line in lines:
                     yield _arguments(line, region, zone, node)
 
@@ -244,7 +244,7 @@ def _rows(regions: object) -> Iterator[dict[str, Any]]:
 def _arguments(line: object, region: int, zone: int, node: str) -> dict[str, Any]:
     where = f"region {region}, zone {zone}, node {node}"
     if not isinstance(line, dict):
-        raise TopologyFileError(f"{where}: {line!r} is no device")
+        raise TopologyFileError(f"{where}: {line!r} is not a device")
     values = dict(line)
     name = values.pop("name", None)
     if not isinstance(name, str):
@@ -253,7 +253,7 @@ def _arguments(line: object, region: int, zone: int, node: str) -> dict[str, Any
     device_id = values.pop("id", None)
     meta = values.pop("meta", {})
     if not isinstance(meta, dict) or not all(isinstance(value, str) for value in meta.values()):
-        raise TopologyFileError(f"{where}: meta is no table of strings")
+        raise TopologyFileError(f"{where}: meta is not a table of strings")
     arguments = {
         "id": None if device_id is None else _number(device_id, int, f"{where}: id"),
         "region": region,
@@ -298,7 +298,7 @@ def _numbered(rows: list[dict[str, Any]], known: Mapping[Place, int]) -> list[De
 def _only(table: object, key: str, where: str) -> object:
     """The one entry that this table may have."""
     if not isinstance(table, dict) or set(table) - {key}:
-        raise TopologyFileError(f"{where}: only `{key}` may stand here")
+        raise TopologyFileError(f"{where}: only `{key}` is allowed here")
     return table.get(key, {})
 
 
@@ -311,7 +311,7 @@ def _entries(table: object, where: str) -> Iterator[tuple[str, object]]:
 def _tables(table: object, what: str) -> Iterator[tuple[int, object]]:
     for key, value in _entries(table, what):
         if not key.isdecimal():
-            raise TopologyFileError(f"{what} {key!r} is no number")
+            raise TopologyFileError(f"{what} {key!r} is not a number")
         yield int(key), value
 
 

@@ -66,7 +66,7 @@ def moved(backup: Backup, folder: Path) -> Backup:
     """The backup, as if the cluster's folder had been this one. Raises UsageError."""
     old, folder = backup.places, normal(folder)
     if folder != old.folder and any(one.path == old.folder / "node.json" for one in backup.files):
-        raise UsageError(f"a node is restored to the folder that it had: name --data {old.folder}")
+        raise UsageError(f"a node must be restored to its original folder: use --data {old.folder}")
 
     def move(path: Path) -> Path:
         return folder / path.relative_to(old.folder) if path.is_relative_to(old.folder) else path
@@ -90,7 +90,7 @@ def check_cluster(backup: Backup, key_file: Path) -> None:
     if key_file.exists() and (
         not saved or bytes.fromhex(plain_utf8(saved.data).decode()) != load_cluster_key(key_file)
     ):
-        raise UsageError(f"{key_file} is the key of another cluster than the backup's; restore into an empty folder")
+        raise UsageError(f"{key_file} is not the key of the backup's cluster; restore into an empty folder")
 
 
 def file_steps(backup: Backup, *, overwrite: bool) -> list[Step]:

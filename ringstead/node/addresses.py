@@ -82,14 +82,14 @@ def readdressed(record: Record, moved: Sequence[Member], rings: Sequence[Ring]) 
 
     ring, members, rollout = rings[0], change(record.members), record.rollout
     if ring.epoch < record.epoch:
-        raise ClusterDown(f"this node has not got the ring of epoch {record.epoch} yet")
+        raise ClusterDown(f"this node has not received the ring of epoch {record.epoch} yet")
     record = replace(record, members=members, rollout=rollout and replace(rollout, members=change(rollout.members)))
     nodes = {disk.id: member.place.address for member in members for disk in member.disks}
     devices = tuple(replace(d, node=nodes[d.id]) if d and d.id in nodes else d for d in ring.devices)
     if devices == ring.devices:
         return record
     if len(rings) >= GENERATIONS_MAX:
-        raise ClusterDown(f"{len(rings)} rings are in force; one has to go first (`ringstead rebalance`)")
+        raise ClusterDown(f"{len(rings)} rings are in force; wait until data has moved (`ringstead rebalance`)")
     after = Ring(
         part_power=ring.part_power,
         seed=ring.seed,

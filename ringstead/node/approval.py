@@ -148,11 +148,11 @@ class Survey:
         """A warning for each disk that has no room for what it receives."""
         old = {device.id for device in change.before.disks}
         return [
-            f"{figures.name} has {size_text(figures.free_bytes)} free, less than it receives"
+            f"{figures.name} has {size_text(figures.free_bytes)} free, less than the data that would move to it"
             for number, figures in self.devices.items()
             if figures and moved.into.get(number, 0.0) > figures.free_bytes
         ] + [
-            f"{device.name} is smaller than what it receives"
+            f"{device.name} is smaller than the data that would move to it"
             for device in change.end.disks
             if device.id not in old and moved.into.get(device.id, 0.0) > device.weight * 1e9
         ]

@@ -59,7 +59,9 @@ class HostCheck:
     def text(self) -> str:
         """For the operator."""
         network = (
-            f"Bridges: {', '.join(self.bridges)}" if self.bridges else "No bridge: overlays only, without a way out"
+            f"Bridges: {', '.join(self.bridges)}"
+            if self.bridges
+            else "No bridge: overlays only, without external access"
         )
         return f"It runs servers with {_WORDS[self.hypervisor]} ({self.version}).\n{network}. Disks: {self.folder}"
 
@@ -116,7 +118,7 @@ def _check_bridge(name: str) -> None:
     device = Path("/sys/class/net") / name
     if device.exists() and not (device / "bridge").exists():
         raise UsageError(
-            f"{name} is no Linux bridge; create one with {name} as its port (docs/operation/libvirt-hosts.md)"
+            f"{name} is not a Linux bridge; create one with {name} as its port (docs/operation/libvirt-hosts.md)"
         )
 
 

@@ -72,7 +72,7 @@ class HostReport:
     def check_empty(self, member: Member) -> None:
         """Raises RingsteadError unless it is known to have nothing that would be lost with it."""
         if self.problem:
-            raise RingsteadError(f"{member} may still have servers, and cannot say: {self.problem}")
+            raise RingsteadError(f"{member} may still have servers, and cannot be checked: {self.problem}")
         if self.server_count or self.disk_count:
             raise RingsteadError(
                 f"{member} still has servers ({self.server_count}) or local disks ({self.disk_count}); run "

@@ -127,7 +127,7 @@ def warnings(change: Change) -> list[str]:
         said.append(f"{lost:,} of {change.before.part_count:,} partitions have all their copies on the removed disks")
     for what, level in (("machine", 2), ("zone", 1)):
         if not _survives(change.end, level):
-            said.append(f"requests will fail while one {what} is down: that takes 3 copies in 3 {what}s")
+            said.append(f"requests will fail while one {what} is down: avoiding that takes 3 copies in 3 {what}s")
             break
     return said
 

@@ -52,14 +52,16 @@ def check_hostnames(names: tuple[str, ...]) -> None:
 class NodeConfig:
     """The settings of the node itself."""
 
-    state_dir: Path = setting(SYSTEM_STATE, "Keys, ring, certificates, sockets and logs. Objects are on the disks.")
+    state_dir: Path = setting(
+        SYSTEM_STATE, "The folder for keys, ring, certificates, sockets and logs. Objects are on the disks."
+    )
     listen: str = setting("0.0.0.0", "The IP address that clients connect to.", check=ipaddress.ip_address)
     port: int = setting(8080, "The port of S3 and Swift.", minimum=1, maximum=65535)
     api_port: int = setting(8081, "The port of the console and the OpenStack APIs.", minimum=1, maximum=65535)
     hostnames: tuple[str, ...] = setting(
         (), "More names and addresses for the HTTPS certificate, such as a load balancer's.", check=check_hostnames
     )
-    workers: int = setting(2, "Processes that serve S3 and Swift.", minimum=1, maximum=WORKERS_MAX)
+    workers: int = setting(2, "The number of processes that serve S3 and Swift.", minimum=1, maximum=WORKERS_MAX)
     run_controller: bool = setting(
         False, "Run the controller of servers and volumes: on one node, or on several that share a PostgreSQL database."
     )
@@ -141,7 +143,7 @@ def settings_of(file: Path, document: Mapping[str, Any]) -> NodeSettings:
 def load_settings(file: Path) -> NodeSettings:
     """Read and check a node.toml. Raises ConfigError."""
     if not file.exists():
-        raise ConfigError(f"{file} does not exist: `ringstead node init` or `ringstead node join` makes it")
+        raise ConfigError(f"{file} does not exist: `ringstead node init` or `ringstead node join` creates it")
     return settings_of(file, read_document(file))
 
 

@@ -105,7 +105,7 @@ async def _answer(line: bytes, operations: Mapping[str, Operation], otherwise: O
     except (KeyError, TypeError, ValueError) as error:
         return {"error": f"bad request: {error!r}"}
     except Exception as error:  # a defect in one operation is no reason for the process to end
-        _log().exception("an operation failed unforeseen", operation=request.get("do"))
+        _log().exception("an operation failed unexpectedly", operation=request.get("do"))
         return {"error": f"a defect: {type(error).__name__}: {error}"}
 
 

@@ -37,5 +37,5 @@ def ask(path: Path, operation: str, timeout_s: float = 10.0, **arguments: Any) -
     except (OSError, ValueError) as error:
         raise ClusterDown(f"{path}: no answer ({getattr(error, 'strerror', None) or error})") from error
     if not isinstance(answer, dict):
-        raise ClusterDown(f"{path}: the answer makes no sense")
+        raise ClusterDown(f"{path}: the answer is malformed")
     return answer

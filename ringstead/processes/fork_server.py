@@ -106,7 +106,7 @@ class ForkServer:
             socket.send_fds(self._connection, [request], [word_read, output, passed])
             answer = self._connection.recv(_PID.size)
             if len(answer) != _PID.size:
-                raise OSError("the fork server has gone")
+                raise OSError("the fork server has exited")
             self._connection.settimeout(_ANSWER_S)
             (pid,) = _PID.unpack(answer)
             if pid <= 0:

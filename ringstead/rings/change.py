@@ -74,8 +74,8 @@ def next_step(files: BuilderFiles, in_force: Ring, now_min: int, seed: int | Non
         return NextStep(memory.ring, state, fresh=False, waiting=0)
     if memory is not None and memory.ring.dumps() != in_force.dumps():
         raise RingsteadError(
-            f"{files.path} is behind: the ring in force has epoch {in_force.epoch} and was made from other files; "
-            "`ringstead ring undo` or use those"
+            f"{files.path} is out of date: the ring in force has epoch {in_force.epoch} and was built from other "
+            "files; use those files, or run `ringstead ring undo`"
         )
     plan = make_plan(state.design, memory, now_min, seed)
     done = rebalance(plan, memory, now_min, max(state.epoch_floor, in_force.epoch) + 1)
@@ -85,7 +85,7 @@ def next_step(files: BuilderFiles, in_force: Ring, now_min: int, seed: int | Non
             raise NothingToMove(
                 f"{done.locked} partitions moved less than min_part_hours ago; the next step has to wait for that"
             )
-        raise NothingToMove("nothing moves: the ring in force is what the topology file asks for")
+        raise NothingToMove("nothing moves: the ring in force already matches the topology file")
     return NextStep(done.memory.ring, state, fresh=True, waiting=done.waiting)
 
 
@@ -105,19 +105,19 @@ def begin(
     """
     if generations.moving:
         raise MoveUnderWay(
-            f"data still moves to the ring with epoch {generations.newest.epoch} (`ringstead rebalance` shows how far "
-            "it is); the next change begins when that is done"
+            f"data is still moving to the ring with epoch {generations.newest.epoch} (`ringstead rebalance` shows the "
+            "progress); the next change begins when that is done"
         )
     if step.fresh:
         now_min = int(time.time()) // 60
         with files.lock(words):
             state = files.read()
             if state.contents != step.state.contents:
-                raise RingsteadError(f"{files.path} was changed meanwhile; nothing was started, look at the plan again")
+                raise RingsteadError(f"{files.path} was changed meanwhile; nothing was started, review the plan again")
             plan = make_plan(state.design, state.memory, now_min)
             done = rebalance(plan, state.memory, now_min, step.ring.epoch)
             if done.memory.ring.dumps() != step.ring.dumps():
-                raise RingsteadError("the plan is another one by now; nothing was started, look at it again")
+                raise RingsteadError("the plan has changed; nothing was started, review it again")
             files.change(state, state.design, done.memory, words, write_ring=True)
 
     def ordered(orders: MoveOrders) -> MoveOrders:

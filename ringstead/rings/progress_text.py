@@ -17,7 +17,7 @@ DEFAULT_RATES: Final = (256.0 * 1024**2, 128.0 * 1024**2)
 def progress_text(found: Progress) -> str:
     """A line about a move."""
     if found.problem:
-        return f"the rings here are not followed: {found.problem}"
+        return f"this node can't follow ring changes: {found.problem}"
     if not found.under_way and not found.answering:
         return f"the ring with epoch {found.epochs[0]} is the only one in force; the replicator here does not answer"
     if not found.under_way:
@@ -26,11 +26,11 @@ def progress_text(found: Progress) -> str:
     if not found.answering:
         return line + "the replicator does not answer"
     if found.nothing_to_copy:
-        return line + "no data to copy; until every node follows"
+        return line + "no data to copy; waiting for all nodes to switch"
     if not found.moving and not found.groups:
         return line + ("paused before it began" if found.paused else "about to begin")
     if found.share == 1.0:
-        return line + "all has moved; until every node follows"
+        return line + "all data has moved; waiting for all nodes to switch"
     line += f"{'paused at ' if found.paused else ''}{100 * found.share:.1f} %"
     if found.planned_bytes:
         line += f", {size_text(found.left_bytes)} of {size_text(found.planned_bytes)} left"

@@ -87,8 +87,8 @@ def wanted(
         ours = here.get(ring.epoch)
         if ours is not None and ours.digest != ring.digest:
             raise Refused(
-                f"its ring with epoch {ring.epoch} is not the one that is here: two were made; install one with a "
-                "higher epoch (`ringstead rebalance start` on the topology that is right)"
+                f"its ring with epoch {ring.epoch} differs from this node's ring of that epoch; install one with a "
+                "higher epoch (`ringstead rebalance start` with the correct topology)"
             )
     newest = max(here, default=0)
     missing = [ring for ring in theirs if ring.epoch not in here and ring.epoch >= settled_epoch]
@@ -173,7 +173,7 @@ async def take_from(path: Path, files: RingFiles, client: DeviceClient) -> bool:
             return False
         ring = load_ring(data)
         if ring.epoch != held.epoch:
-            raise Refused(f"it calls a ring {held.epoch} whose epoch is {ring.epoch}")
+            raise Refused(f"it announced ring {held.epoch}, but sent epoch {ring.epoch}")
         rings.append(ring)
     join(path, rings, their_state)
     if rings:
@@ -192,5 +192,5 @@ async def _fetch(client: DeviceClient, held: HeldRing) -> bytes | None:
             return None
         data += piece.data
     if len(data) != held.size_bytes or xxhash.xxh3_128_digest(data) != held.digest:
-        raise Refused(f"its ring with epoch {held.epoch} came damaged")
+        raise Refused(f"its ring with epoch {held.epoch} arrived damaged")
     return bytes(data)

@@ -29,7 +29,9 @@ _DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 def _multiplier(default: float, value: str) -> float:
     """The setting of a weigher of placement; `scheduler.placement.settings` says what each is."""
-    return setting(default, f"Choice of hosts: weight of {value}.", minimum=-1_000_000.0, maximum=1_000_000.0)
+    return setting(
+        default, f"In a host's placement score, the weight of {value}.", minimum=-1_000_000.0, maximum=1_000_000.0
+    )
 
 
 def _check_domain(domain: str) -> None:
@@ -67,67 +69,74 @@ class ControllerConfig(ServiceConfig):
 
     database: str = setting(
         "",
-        "Where servers, volumes and work are recorded: postgresql+psycopg://USER@HOST/NAME where several controllers run. "
-        "Empty: SQLite, in `data_dir`.",
+        "The database of servers, volumes and tasks. For several active controllers, use "
+        "postgresql+psycopg://USER@HOST/NAME. Empty: SQLite, in `data_dir`.",
     )
-    data_dir: Path = setting(Path("scheduler"), "Where the SQLite file is, readable by its owner only.")
-    devices_dir: Path = setting(Path("devices"), "Where this machine's devices are: images are read from the store.")
+    data_dir: Path = setting(Path("scheduler"), "The folder of the SQLite file, readable only by its owner.")
+    devices_dir: Path = setting(
+        Path("devices"), "The folder of this machine's devices. The controller reads images from the object store."
+    )
     writer: int = setting(
         CONTROLLER_WRITER,
-        "This process's number in the cluster. Two processes that write must never share one.",
+        "The writer ID of this process. It must be unique in the cluster.",
         minimum=1,
         maximum=COMMAND_WRITER_FIRST - 1,
     )
     lease_s: float = setting(
         20.0,
-        "How long the work of a dead controller waits for another one. Seconds.",
+        "How long until another controller takes over the tasks of a failed one. Seconds.",
         minimum=1.0,
         maximum=3600.0,
     )
     failover: str = setting(
         "manual",
-        "SQLite is copied into the store, and further controllers stand by. manual: one takes over on `ringstead controller "
-        "promote`. automatic: after `lease_s`, and a controller stops when it cannot write to the store. off: no copy.",
+        "How a standby controller takes over, using the copy of SQLite in the object store. manual: on `ringstead "
+        "controller promote`. automatic: after `lease_s`; a controller then stops when it cannot write to the store. "
+        "off: no copy is kept.",
         choices=("manual", "automatic", "off"),
     )
-    console_address: str = setting("127.0.0.1", "Where servers' consoles are served, as WebSockets without TLS.")
-    console_port: int = setting(0, "The port for that. 0: any free one.", minimum=0, maximum=65535)
-    console_url: str = setting(
-        "", "Where browsers reach it through a reverse proxy: wss://cloud.example.com/console. Empty: directly."
+    console_address: str = setting(
+        "127.0.0.1", "The address to listen on for server consoles, which are WebSockets without TLS."
     )
-    look_s: float = setting(2.0, "How often the pools are looked at. Seconds.", minimum=0.1, maximum=3600.0)
+    console_port: int = setting(0, "The port for server consoles. 0: any free port.", minimum=0, maximum=65535)
+    console_url: str = setting(
+        "",
+        "The URL of server consoles behind a reverse proxy, such as wss://cloud.example.com/console. Empty: "
+        "browsers connect directly.",
+    )
+    look_s: float = setting(2.0, "How often the pools are polled. Seconds.", minimum=0.1, maximum=3600.0)
     vcpu_ratio: float = setting(
         4.0,
-        "vCPUs that a host gives out for each of its processors. The same for all controllers of a database.",
+        "The CPU overcommit ratio: vCPUs per host processor. Use the same value on all controllers of a database.",
         minimum=0.1,
         maximum=64.0,
     )
     thin_ratio: float = setting(
         1.0,
-        "Bytes of disks that are given out for each byte of thin storage. Above 1, watch how full it is: a guest "
-        "whose write finds no space sees a broken disk. The same for all controllers of a database.",
+        "The overcommit ratio of thin storage. Above 1, monitor free space: guests see a failed disk when the "
+        "storage is full. Use the same value on all controllers of a database.",
         minimum=0.1,
         maximum=100.0,
     )
     placement_spread: float = _multiplier(
-        1.0, "the share of a host that is free: positive spreads servers over hosts, negative packs them"
+        1.0, "its free capacity, as a fraction. A positive weight spreads servers over hosts, a negative one packs them"
     )
-    placement_ring: float = _multiplier(1.0, "how early a host comes in the ring's order for the server")
-    placement_image: float = _multiplier(0.25, "whether a host reaches storage that has the image")
-    placement_volume: float = _multiplier(0.5, "the share of the server's volumes that a host reaches")
-    placement_failure: float = _multiplier(1.0, "recent failed builds on a host; subtracted")
+    placement_ring: float = _multiplier(1.0, "its rank in the ring's order for the server")
+    placement_image: float = _multiplier(0.25, "reaching storage that already has the image")
+    placement_volume: float = _multiplier(0.5, "the fraction of the server's volumes that it reaches")
+    placement_failure: float = _multiplier(1.0, "its recent failed builds, which lower the score")
     placement_soft_affinity: float = _multiplier(
-        2.0, "the share of the group that is on a host; subtracted for soft anti-affinity"
+        2.0, "the fraction of the server group that it runs. Soft anti-affinity subtracts it"
     )
     placement_choice_count: int = setting(
         4,
-        "The host is drawn from this many of the best, so that controllers rarely collide.",
+        "Placement picks at random among this many of the best hosts, so that controllers rarely collide.",
         minimum=1,
         maximum=16,
     )
     placement_choice_margin: float = setting(
         0.03,
-        "Only hosts whose score is less than this below the best are drawn from.",
+        "Placement picks only among hosts whose score is within this margin of the best.",
         minimum=0.0,
         maximum=1_000_000.0,
     )
@@ -138,15 +147,17 @@ class ControllerConfig(ServiceConfig):
         minimum=0,
         maximum=4094,
     )
-    project_vlan_count: int = setting(100, "How many VLANs there are for that.", minimum=1, maximum=4094)
-    project_vlan_device: str = setting("eth0", "The hosts' interface that carries them.")
+    project_vlan_count: int = setting(
+        100, "The number of VLANs for project networks, starting at project_vlan_first.", minimum=1, maximum=4094
+    )
+    project_vlan_device: str = setting("eth0", "The host NIC that carries the VLANs of project networks.")
     project_protection: str = setting(
         "security-groups",
-        "What hosts enforce on networks that are created with port security through the Network API.",
+        "The protection of networks that are created with port security through the Network API.",
         choices=("security-groups", "anti-spoofing"),
     )
     vxlan_port: int = setting(
-        4789, "The UDP port on which libvirt hosts carry overlay networks to each other.", minimum=1, maximum=65535
+        4789, "The UDP port for VXLAN overlay traffic between libvirt hosts.", minimum=1, maximum=65535
     )
     lease_port: int = setting(
         4788,
@@ -155,44 +166,49 @@ class ControllerConfig(ServiceConfig):
         maximum=65535,
     )
     project_images_gib: int = setting(
-        100, "What the images of one project may take before its uploads are refused. GiB.", minimum=0, maximum=1 << 20
+        100,
+        "The limit on the total size of a project's images. Further uploads are refused. GiB.",
+        minimum=0,
+        maximum=1 << 20,
     )
     image_import_allow: tuple[str, ...] = setting(
         (),
-        "URL prefixes from which projects may import images, such as https://cloud.debian.org/images/, and the networks "
-        "that are not public but that their hosts may be in. Empty: imports from URLs are refused.",
+        "URL prefixes from which projects may import images, such as https://cloud.debian.org/images/. If such a "
+        "host has no public address, also list its network. Empty: imports from URLs are refused.",
         check=_check_allow_list,
     )
     router_image: str = setting(
         "",
-        "The public image, or else the pools' template, for router VMs that name none. Empty: the Network API creates none.",
+        "The default public image, or else pool template, for router VMs. Empty: the Network API creates no router "
+        "VMs.",
     )
-    router_flavor: str = setting("small", "The flavor of those routers.")
+    router_flavor: str = setting("small", "The flavor of router VMs that use router_image.")
     dns_domain: str = setting(
         "cloud.internal",
-        "The DNS domain of servers' names on libvirt hosts' subnets with DHCP.",
+        "The DNS domain of server names. It applies to subnets with DHCP on libvirt hosts.",
         check=_check_domain,
     )
     dns_forwarders: tuple[str, ...] = setting(
         (),
-        "Addresses of up to 3 DNS servers that libvirt hosts ask for guests' other names. Empty: those in each host's "
-        "/etc/resolv.conf.",
+        "Up to 3 addresses of DNS servers to which libvirt hosts forward guests' queries. Empty: those in each "
+        "host's /etc/resolv.conf.",
         check=_check_forwarders,
     )
     metadata_address: str = setting(
         "169.254.169.254",
-        'The IPv4 address at which guests on those subnets reach the metadata service. "": there is none.',
+        "The IPv4 address of the metadata service, for subnets with DHCP on libvirt hosts. Empty: no metadata service.",
         check=_check_metadata_address,
     )
     topology_file: Path | None = setting(
         None,
-        "The ring's topology file, in which this controller enters hosts and SRs. Empty on all controllers but one.",
+        "The ring's topology file, to which this controller adds hosts and SRs. Set it on one controller only.",
     )
     simulator: str = setting(
-        "", "URL of `ringstead xensim` whose pools are added at the first start, one a zone. Empty: none."
+        "",
+        "The URL of a `ringstead xensim`. Its pools are added at the first start, one per zone. Empty: no simulator.",
     )
     default_ssh_key_file: Path | None = setting(
-        None, "Public SSH keys that every new server from an image gets, besides those that it is created with."
+        None, "A file of public SSH keys that are added to every new server that is created from an image."
     )
     hosts_file: Path | None = setting(
         None,
@@ -200,7 +216,7 @@ class ControllerConfig(ServiceConfig):
         "hosts become the pool `hosts`. `ringstead up` and `ringstead node` write it.",
     )
     api_file: Path = setting(
-        Path("api.toml"), "Settings of the service `api`. If the file is there, this process runs that service too."
+        Path("api.toml"), "The settings file of the service `api`. If it exists, this process also runs that service."
     )
 
 
@@ -210,58 +226,66 @@ class ApiConfig(ServiceConfig):
 
     service: ClassVar[str] = "api"
 
-    listen: str = setting("127.0.0.1", "The address to serve at. 0.0.0.0 or :: for all.")
-    port: int = setting(8081, "The port to serve at.", minimum=1, maximum=65535)
+    listen: str = setting("127.0.0.1", "The address to listen on. 0.0.0.0 or :: means all addresses.")
+    port: int = setting(8081, "The port to listen on.", minimum=1, maximum=65535)
     public_url: str = setting(
         "",
-        "Where clients reach it, such as https://cloud.example.com. Empty: the scheme and host of each request.",
+        "The public URL of the console and APIs, such as https://cloud.example.com. Empty: the scheme and host of "
+        "each request.",
         check=check_public_url,
     )
     region: str = setting("one", "The region in OpenStack's catalog.")
     enable_instance_password: bool = setting(
         False,
-        "As in Nova: Compute makes up a password for a server that is created, rebuilt or rescued without adminPass, "
-        "and its answers have the password.",
+        "Generate and return a password when the Compute API creates, rebuilds or rescues a server without "
+        "adminPass, as Nova does.",
     )
     proxy_file: Path = setting(
         Path("proxy-1.toml"),
-        "Settings of a proxy of this machine. They say where S3 is, and its master keys, trusted_proxies and "
-        "plain_http_networks hold here too.",
+        "The settings file of a proxy on this machine. This service takes the S3 address, master keys, "
+        "trusted_proxies and plain_http_networks from it.",
     )
     tls_certificate_file: Path | None = setting(
-        None, 'A PEM file with the certificate for HTTPS. Read again on SIGHUP. "": that of the proxy, if it has one.'
+        None,
+        "A PEM file with the certificate for HTTPS. Reloaded on SIGHUP. Empty: the proxy's certificate, if it has one.",
     )
-    tls_key_file: Path | None = setting(None, 'The PEM file with its private key. "": it is in tls_certificate_file.')
-    devices_dir: Path = setting(Path("devices"), "Where this machine's devices are.")
+    tls_key_file: Path | None = setting(
+        None, "A PEM file with the certificate's private key. Empty: the key is in tls_certificate_file."
+    )
+    devices_dir: Path = setting(Path("devices"), "The folder of this machine's devices.")
     writer: int = setting(
         API_WRITER,
-        "This process's number in the cluster, where it runs alone. Two processes that write must never share one.",
+        "The writer ID of this service when it runs as a separate process. It must be unique in the cluster.",
         minimum=1,
         maximum=COMMAND_WRITER_FIRST - 1,
     )
-    ldap_url: str = setting("", 'An LDAP server whose users can log in, such as ldaps://ldap.example.com. "": none.')
-    ldap_start_tls: bool = setting(True, "Require StartTLS with an ldap:// URL. Without it passwords travel in clear.")
-    ldap_ca_file: Path | None = setting(None, """A PEM file with the server's CA. "": the system's CAs.""")
-    ldap_bind_dn: str = setting("", 'The account that searches for users and groups. "": anonymous.')
-    ldap_bind_password_file: Path | None = setting(None, "A file with that account's password.")
-    ldap_user_base: str = setting("", "Where users are, such as ou=people,dc=example,dc=com.")
-    ldap_user_filter: str = setting("(objectClass=person)", "Which entries there are users who may log in.")
+    ldap_url: str = setting(
+        "", "An LDAP server whose users can log in, such as ldaps://ldap.example.com. Empty: no LDAP."
+    )
+    ldap_start_tls: bool = setting(
+        True, "Require StartTLS with an ldap:// URL. Without it, passwords are sent unencrypted."
+    )
+    ldap_ca_file: Path | None = setting(None, "A PEM file with the LDAP server's CA. Empty: the system's CAs.")
+    ldap_bind_dn: str = setting("", "The DN of the account that searches for users and groups. Empty: anonymous bind.")
+    ldap_bind_password_file: Path | None = setting(None, "A file with the password of ldap_bind_dn.")
+    ldap_user_base: str = setting("", "The base DN of users, such as ou=people,dc=example,dc=com.")
+    ldap_user_filter: str = setting("(objectClass=person)", "The LDAP filter that selects the users who may log in.")
     ldap_name_attribute: str = setting("uid", "The attribute with the login name.")
-    ldap_group_base: str = setting("", 'Where groups are. "": groups are not read.')
+    ldap_group_base: str = setting("", "The base DN of groups. Empty: groups are not read.")
 
 
 def check_agent_address(address: str) -> None:
     """Raises ValueError for what is no IP:PORT."""
     found = re.fullmatch(r"[\w.:\[\]-]+:([0-9]{1,5})", address)
     if address and not (found and 1 <= int(found[1]) <= 65535):
-        raise ValueError(f"{address!r} is no address; write it like 192.0.2.11:6300")
+        raise ValueError(f"{address!r} is not an address; write it like 192.0.2.11:6300")
 
 
 def check_bridges(names: tuple[str, ...]) -> None:
     """Raises ValueError for a name that Linux would refuse."""
     for name in names:
         if name != USER_NETWORK and not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", name):
-            raise ValueError(f"{name!r} is no name of a bridge; write it like br0")
+            raise ValueError(f"{name!r} is not a bridge name; write it like br0")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -277,16 +301,20 @@ class ComputeConfig(ServiceConfig):
         check=check_agent_address,
     )
     data_dir: Path = setting(
-        Path("compute"), "Where the records of servers and the local disks are. QEMU's user must be able to reach it."
+        Path("compute"), "The folder for server records and local disks. QEMU's user needs access to it."
     )
     region: int = setting(1, "The host's region.", minimum=0)
     zone: int = setting(1, "The host's zone.", minimum=0)
-    libvirt_uri: str = setting("", "Empty: xen:///system on a Xen host, otherwise qemu:///system.")
+    libvirt_uri: str = setting(
+        "", "The libvirt connection URI. Empty: xen:///system on a Xen host, otherwise qemu:///system."
+    )
     hypervisor: str = setting(
-        "auto", "What runs guests. auto: the best that works.", choices=("auto", "kvm", "xen", "emulation")
+        "auto",
+        "The hypervisor that runs guests. auto: the best one available.",
+        choices=("auto", "kvm", "xen", "emulation"),
     )
     cpu_model: str = setting(
-        "", "The CPU that guests see, by libvirt's name. Empty: the host's own, or a fixed one under emulation."
+        "", "The guests' CPU model, as libvirt names it. Empty: the host's CPU, or a fixed model under emulation."
     )
     bridges: tuple[str, ...] = setting(
         (),
@@ -295,19 +323,19 @@ class ComputeConfig(ServiceConfig):
         check=check_bridges,
     )
     network_socket: Path | None = setting(
-        None, f"Where the host's network agent listens; on a node, {NETWORK_SOCKET}. Empty: no project networks."
+        None, f"The socket of the host's network agent; on a node, {NETWORK_SOCKET}. Empty: no project networks."
     )
     user_mode_outbound: bool = setting(
-        False, f"Let guests on `{USER_NETWORK}` connect to all that the host reaches, its loopback included."
+        False, f"Let guests on `{USER_NETWORK}` connect to every address that the host reaches, including its loopback."
     )
-    leases_file: Path | None = setting(None, "The leases of a dnsmasq on the bridges, to show guests' addresses.")
+    leases_file: Path | None = setting(
+        None, "The lease file of a dnsmasq that serves the bridges. It is read to show guests' addresses."
+    )
     boot_file: Path | None = setting(
-        None, "For a libvirt that is started by hand: new content in this file counts as a new boot of the host."
+        None, "When the content of this file changes, the host counts as rebooted. Use it if you start libvirt by hand."
     )
-    memory_mib: int = setting(0, "The memory that this host counts as its own. 0: all. MiB.", minimum=0)
-    reserved_memory_mib: int = setting(
-        1024, "Memory that is kept from guests, for the system and the object store. MiB.", minimum=0
-    )
+    memory_mib: int = setting(0, "The host's total memory. 0: all of the machine's memory. MiB.", minimum=0)
+    reserved_memory_mib: int = setting(1024, "Memory reserved for the system and the object store. MiB.", minimum=0)
 
     @property
     def address(self) -> str:

@@ -43,7 +43,7 @@ def setting(
 def check_public_url(url: str) -> None:
     """Raises ValueError for what is no scheme and host."""
     if url and not _PUBLIC_URL.fullmatch(url):
-        raise ValueError(f"{url!r} is no address; write it like https://store.example.com, without a path")
+        raise ValueError(f"{url!r} is not an address; write it like https://store.example.com, without a path")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,21 +54,20 @@ class ServiceConfig:
 
     name: str = setting("", "The name of this process in logs and `ringstead status`. Empty: the name of the service.")
     ring_file: Path = setting(
-        Path("cluster.ring"), "The ring. Newer ones are stored beside it, so the folder must be writable."
+        Path("cluster.ring"), "The ring file. Newer rings are stored beside it, so its folder must be writable."
     )
     cluster_key_file: Path = setting(
         Path("cluster.key"),
-        "The secret that all nodes share and prove to each other; at least 32 bytes, readable by its owner only.",
+        "The file with the shared secret that authenticates nodes to each other. It needs at least 32 bytes, and "
+        "only its owner may read it.",
     )
-    node: str = setting("127.0.0.1", "This machine's address, as the ring names it.")
-    socket_dir: Path = setting(
-        Path("run"), "Folder of the Unix sockets by which services of one machine reach each other."
-    )
-    log_file: Path | None = setting(None, "Where logs go, as JSON lines. Empty: to standard error.")
+    node: str = setting("127.0.0.1", "This machine's address in the ring.")
+    socket_dir: Path = setting(Path("run"), "The folder of the Unix sockets that connect this machine's services.")
+    log_file: Path | None = setting(None, "The log file, written as JSON lines. Empty: standard error.")
     log_level: str = setting("info", "The lowest level that is logged.", choices=LOG_LEVELS)
     log_file_bytes_max: int = setting(
         16 * 1024**2,
-        "A log file that grows beyond this is renamed to FILE.1, which is overwritten. Bytes.",
+        "At this size the log file is rotated to FILE.1, replacing the previous one. Bytes.",
         minimum=64 * 1024,
     )
 

@@ -43,7 +43,7 @@ def load_any(path: Path) -> ServiceConfig:
     text = _read(path)
     service = _document(text, str(path)).get("service")
     if not isinstance(service, str):
-        raise ConfigError(f'{path}: there is no line service = "…" that says whose settings these are')
+        raise ConfigError(f'{path}: add a line service = "…" that names the service')
     try:
         config_class = config_class_of(service)
     except ConfigError as error:
@@ -107,7 +107,7 @@ def _read(path: Path) -> str:
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from error
     if len(content) > CONFIG_FILE_BYTES_MAX:
-        raise ConfigError(f"{path}: longer than {CONFIG_FILE_BYTES_MAX} bytes; that is no configuration")
+        raise ConfigError(f"{path}: longer than {CONFIG_FILE_BYTES_MAX} bytes, the limit for a settings file")
     try:
         return text_of(content)
     except NotText as error:
@@ -151,23 +151,23 @@ _EXPECTED: dict[Any, str] = {
     bool: "true or false",
     int: "a whole number",
     float: "a number",
-    str: "a text in quotes",
+    str: "a string in quotes",
     Path: "a path in quotes",
     Path | None: 'a path in quotes, or ""',
-    tuple[str, ...]: "a list of texts in quotes",
+    tuple[str, ...]: "a list of strings in quotes",
 }
 
 
 def _check_limits(value: Any, field: dataclasses.Field[Any], where: str) -> None:
     minimum, maximum, choices, check = (field.metadata[key] for key in ("minimum", "maximum", "choices", "check"))
     if choices and value not in choices:
-        raise ConfigError(f"{where}: {value!r} is none of {', '.join(choices)}")
+        raise ConfigError(f"{where}: {value!r} is not one of {', '.join(choices)}")
     if isinstance(value, float) and value != value:
-        raise ConfigError(f"{where}: {value} is no number")
+        raise ConfigError(f"{where}: {value} is not a number")
     if minimum is not None and value < minimum:
-        raise ConfigError(f"{where}: {value} is below the least allowed, {minimum}")
+        raise ConfigError(f"{where}: {value} is below the minimum, {minimum}")
     if maximum is not None and value > maximum:
-        raise ConfigError(f"{where}: {value} is above the most allowed, {maximum}")
+        raise ConfigError(f"{where}: {value} is above the maximum, {maximum}")
     if check is not None:
         try:
             check(value)

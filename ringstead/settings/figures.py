@@ -46,7 +46,7 @@ def parse_rate(text: str) -> float:
     """`50MiB`, `50MB/s`, `2000`, `1.5k`: so much a second. Raises UsageError."""
     value = parse_size(text, Base.DECIMAL)
     if not value:
-        raise UsageError(f"{text!r} is no rate: write 2000, 1.5k, 50MiB or 50MB/s")
+        raise UsageError(f"{text!r} is not a rate: write 2000, 1.5k, 50MiB or 50MB/s")
     return value
 
 
@@ -71,7 +71,7 @@ def parse_expiry(text: str, now_s: float) -> float:
             moment = datetime.fromisoformat(text.strip())
             expires_s = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
     except (ValueError, OverflowError, OSError):
-        raise UsageError(f"{text!r} is no time of expiry: write 30d, 12h or 2027-01-31") from None
+        raise UsageError(f"{text!r} is not an expiry time: write 30d, 12h or 2027-01-31") from None
     if expires_s <= now_s:
         raise UsageError(f"{text!r} has passed already")
     return expires_s

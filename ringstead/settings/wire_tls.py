@@ -72,4 +72,4 @@ def server_context(key_file: Path) -> ssl.SSLContext | None:
 
 
 def _unusable(path: Path, error: OSError) -> ConfigError:
-    return ConfigError(f"{path}: {error.strerror or error}; restart the node, which makes the file again")
+    return ConfigError(f"{path}: {error.strerror or error}; restart the node to recreate the file")

@@ -47,7 +47,7 @@ class VhdReader:
         """Find out the disk's size and which blocks follow. With `any_block_size`, only `extents` reads them."""
         footer = _FOOTER.unpack(await self._read(0, _FOOTER.size))
         if footer[0] != b"conectix" or footer[-1] != _DYNAMIC:
-            raise Refused("the pool's export is no dynamic VHD")
+            raise Refused("the pool's export is not a dynamic VHD")
         self.size_bytes = footer[9]
         cookie, _, table_at, _, entries, block_bytes = _HEADER.unpack(await self._read(footer[3], _HEADER.size))
         if any_block_size:
@@ -57,7 +57,7 @@ class VhdReader:
         count = -(-self.size_bytes // self._block_bytes)
         count_max = entries if any_block_size else min(entries, _BLOCK_COUNT_MAX)
         if cookie != b"cxsparse" or block_bytes != self._block_bytes or count > count_max:
-            raise Refused("the pool's export is no VHD with blocks of 2 MiB")
+            raise Refused("the pool's export is not a VHD with blocks of 2 MiB")
         table = struct.unpack(f">{count}I", await self._read(table_at, 4 * count))
         used = sorted((sector, index) for index, sector in enumerate(table) if sector != _UNUSED)
         self.offsets = {index: sector * _SECTOR for sector, index in used}
@@ -90,7 +90,7 @@ class VhdReader:
                 return bytes(self._buffer[:length])
             piece = await anext(self._pieces, None)
             if piece is None:
-                raise TryAgain("the pool's export of a disk broke off")
+                raise TryAgain("the pool's export of a disk was interrupted")
             self._buffer += piece
 
 

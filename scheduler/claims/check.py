@@ -198,9 +198,7 @@ def _check_owner(claim: Claim, claims: tuple[Claim, ...]) -> None:
                 "a move does not change its size"
             )
     if (claim.project, claim.membership, _size(claim)) != (held.project, held.membership, _size(held)):
-        raise ClaimStateError(
-            f"{claim.owner}: a move changes neither project nor group nor what the owner is, nor its size"
-        )
+        raise ClaimStateError(f"{claim.owner}: a move can't change the project, group, kind of owner or size")
 
 
 def _size(claim: Claim) -> tuple[int, int] | None:

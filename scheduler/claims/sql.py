@@ -386,7 +386,7 @@ class SqlClaims:
         for owner in owners:
             made = [claim for claim in picture.of(owner) if picture.keys[owner, claim.role] == key]
             if not made:
-                raise KeySpent(f"what idempotency key {key} claimed for {owner} was released since")
+                raise KeySpent(f"the claim of idempotency key {key} for {owner} has been released")
             claims.append(made[0])
         picture.read_usage(connection, _hosts_of(claims), _srs_of(claims))
         return Change(tuple(claims), (), tuple(picture.hosts.values()), tuple(picture.srs.values()))

@@ -33,13 +33,13 @@ def wrong_sums(engine: Engine) -> list[str]:
     for host_id in sorted(hosts.keys() | right.hosts.keys()):
         kept, sums = hosts.get(host_id), right.hosts.get(host_id)
         if (kept and (kept.memory_mib, kept.vcpus)) != ((sums.memory_mib, sums.vcpus) if sums else kept and (0, 0)):
-            wrong.append(f"host {host_id}: {kept} is kept, {sums} is claimed")
+            wrong.append(f"host {host_id}: {kept} is recorded, {sums} is claimed")
     for sr_id in sorted(srs.keys() | right.srs.keys()):
         on_sr, in_all = srs.get(sr_id), right.srs.get(sr_id)
         if (on_sr and on_sr.size_bytes) != (in_all.size_bytes if in_all else on_sr and 0):
-            wrong.append(f"SR {sr_id}: {on_sr} is kept, {in_all} is claimed")
+            wrong.append(f"SR {sr_id}: {on_sr} is recorded, {in_all} is claimed")
     for project in sorted(projects.keys() | right.projects.keys()):
         held = right.projects.get(project, ProjectUsage())
         if projects.get(project, ProjectUsage()) != held:
-            wrong.append(f"project {project}: {projects.get(project)} is kept, {held} is held")
+            wrong.append(f"project {project}: {projects.get(project)} is recorded, {held} is held")
     return wrong

@@ -36,7 +36,7 @@ def parse_fingerprint(text: str) -> str:
     if re.fullmatch(r"[0-9a-f]+", digits) and len(digits) in _OTHER_DIGESTS:
         what = f"is {_OTHER_DIGESTS[len(digits)]} fingerprint, not SHA-256"
     else:
-        what = "is no SHA-256 fingerprint (64 hexadecimal digits)"
+        what = "is not a SHA-256 fingerprint (64 hexadecimal digits)"
     raise ValueError(f"{text.strip()[:120]!r} {what}; on the host, run `{OPENSSL_COMMAND}`")
 
 

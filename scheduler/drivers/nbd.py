@@ -137,7 +137,7 @@ class NbdClient:
                 while True:
                     magic, word, cookie = struct.unpack(">IIQ", await self._receive(16))
                     if magic not in (_REPLY_MAGIC, _CHUNK_MAGIC) or cookie != offset:
-                        raise Refused(f"{self._where} answers another request than that for byte {offset}")
+                        raise Refused(f"{self._where} sent the wrong reply to the request for byte {offset}")
                     if magic == _REPLY_MAGIC:
                         self._check(word, command, offset)
                         return [(_DATA, offset.to_bytes(8, "big") + await self._receive(length * (command == _READ)))]

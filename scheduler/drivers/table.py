@@ -68,6 +68,8 @@ def connect(record: PoolRecord, password: str, context: DriverContext) -> Hyperv
     """The driver of a pool, not yet running. Raises ValueError."""
     driver = driver_of(record.url)
     if driver is None or (driver.is_own_nodes and record.url != driver.url):
-        raise ValueError(f"{record.url[:80]!r} is no address of a pool; give {' or '.join(d.url for d in DRIVERS)}")
+        raise ValueError(
+            f"{record.url[:80]!r} is not the address of a pool; give {' or '.join(d.url for d in DRIVERS)}"
+        )
     hypervisor: Hypervisor = importlib.import_module(driver.module).connect(record, password, context)
     return hypervisor

@@ -49,7 +49,7 @@ async def _with_card(scratch: Scratch, network: str, card: Card) -> AsyncIterato
             await scratch.halt()
             await scratch.networking.set_cards(scratch.server, [])
         raise
-    expect(not (await scratch.vm()).cards, "the card is still in the server")
+    expect(not (await scratch.vm()).cards, "the NIC is still in the server")
 
 
 async def _require(scratch: Scratch, protection: Protection, network: str) -> None:
@@ -81,7 +81,7 @@ async def lock_card(scratch: Scratch) -> None:
     await _require(scratch, Protection.ANTI_SPOOFING, network)
     await scratch.halt()
     async with _with_card(scratch, network, Card(_mac(scratch), (ADDRESS,))):
-        expect((await scratch.vm()).cards == ((_mac(scratch), network),), "the server does not have the card")
+        expect((await scratch.vm()).cards == ((_mac(scratch), network),), "the server does not have the NIC")
 
 
 async def filter_traffic(scratch: Scratch) -> None:
@@ -104,7 +104,7 @@ async def plug_card(scratch: Scratch) -> None:
     async with _with_card(scratch, network, Card(_mac(scratch))):
         await scratch.vm()  # `guests` answers from the last look at the pool
         cards = scratch.networking.guests()[scratch.server].cards
-        expect([card.plugged for card in cards] == [True], "the card was not plugged in")
+        expect([card.plugged for card in cards] == [True], "the NIC was not plugged in")
 
 
 async def write_guest_data(scratch: Scratch) -> None:

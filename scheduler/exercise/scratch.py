@@ -222,6 +222,6 @@ class Scratch:
             data = b"".join([piece async for piece in pieces])
         if not data.startswith(content.data):
             raise Problem(
-                "the disk holds other bytes than were written to it",
+                "the disk's content differs from what was written",
                 "Keep data off this SR until the cause is known. Try another one with --sr, and send both reports.",
             )

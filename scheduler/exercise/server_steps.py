@@ -71,7 +71,7 @@ async def track_changes(scratch: Scratch) -> None:
     pool, backups, content = scratch.pool, backup_verbs(scratch.pool), Content.of("second")
     drive, older, newer = map(scratch.id, ("drive", "older", "newer"))
     if obstacle := await backups.track_changes(drive):
-        remedy = "Backups work, but each one reads whole disks. Remove that obstacle to have only changes read."
+        remedy = "Backups work, but each one reads whole disks. Fix this so that they read only changes."
         raise Problem(obstacle, remedy, fatal=False)
     await pool.snapshot_disk(drive, older, older)
     await backups.drop_data(older)
@@ -85,7 +85,9 @@ async def track_changes(scratch: Scratch) -> None:
     changed = await backups.changed_blocks(older, newer, BLOCK_BYTES)
     expect(not changed if is_new else 0 in changed, "the list of changed blocks is wrong")
     async with backups.open_snapshot(newer) as read:
-        expect(await read(0, content.size_bytes) == content.data, "the snapshot holds other bytes than were written")
+        expect(
+            await read(0, content.size_bytes) == content.data, "the snapshot's content differs from what was written"
+        )
     for snapshot in (newer, older):
         await backups.discard(snapshot)
 
@@ -126,7 +128,7 @@ async def _attach_and_detach(scratch: Scratch, *, plugged: bool) -> None:
 async def start_server(scratch: Scratch) -> None:
     """Start it."""
     vm = await scratch.power(PowerAction.START, PowerState.RUNNING)
-    expect(vm.host == scratch.place.host.uuid, "the server runs on another host than it was sent to")
+    expect(vm.host == scratch.place.host.uuid, "the server runs on the wrong host")
 
 
 async def open_console(scratch: Scratch) -> None:
@@ -138,7 +140,7 @@ async def open_console(scratch: Scratch) -> None:
         with trio.move_on_after(CONSOLE_S_MAX):
             while len(greeting) < 4 and (piece := await stream.receive_some(4)):
                 greeting += piece
-    expect(greeting.startswith(b"RFB "), "the console does not greet as a VNC server does")
+    expect(greeting.startswith(b"RFB "), "the console sends no VNC handshake")
     if (ports := serial_verbs(scratch.pool)) is not None:
         await (await ports.connect(scratch.server)).aclose()
         await ports.log(scratch.server)

@@ -55,7 +55,7 @@ async def transfer_vhd(scratch: Scratch) -> None:
     await scratch.pool.create_disk(scratch.disk("vhd", VhdImage(SMALL_DISK_BYTES, [1], blocks)))
     async with exported(scratch.pool, scratch.id("vhd")) as reader:
         found = {index: data async for index, data in reader.blocks() if data != ZEROS}
-    expect(found == {1: block}, "the exported VHD holds other bytes than the imported one")
+    expect(found == {1: block}, "the exported VHD differs from the imported one")
 
 
 async def clone_image(scratch: Scratch) -> None:

@@ -28,7 +28,7 @@ def ssh_key_of(pem: str) -> str:
         key = x509.load_pem_x509_certificate(pem.encode()).public_key()
         return key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
-        raise RequestError("this is no X.509 certificate in PEM form with an RSA, ECDSA or Ed25519 key") from None
+        raise RequestError("this is not an X.509 certificate in PEM form with an RSA, ECDSA or Ed25519 key") from None
 
 
 def der_of(pem: str) -> bytes:

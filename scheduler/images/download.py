@@ -161,9 +161,9 @@ def download(
     except (ValueError, http.client.InvalidURL):
         raise BadImage("the URL is malformed; percent-encode its special characters") from None
     except (http.client.HTTPException, TimeoutError, ConnectionError) as error:
-        raise BadImage(f"the download broke off ({type(error).__name__}); try again") from None
+        raise BadImage(f"the download was interrupted ({type(error).__name__}); try again") from None
     size_bytes = target.stat().st_size
     if max(promised, size_bytes) > room_bytes:
-        raise BadImage(f"it is larger than the {room_bytes:,} bytes that there is room for; set TMPDIR")
+        raise BadImage(f"it is larger than the {room_bytes:,} bytes of free temporary space; set TMPDIR")
     if size_bytes < promised:
         raise truncated(size_bytes, promised)

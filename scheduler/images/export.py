@@ -69,7 +69,7 @@ async def save_converted(
 
 def _check_size(size_bytes: int, bytes_max: int) -> None:
     if size_bytes > bytes_max:
-        raise RequestError("the image is larger than the room that its project has left for images; delete another")
+        raise RequestError("the image is larger than its project's remaining space for images; delete another")
 
 
 async def _spool(pieces: AsyncIterator[bytes], path: Path, bytes_max: int) -> int:

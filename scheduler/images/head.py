@@ -36,7 +36,7 @@ def disk_bytes(head: bytes, size_bytes: int, image_format: ImageFormat) -> int:
     format."""
     if image_format == "vhd":
         if not head.startswith(_VHD_COOKIE) or len(head) < HEAD_BYTES:
-            raise Refused("the image is no dynamic VHD; convert it: qemu-img convert -O vpc IMAGE IMAGE.vhd")
+            raise Refused("the image is not a dynamic VHD; convert it: qemu-img convert -O vpc IMAGE IMAGE.vhd")
         return int.from_bytes(head[_VHD_SIZE_AT : _VHD_SIZE_AT + 8], "big")
     if size_bytes < 1:
         raise Refused("the image is empty")

@@ -74,7 +74,7 @@ def prepare(path: Path, folder: Path, expected: str = "auto", progress: Progress
     if expected == "raw" and may_be_raw(found, head):
         return Prepared("raw", (as_it_is,))
     if expected not in ("auto", found):
-        raise BadImage(f"it is no {expected.upper()} image: by its content it is {found}; leave out the format")
+        raise BadImage(f"its format is {found}, not {expected.upper()}; leave out the format")
     target, converting = folder / "converted.vhd", partial(progress, "converting")
     match found:
         case "iso":

@@ -60,7 +60,7 @@ def _network_agent(name: str, seen: NetworkInspection, *, is_used: bool) -> Find
         text = seen.silence
         remedy = "Run `systemctl enable --now ringstead-network` there, or `ringstead node run-network` as root."
     elif seen.problems:
-        text, remedy = "; ".join(seen.problems[:3]), "Correct that on the host; its agent tries again by itself."
+        text, remedy = "; ".join(seen.problems[:3]), "Correct that on the host; its agent retries automatically."
     else:
         return Finding("networks", name, Status.OK, "its network agent answers")
     return Finding("networks", name, Status.FAILURE if is_used else Status.WARNING, text, remedy)
@@ -95,7 +95,7 @@ def of_pool(reports: Sequence[Report]) -> Iterator[Finding]:
             "hypervisors",
             "hypervisor",
             {r.host.hypervisor for r in reports},
-            "Servers move live only between equal ones.",
+            "Live migration needs hosts that match.",
         ),
         (
             "versions",
@@ -126,7 +126,7 @@ def _storage(reports: Sequence[Report]) -> Iterator[Finding]:
     for report in reports:
         for sr in report.srs:
             if sr.problem:
-                remedy = "Make the storage reachable from that host; its agent tries again by itself."
+                remedy = "Make the storage reachable from that host; its agent retries automatically."
                 yield Finding("storage", f"{sr.facts.name} on {report.host.name}", Status.FAILURE, sr.problem, remedy)
     if len(reports) > 1 and not any(facts.shared for facts in reached.values()):
         remedy = (
@@ -161,7 +161,7 @@ def _bridges(by_host: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
         remedy = "Servers on them do not run there. They need the network agent, and a hypervisor other than Xen."
         yield Finding("networks", "project networks", Status.WARNING, f"not on {', '.join(lacking)}", remedy)
     if not bridges:
-        effect = "Overlays have no way out" if has_overlays else "Servers get no NIC"
+        effect = "Overlays have no external access" if has_overlays else "Servers get no NIC"
         remedy = f"{effect}. Create a bridge on each host, and name it in the host's settings."
         yield Finding("networks", "all hosts", Status.WARNING, "no host names a bridge", remedy)
     for bridge in bridges:

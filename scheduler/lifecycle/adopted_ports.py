@@ -67,7 +67,7 @@ def add_switched_ports(
             _add(desk, server, mac, place, wanted.groups)
     unused = {*wanted.addresses, *wanted.groups} - in_use(connection, server.id)
     if unused and len(macs) == len(vm.cards):
-        raise RequestError("no network of the VM has use for that address or security group")
+        raise RequestError("that address or security group fits none of the VM's networks")
 
 
 def in_use(connection: Connection, server_id: str) -> set[str]:

@@ -56,7 +56,7 @@ def adopt_vm(
     inside = [(each, disks[each.disk]) for each in vm.disks if each.disk in disks]
     for _, disk in inside:
         for volume in store.all_of(connection, VolumeRecord, id=disk.disk_id):
-            raise InUse(f"VM {vm.name!r} holds the volume {volume.name}; take it out first")
+            raise InUse(f"VM {vm.name!r} holds the volume {volume.name}; detach it first")
 
     def id_of(disk: DiskFacts) -> str:
         return disk.disk_id if disk.disk_id and vm.server_id and disk.server_id in ("", vm.server_id) else desk.new_id()

@@ -63,7 +63,9 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         raise RequestError("a server is made from an image or from a template: name one of the two")
     disk_bytes = wanted.disk_bytes or max(flavor.disk_bytes, image.disk_bytes if image and not image.is_iso else 0)
     if image is not None and not image.is_iso and disk_bytes < image.disk_bytes:
-        raise RequestError(f"image {image.name} holds a disk of {image.disk_bytes} bytes; {disk_bytes} are too few")
+        raise RequestError(
+            f"image {image.name} holds a disk of {image.disk_bytes} bytes, which does not fit in {disk_bytes}"
+        )
     check_disk_bytes(boot.size_bytes if boot else disk_bytes)
     origin = store.find(connection, ImageRecord, boot.image_id) if boot else image
     if origin is not None:
@@ -199,7 +201,7 @@ def _new_volume(desk: TransactionContext, name: str, project: str, device: Block
         raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
     needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0
     if 0 < device.size_bytes < needed:
-        raise RequestError(f"the source of a volume has {needed} bytes; {device.size_bytes} are too few")
+        raise RequestError(f"the source of a volume has {needed} bytes, which do not fit in {device.size_bytes}")
     kind = store.named(connection, VolumeTypeRecord, device.type) if device.type else None
     return VolumeRecord(
         volume_id,

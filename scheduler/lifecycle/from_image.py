@@ -17,7 +17,7 @@ async def read_image(job: Job, image_id: str) -> ImageRecord:
     """Refused if it was deleted since the request."""
     image = await job.tools.database.look_up(lambda c: store.find(c, ImageRecord, image_id))
     if image is None or image.state is not ImageState.READY:
-        raise Refused(f"image {image_id} is not there any more")
+        raise Refused(f"image {image_id} no longer exists")
     return image
 
 

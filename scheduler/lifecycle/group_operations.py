@@ -15,7 +15,7 @@ def create_group(desk: TransactionContext, name: str, project: str, policy: str)
     check_name("server group", name)
     check_name("project", project)
     if policy not in {known.value for known in Policy}:
-        raise RequestError(f"policy {policy!r} is none of {', '.join(known.value for known in Policy)}")
+        raise RequestError(f"policy {policy!r} is not one of {', '.join(known.value for known in Policy)}")
     group = GroupRecord(desk.new_id(), name, project, policy)
     store.add(desk.connection, group)
     return group

@@ -109,6 +109,6 @@ def abort_migration(connection: Connection, server_id: str, task_id: int) -> Non
     if task is None or task.subject != server_id or task.kind not in _KINDS:
         raise store.NoSuchRecord(f"the server has no migration {task_id}")
     if (task.kind, task.state, task.stage) != ("migrate", TaskState.OPEN, "move") or task.cancelled:
-        raise WrongStateForThis(f"migration {task_id} is no move that is under way, so it cannot be aborted")
+        raise WrongStateForThis(f"migration {task_id} is not in progress, so it cannot be aborted")
     data = replace(task.data, again=False, reason=_ABORTED)
     store.change(connection, TaskRecord, task.id, stage="back", attempt=0, fence=task.fence + 1, data=data)

@@ -30,10 +30,12 @@ from scheduler.lifecycle.new_server import DefaultNetwork as DefaultNetwork
 from scheduler.lifecycle.new_server import NewServer as NewServer
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
+from scheduler.lifecycle.stage_words import stage_text
 from scheduler.lifecycle.task_data import Uses
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Zone, zone_name
+from scheduler.public_names import zone_label
 from scheduler.records import store, tables
 from scheduler.records.backups import BackupRecord
 from scheduler.records.secrets import PoolSecrets
@@ -112,7 +114,9 @@ class TransactionContext:
         if task is not None and holds.is_held(task):
             raise Busy(f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is {task.error}")
         if task is not None:
-            raise Busy(f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is at stage {task.stage}")
+            raise Busy(
+                f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is {stage_text(task.kind, task.stage)}"
+            )
 
 
 Desk = TransactionContext
@@ -137,7 +141,7 @@ def check_zone(desk: TransactionContext, text: str) -> str:
         return ""
     # A controller that has just started has not heard from the hosts yet.
     if zone not in desk.zones and zone not in (zones := desk.zones | RecordedZones(desk.connection).all()):
-        known = ", ".join(zone_name(known) for known in sorted(zones)) or "none: add a pool first"
+        known = ", ".join(zone_label(zone_name(known)) for known in sorted(zones)) or "none: add a pool first"
         raise RequestError(f"there is no availability zone {text}; there are {known}")
     return zone_name(zone)
 
@@ -149,7 +153,7 @@ def known_zone(connection: Connection, text: str) -> str:
         return ""
     known = sorted(RecordedZones(connection).all())
     if zone not in known:
-        listed = ", ".join(zone_name(each) for each in known) or "none: add a pool first"
+        listed = ", ".join(zone_label(zone_name(each)) for each in known) or "none: add a pool first"
         raise RequestError(f"there is no availability zone {text!r}; there are {listed}")
     return zone_name(zone)
 
@@ -170,7 +174,7 @@ def check_storage(text: str) -> str:
 def check_id(text: str) -> str:
     """An id that a client chose: a UUID, or empty. RequestError."""
     if text and not UUID.fullmatch(text):
-        raise RequestError(f"{text[:60]!r} is no UUID in small letters")
+        raise RequestError(f"{text[:60]!r} is not a UUID in lower case")
     return text
 
 

@@ -93,7 +93,7 @@ class Pools:
     def hypervisor(self, pool_id: str) -> Hypervisor:
         """The connection to a pool. Gone where it was removed."""
         if pool_id not in self.links:
-            raise Gone(f"pool {pool_id} is not there (any more)")
+            raise Gone(f"pool {pool_id} does not exist")
         return self.links[pool_id].hypervisor
 
     async def look(self, pool_id: str, *, fresh: bool = False) -> PoolInventory:
@@ -104,7 +104,7 @@ class Pools:
         """
         link = self.links.get(pool_id)
         if link is None:
-            raise Gone(f"pool {pool_id} is not there (any more)")
+            raise Gone(f"pool {pool_id} does not exist")
         link.reads += 1
         order = (link.reads if fresh else link.read_order[0], link.reads)
         try:
@@ -121,7 +121,7 @@ class Pools:
         """What the pool held when it was last looked at. Unreachable where it never was."""
         link = self.links.get(pool_id)
         if link is None:
-            raise Gone(f"pool {pool_id} is not there (any more)")
+            raise Gone(f"pool {pool_id} does not exist")
         if link.inventory is None:
             raise Unreachable(f"pool {link.record.name}: {link.problem}")
         return link.inventory

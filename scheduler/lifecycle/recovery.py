@@ -30,9 +30,9 @@ class Recovery:
     def text(self) -> str:
         """For people, about the server."""
         if not self.backup_id:
-            return "a disk of it is on the dead host, and it has no backup; it returns with that host"
+            return "one of its disks is on the dead host, and it has no backup; it returns with that host"
         taken = datetime.fromtimestamp(self.created_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
-        return f"a disk of it is on the dead host; `{self.command}` restores its backup of {taken}"
+        return f"one of its disks is on the dead host; `{self.command}` restores its backup of {taken}"
 
 
 def has_local_disk(inventory: PoolInventory, server_id: str) -> bool:

@@ -31,7 +31,7 @@ def parse_zone(text: str) -> Zone | None:
         return None
     match = _ZONE.fullmatch(text)
     if match is None:
-        raise RequestError(f"{text[:40]!r} is no zone; a zone is written z2, or r1z2 with its region")
+        raise RequestError(f"{text[:40]!r} is not a zone; a zone is written z2, or r1z2 with its region")
     return int(match[1] or 1), int(match[2])
 
 

@@ -74,7 +74,7 @@ def set_server(
     changes: dict[str, Any] = {}
     if restart:
         if restart not in {each.value for each in Restart}:
-            raise RequestError(f"restart {restart[:40]!r} is none of {', '.join(each.value for each in Restart)}")
+            raise RequestError(f"restart {restart[:40]!r} is not one of {', '.join(each.value for each in Restart)}")
         changes["restart"] = Restart(restart)
     if start_order is not None:
         if abs(start_order) > START_ORDER_MAX:

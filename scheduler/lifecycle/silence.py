@@ -27,7 +27,7 @@ class Silence:
 
     counted_s: float | None = None
     """None before the first look without a doubt."""
-    obstacle: str = "it has only just fallen silent"
+    obstacle: str = "it has only just stopped answering"
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,6 +47,7 @@ from scheduler.lifecycle.task_data import (
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
+from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.deleted_images import DeletedImageRecord
@@ -130,7 +131,9 @@ def create_volume(
         size_bytes = size_bytes or original.size_bytes
         if size_bytes < original.size_bytes:
             noun = store.NOUNS[type(original)]
-            raise RequestError(f"{noun} {original.name} has {original.size_bytes} bytes; {size_bytes} are too few")
+            raise RequestError(
+                f"{noun} {original.name} has {original.size_bytes} bytes, which do not fit in {size_bytes}"
+            )
     if image:
         source = find_image(desk.connection, image, project)
         if source.state is not ImageState.READY:
@@ -140,7 +143,7 @@ def create_volume(
         check_minimums(source, size_bytes)
         if size_bytes < source.disk_bytes:
             raise RequestError(
-                f"image {source.name} holds a disk of {source.disk_bytes} bytes; {size_bytes} are too few"
+                f"image {source.name} holds a disk of {source.disk_bytes} bytes, which does not fit in {size_bytes}"
             )
     size_bytes = check_disk_bytes(size_bytes or (saved.size_bytes if saved else 0))
     origin = replace(parent, image_metadata=inherited_metadata(desk.connection, parent)) if parent else saved
@@ -267,7 +270,8 @@ def attach_volume(
     if any(sr.sr_id == volume.sr_id and server.host_id not in sr.host_ids for sr in srs):
         if volume.zone not in ("", RecordedZones(desk.connection).of_host(server.pool_id, server.host_id)):
             raise RequestError(
-                f"volume {volume.name} was asked to be in zone {volume.zone}, and server {server.name} is not there"
+                f"volume {volume.name} was requested in zone {zone_label(volume.zone)}, "
+                f"but server {server.name} is in another zone"
             )
         store.change(desk.connection, VolumeRecord, volume.id, reserved=False, reserved_for="")  # the tasks keep it now
         _, move = move_volume(desk, volume.id, project, zone="", pool="", sr="", near=server.id, volume_type=None)
@@ -444,7 +448,7 @@ def register_image(
     """An image whose object is in the store already. RequestError, NameTaken."""
     check_name("image", name)
     if image_format not in ("raw", "vhd", "iso"):
-        raise RequestError(f"image format {image_format!r} is neither raw nor vhd nor iso")
+        raise RequestError(f"image format {image_format!r} is not raw, vhd or iso")
     check_disk_bytes(disk_bytes)
     image = ImageRecord(
         desk.new_id(),

@@ -203,7 +203,7 @@ def checked_groups(
     ids = tuple(dict.fromkeys(find_group(connection, name, project).id for name in names))
     if ids and all(network.protection is not Protection.SECURITY_GROUPS for network in networks):
         raise Unenforceable(
-            "security groups need a card on a network that was created with --protection security-groups"
+            "security groups need a NIC on a network that was created with --protection security-groups"
         )
     check_group_count(connection, ids)
     check_groups(connection, ids)
@@ -266,7 +266,7 @@ def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> Po
 def _next_position(connection: Connection, server: ServerRecord) -> int:
     others = ports_of(connection, server.id)
     if len(others) >= CARDS_MAX:
-        raise RequestError(f"a server has at most {CARDS_MAX} network cards")
+        raise RequestError(f"a server has at most {CARDS_MAX} NICs")
     return others[-1].position + 1 if others else 0
 
 
@@ -327,7 +327,7 @@ def allocate(
     named = {parse_address(each).version for each in fixed}
     chosen = [_fixed(connection, network, subnets, each, owner_id) for each in fixed]
     if len(named) < len(fixed):
-        raise RequestError("a card has at most one IPv4 and one IPv6 address; create a port to have more")
+        raise RequestError("a NIC has at most one IPv4 and one IPv6 address; create a port to have more")
     for version in sorted({version_of(subnet) for subnet in subnets} - named):
         own = {each: _own_address(connection, each, owner_id) for each in subnets if version_of(each) == version}
         if managed := [subnet for subnet, address in own.items() if not address]:

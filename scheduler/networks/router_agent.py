@@ -115,7 +115,7 @@ class Agent:
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         for card in config["cards"]:
             if card["mac"] not in links:
-                raise Failed(f"network card {card['mac']} is missing")
+                raise Failed(f"NIC {card['mac']} is missing")
 
 
 def main() -> None:

@@ -105,7 +105,7 @@ def port_obstacle(connection: Connection, port: PortRecord, *, in_server: bool =
         return ""
     addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]
     if in_server and network.protection is Protection.SECURITY_GROUPS and sum("." in each for each in addresses) > 1:
-        return "XCP-ng filters by one address for each card; several addresses need an anti-spoofing network"
+        return "XCP-ng filters by one address for each NIC; several addresses need an anti-spoofing network"
     return settings_obstacle(port, network, addresses) or groups_obstacle(connection, port.group_ids)
 
 
@@ -128,13 +128,13 @@ def settings_obstacle(port: PortRecord, network: NetworkRecord, addresses: Colle
         if not port.port_security:
             return f"XCP-ng drops unknown MACs on all ports of network {network.name}; use an anti-spoofing network"
         if port.address_pairs:
-            return "XCP-ng filters by one address for each card; address pairs need an anti-spoofing network"
+            return "XCP-ng filters by one address for each NIC; address pairs need an anti-spoofing network"
         if any(":" in each for each in addresses):
             return f"XCP-ng does not filter IPv6, which network {network.name} has"
     if len(lockable_pairs(port)) < len(port.address_pairs):
-        return "XCP-ng locks a card to its own MAC and to single addresses; name each address, without a MAC"
+        return "XCP-ng locks a NIC to its own MAC and to single addresses; name each address, without a MAC"
     if port.server_id and port.port_security and not addresses and network.protection is not Protection.NONE:
-        return f"XCP-ng cannot protect a card without an address; add a subnet to network {network.name}"
+        return f"XCP-ng cannot protect a NIC without an address; add a subnet to network {network.name}"
     return ""
 
 

@@ -81,7 +81,7 @@ class Claim:
 
     def __post_init__(self) -> None:
         if not self.owner:
-            raise RequestError("a claim has an owner")
+            raise RequestError("a claim needs an owner")
         if self.membership is not None and self.host is None:
             raise RequestError(f"{self.owner}: only a server can be in a group")
 

@@ -122,7 +122,7 @@ def sentence(inventory: Inventory, request: ServerRequest, index: int, kind: str
         free_mib = max(0, int(inventory.memory_for_one_more()[index]))
         return kind, f"needs {flavor.memory_mib} MiB of memory, {free_mib} MiB free"
     if kind == reasons.DISK_COUNT:
-        return kind, f"has {len(request.disks)} disks, a server there takes {host.disks_max}"
+        return kind, f"has {len(request.disks)} disks, the limit there is {host.disks_max}"
     if kind == reasons.VCPUS:
         return kind, f"needs {flavor.vcpus} vCPUs, {max(0, int(inventory.vcpus_free[index]))} free"
     return _disk_sentence(inventory, request, index)
@@ -132,7 +132,7 @@ def _words_in_the_way(inventory: Inventory, request: ServerRequest, index: int) 
     """The word and sentence for a host that is closed or does not suit the request's words."""
     host, flavor = inventory.hosts[index], request.flavor
     if request.zone is not None and host.zone != request.zone:
-        return reasons.ZONE, f"is in zone {zone_name(host.zone)}, {zone_name(request.zone)} is asked for"
+        return reasons.ZONE, f"is in zone {zone_name(host.zone)}, not in the requested {zone_name(request.zone)}"
     if not host.enabled:
         return reasons.DISABLED, "disabled by an operator"
     if host.maintenance:
@@ -162,7 +162,7 @@ def _group_sentence(inventory: Inventory, request: ServerRequest, host: Host) ->
     places = sorted({host_id for member in others.values() for host_id in member.host_ids})
     moving = min((name for name, member in others.items() if len(set(member.host_ids)) > 1), default=None)
     if moving is not None:
-        return f"server {moving} of affinity group {membership.group_id} is moving; nobody joins it until it is there"
+        return f"server {moving} of affinity group {membership.group_id} is moving; wait until it has arrived"
     if len(places) > 1:
         return f"affinity group {membership.group_id} is on {len(places)} hosts already"
     return f"affinity group {membership.group_id} is on {places[0]}"
@@ -184,7 +184,7 @@ def _disk_sentence(inventory: Inventory, request: ServerRequest, index: int) -> 
             needs = f"disk {disk.disk_id} needs {-(-disk.size_bytes // MIB)} MiB"
             return reasons.SR_SPACE, f"{needs}, the SRs in reach take {largest // MIB} MiB at most"
         if disk.storage and not any(suits(inventory.srs[sr], disk) for sr in inventory.in_reach(index)):
-            return reasons.SR_TYPE, f"reaches no {disk.storage} storage, which disk {disk.disk_id} is to lie on"
+            return reasons.SR_TYPE, f"reaches no {disk.storage} storage, which disk {disk.disk_id} needs"
     count = sum(not stays(inventory, index, disk) for disk in request.disks)
     whole = sum(disk.size_bytes for disk in request.disks if not stays(inventory, index, disk))
     return reasons.SR_SPACE, f"each of {count} disks fits, all together ({-(-whole // MIB)} MiB) do not"

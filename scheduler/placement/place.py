@@ -28,6 +28,7 @@ from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import zone_name
 from scheduler.placement.settings import PlacementSettings
 from scheduler.placement.weighers import contributions, scores
+from scheduler.public_names import zone_label
 
 DEFAULTS = PlacementSettings()
 
@@ -134,7 +135,7 @@ def no_valid_host(inventory: Inventory, request: ServerRequest) -> NoValidHost:
     counts = count_in_the_way(inventory, request)
     listed = ", ".join(f"{kind} {count}" for kind, count in counts.items())
     size = f"{request.flavor.memory_mib} MiB, {request.flavor.vcpus} vCPUs"
-    where = f" in zone {zone_name(request.zone)}" if request.zone is not None else ""
+    where = f" in zone {zone_label(zone_name(request.zone))}" if request.zone is not None else ""
     return NoValidHost(
         f"no host{where} can take server {request.server_id} ({size}); "
         f"of {len(inventory.hosts)} hosts in the way: {listed or 'there are none'}",
@@ -181,7 +182,7 @@ def _weighed_verdict(
         return Verdict(host_id, reasons.CHOSEN, f"chosen with a score of {score:.3f}", score, added)
     name = inventory.hosts[inventory.host_index[chosen.host_id]].name or chosen.host_id
     if score >= chosen.score:
-        reason = f"as good as {name} ({score:.3f}, {chosen.score:.3f}); the draw fell on that"
+        reason = f"as good as {name} ({score:.3f}, {chosen.score:.3f}), which was picked at random"
     else:
         reason = f"scores {score:.3f}, {name} {chosen.score:.3f}"
     return Verdict(host_id, reasons.OUTWEIGHED, reason, score, added)

@@ -67,7 +67,7 @@ class Membership:
 
     def __post_init__(self) -> None:
         if not self.group_id:
-            raise RequestError("a server group has an id that is not empty")
+            raise RequestError("a server group needs an id")
         if not 0 <= self.member_index < 1 << 20:
             raise RequestError(f"group {self.group_id}: member {self.member_index} is outside 0..{(1 << 20) - 1}")
 
@@ -127,7 +127,7 @@ class Disk:
         if self.storage not in ("", LOCAL, SHARED):
             raise RequestError(f"storage {self.storage!r} is neither {LOCAL} nor {SHARED}")
         if not self.disk_id:
-            raise RequestError("a disk has an id that is not empty")
+            raise RequestError("a disk needs an id")
         if not 1 <= self.size_bytes <= SR_BYTES_MAX:
             raise RequestError(f"disk {self.disk_id}: {self.size_bytes} bytes are outside 1..{SR_BYTES_MAX}")
         if not self.volume and self.near is not Nearness.HOST:
@@ -171,7 +171,7 @@ class ServerRequest:
 
     def __post_init__(self) -> None:
         if not self.server_id:
-            raise RequestError("a server has an id that is not empty")
+            raise RequestError("a server needs an id")
         if len(self.disks) > DISKS_MAX:
             raise RequestError(f"server {self.server_id}: {len(self.disks)} disks are more than {DISKS_MAX}")
         if len({disk.disk_id for disk in self.disks}) < len(self.disks):

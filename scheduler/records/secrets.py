@@ -75,7 +75,7 @@ class PoolSecrets:
         try:
             clear = self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], pool_id.encode())
         except InvalidTag:
-            raise SecretUnreadable(f"the password of pool {pool_id} was sealed with another cluster key") from None
+            raise SecretUnreadable(f"the password of pool {pool_id} was encrypted with another cluster key") from None
         return clear.decode()
 
     def seal_hosts(self, connection: Connection, pool_id: str, text: str) -> None:

@@ -11,6 +11,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name, check_zone
 from scheduler.lifecycle.zones import RecordedZones
+from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord
 from scheduler.records.types import HostRecord
@@ -104,7 +105,9 @@ class SetAggregate(Request[AggregateDetails]):
         zones = RecordedZones(connection)
         for host in hosts.values():
             if zone not in ("", zones.of_host(host.pool_id, host.id)):
-                raise RequestError(f"host {host.name} is not in zone {zone}: a host's zone is that of its pool or node")
+                raise RequestError(
+                    f"host {host.name} is not in zone {zone_label(zone)}: a host's zone is that of its pool or node"
+                )
         return sorted(hosts)
 
 

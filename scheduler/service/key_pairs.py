@@ -30,7 +30,7 @@ class CreateKeyPair(InProject[KeyPairRecord]):
         check_name("project", self.project)
         key, *more = keys.public_keys(certificates.ssh_key_of(self.public_key) if self.x509 else self.public_key)
         if more:
-            raise RequestError(f"a key pair has one public key, and these are {len(more) + 1}; create one for each")
+            raise RequestError(f"a key pair has one public key, but {len(more) + 1} were given; create one for each")
 
         def work(transaction: TransactionContext) -> KeyPairRecord:
             text = self.public_key if self.verbatim and self.public_key.split() == key.line.split() else key.line

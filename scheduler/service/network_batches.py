@@ -29,7 +29,7 @@ BATCH_ADDRESSES_MAX: Final = 2 * BATCH_MAX
 
 def _admit(context: Context, requests: Sequence[Request[Any]]) -> None:
     if len(requests) > BATCH_MAX:
-        raise RequestError(f"one request creates at most {BATCH_MAX} things; send several")
+        raise RequestError(f"one request creates at most {BATCH_MAX} resources; send several")
     for resource in (each.resource for each in requests):
         context.require(resource.kind, resource.name, resource.project)
 

@@ -232,7 +232,7 @@ async def _prepare(
                 raise InUse(f"network {other.name} of project {other.project} has VNI {other.vni} already")
             same_vlan = network.vlan and (other.vlan, other.device) == (network.vlan, network.device)
             if same_vlan or hosts.same_network(tools.pools, other.pool_network, network.pool_network):
-                raise InUse(f"network {other.name} of project {other.project} is that network of the pools already")
+                raise InUse(f"network {other.name} of project {other.project} already uses that pool network")
         if request.subnet is not None:
             subnets.create_subnet(transaction, network.name, network, request.subnet)
         task = transaction.submit("network-create", network.id, project, **data).id if network.vlan else None
@@ -572,10 +572,10 @@ class RemoveCard(InProject[CardWork]):
             ]
             if not macs:
                 raise store.NoSuchRecord(
-                    f"server {server.name} has no card {self.card[:60]!r}; name one by its MAC, address or port id"
+                    f"server {server.name} has no NIC {self.card[:60]!r}; name one by its MAC, address or port id"
                 )
             if len(macs) > 1:
-                raise store.AmbiguousName(f"server {server.name} has several such cards; name one: {', '.join(macs)}")
+                raise store.AmbiguousName(f"server {server.name} has several such NICs; name one: {', '.join(macs)}")
             return card_task(transaction, "nic-remove", server, macs[0])
 
         return await context.request(remove)

@@ -158,7 +158,7 @@ class WatchExercise(Request[ExerciseProgress]):
         def work(connection: Connection) -> None:
             task = store.find(connection, TaskRecord, self.task_id, lock=self.stop)
             if task is None or task.kind != KIND:
-                raise store.NoSuchRecord(f"task {self.task_id} is no pool check")
+                raise store.NoSuchRecord(f"task {self.task_id} is not a pool check")
             if self.stop and task.state is TaskState.OPEN:
                 store.change(connection, TaskRecord, task.id, data=replace(PoolCheckData.of(task.data), stop=True))
 

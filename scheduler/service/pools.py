@@ -99,7 +99,7 @@ class AddPool(Request[PoolDetails]):
         zone = parse_zone(self.zone)
         if not is_own_nodes(self.url):
             if zone is None:
-                raise RequestError("a pool is in an availability zone: --zone z2")
+                raise RequestError("a pool needs an availability zone: --zone z2")
             return check_name("user", self.user), _checked_verify(self.verify), *zone
         if zone is not None:
             raise RequestError(f"{self.url} takes no zone: each host is in the zone of its node")
@@ -169,7 +169,7 @@ def _refuse_other_pools(context: Context, record: PoolRecord, found: PoolInvento
     for link in context.controller.tools.pools.links.values():
         uuid = link.known.pool if link.inventory is None else link.inventory.pool
         if link.record.id != record.id and uuid == found.pool:
-            raise InUse(f"that is pool {link.record.name}, which is there already")
+            raise InUse(f"that is pool {link.record.name}, which already exists")
 
 
 @dataclass(frozen=True)

@@ -69,12 +69,12 @@ def _checked(context: Context, connection: Connection, image: ImageRecord, wante
     elif wanted.visibility is Visibility.PUBLIC and wanted.name != displayed(image):
         context.require_operator("rename a public image, which other projects may know by its name")
     if wanted.upload_format != image.upload_format and not _takes_a_file(image):
-        raise WrongStateForThis(f"image {image.name} has its file already, so its format stays")
+        raise WrongStateForThis(f"image {image.name} has its file already, so its format can't change")
     if wanted.upload_format not in ("", *receive.FORMATS):
-        raise RequestError(f"disk format {wanted.upload_format[:20]!r} is none of {', '.join(receive.FORMATS)}")
+        raise RequestError(f"disk format {wanted.upload_format[:20]!r} is not one of {', '.join(receive.FORMATS)}")
     if not (0 <= wanted.min_disk_bytes <= DISK_BYTES_MAX and 0 <= wanted.min_ram_mib <= MEMORY_MIB_MAX):
         raise RequestError(
-            f"an image can ask for a disk of {DISK_BYTES_MAX >> 30} GiB and {MEMORY_MIB_MAX} MiB of memory"
+            f"an image can require at most a disk of {DISK_BYTES_MAX >> 30} GiB and {MEMORY_MIB_MAX} MiB of memory"
         )
     check_labels(wanted.properties, wanted.tags)
     values = asdict(wanted) | {"name": image.name, "tags": tuple(sorted({*wanted.tags}))}
@@ -235,7 +235,7 @@ async def record_file(
         if begun.transfer is Transfer.SAVING:
             _require_no_file(image)
         elif image.transfer_id != begun.transfer_id or image.state is not ImageState.QUEUED:
-            raise WrongStateForThis(f"the import of image {image.name} was given up")
+            raise WrongStateForThis(f"the import of image {image.name} was abandoned")
         size_bytes = sum(each.size_bytes for each in {got.original, got.disk})
         _room_bytes(context, transaction.connection, image.project, size_bytes)
         image = replace(_filled(image, got), updated_s=transaction.now_s)
@@ -327,5 +327,5 @@ class DownloadImage(Request[ImageFile]):
         if self.part is None:
             return ImageFile(image, context.images.source(image))
         if not 0 <= self.part.start < self.part.stop <= image.size_bytes:
-            raise RequestError(f"image {image.name} has {image.size_bytes} bytes, and not those that were asked for")
+            raise RequestError(f"image {image.name} has {image.size_bytes} bytes; the requested range is outside it")
         return ImageFile(image, context.images.part(image, self.part.start, len(self.part)))

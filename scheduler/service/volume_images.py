@@ -46,7 +46,7 @@ class UploadVolume(InProject[ImageWork]):
         if self.visibility is Visibility.PUBLIC:
             context.require_operator("make an image public")
         if self.format not in export.FORMATS:
-            raise RequestError(f"disk format {self.format[:20]!r} is none of {', '.join(export.FORMATS)}")
+            raise RequestError(f"disk format {self.format[:20]!r} is not one of {', '.join(export.FORMATS)}")
         if self.format not in export.DIRECT_FORMATS and not qemu.is_installed():
             raise RequestError(f"disk format {self.format} needs qemu-img on the controller; ask for raw or vhd")
 

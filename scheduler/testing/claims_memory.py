@@ -243,7 +243,7 @@ class MemoryClaims:
         for claim in batch.claims:
             made_by = self._made_by.get(claim.owner, ())
             if batch.key not in made_by:
-                raise KeySpent(f"what idempotency key {batch.key} claimed for {claim.owner} was released since")
+                raise KeySpent(f"the claim of idempotency key {batch.key} for {claim.owner} has been released")
             claims.append(self._claims[claim.owner][made_by.index(batch.key)])
         touched = change((), claims, self)
         return Change(

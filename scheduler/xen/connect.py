@@ -27,9 +27,9 @@ def pool_settings(record: PoolRecord, password: str) -> PoolSettings:
     elif kind == "ca":
         ca_file = value
         if not Path(value).is_file():
-            raise ValueError(f"there is no file {value} with authorities to trust")
+            raise ValueError(f"the CA file {value} does not exist")
     elif kind != "system":
-        raise ValueError(f"verify {record.verify!r} is none of system, off, pin:FINGERPRINT, ca:FILE")
+        raise ValueError(f"verify {record.verify!r} is not one of system, off, pin:FINGERPRINT, ca:FILE")
     return PoolSettings(
         record.name,
         (Address.parse(record.url),),

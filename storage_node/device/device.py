@@ -102,7 +102,7 @@ TRIM_BUFFERS_MS = 3_000
 TURNED_AWAY_MS = 60_000
 TURNED_AWAY_MS_MIN = 5_000
 MOVES_RETRY_MS = 1_000
-OLD_STATE = "its directory is of an older state than other nodes remember: it is held against them before it counts"
+OLD_STATE = "its directory is older than other nodes remember; it counts again after a comparison with them"
 NO_ROOM_TO_PUBLISH = "there was no room to publish what was written"
 """How the reason of a fence begins that may go by itself: open the device anew once there is room."""
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
@@ -473,7 +473,7 @@ class Device:
         kept_back, _ = self.settings.kept_back_bytes(total)
         if free - length < kept_back:
             self._turned_away(kept_back + held_bytes + length)
-            raise DeviceFull(f"{free} bytes are free, {kept_back} of them are kept back")
+            raise DeviceFull(f"{free} bytes are free, {kept_back} of them are reserved")
 
     def _blob_failed(self, error: OSError, held_bytes: int) -> NoReturn:
         """For a BlobWriter. Want of room is no fault of the disk; anything else is."""
@@ -580,10 +580,10 @@ class Device:
         elif free < kept_back:
             what = "it takes no data"
         elif self._turns_away(free):
-            what = "it turned writes away"
+            what = "it refused writes"
         else:
             return ""
-        return f"{what}: {free} bytes are free, {kept_back} are kept back"
+        return f"{what}: {free} bytes are free, {kept_back} are reserved"
 
     def _turns_away(self, free: int) -> bool:
         """Whether it counts as full for what it turned away, though the file system has room for less than that.
@@ -664,7 +664,7 @@ class Device:
         if fence is None:
             return
         if fence.position is not None and not self._parts.opened_fenced:
-            raise DeviceFenced(f"open the device anew first: {fence.reason}")
+            raise DeviceFenced(f"reopen the device first: {fence.reason}")
         self._parts.take_down_fence()
 
     @property
@@ -693,7 +693,7 @@ class Device:
         try:
             parts.lose(lost)
         except OSError as error:
-            return Written(Status.NEWER, detail=f"put back to an older state; that can't be written down: {error}")
+            return Written(Status.NEWER, detail=f"restored to an older state, which can't be recorded: {error}")
         return Written(Status.NEWER, detail=OLD_STATE)
 
     def note_last_writes(self, writes: Iterable[tuple[bytes, bytes]]) -> None:

@@ -205,7 +205,7 @@ class BulkSession:
 
     async def _send_written(self, transfer_id: int, written: Written) -> None:
         if written.replaced_manifest is not None and len(written.replaced_manifest) > MESSAGE_BYTES_MAX // 2:
-            written = written._replace(replaced_manifest=None, detail="the replaced manifest is too long to be told")
+            written = written._replace(replaced_manifest=None, detail="the replaced manifest is too long to return")
         self._allow(self._settings.transfer_stall_s_max)
         await send_all(self._transport, message(transfer_id, Kind.WRITTEN, written, self._version))
 
@@ -242,7 +242,7 @@ class BulkSession:
             except CorruptData as error:
                 return TransferEnd(Status.CORRUPT, str(error)[:1000])
             except OSError as error:
-                return TransferEnd(Status.CORRUPT, f"the disk gives it no more: {error}"[:1000])
+                return TransferEnd(Status.CORRUPT, f"the disk can no longer read it: {error}"[:1000])
             if len(data) != piece_stop - start:
                 return TransferEnd(Status.CORRUPT, f"the device gave {len(data)} of {piece_stop - start} bytes")
             self._allow(self._settings.transfer_stall_s_max)

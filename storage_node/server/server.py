@@ -359,7 +359,7 @@ class StorageServer:
                 self._uuid_of,
                 self._random_bytes(NONCE_BYTES),
                 ring_epoch=self._ring_epoch(),
-                busy="this server has as many connections as it takes" if busy else "",
+                busy="this server is at its connection limit" if busy else "",
                 filling=self._is_filling,
                 old_copy=self._is_old_copy,
                 version_max=self._version_max,

@@ -286,7 +286,7 @@ def encode_answer(request_id: int, answer: Answer, version: int = VERSION) -> by
         elif isinstance(answer, FoundEntries) and len(answer.entries) > 1:
             answer = answer._replace(entries=answer.entries[: len(answer.entries) // 2], truncated=True)
         elif isinstance(answer, Written):
-            answer = answer._replace(replaced_manifest=None, detail="the replaced manifest is too long to be told")
+            answer = answer._replace(replaced_manifest=None, detail="the replaced manifest is too long to return")
         else:
             answer = type(answer)(Status.REFUSED, detail=f"the answer has {len(packed)} bytes")
         packed = pack((request_id, spoken(answer, version)))

@@ -100,7 +100,7 @@ def check_status_says_full(cluster: TestCluster) -> None:
     assert found["verdict"]["text"].startswith("writes fail: ")
     assert found["verdict"]["text"].endswith(" full; add devices or delete data")
     for device in found["devices"]:
-        assert "are kept back" in device["full"]
+        assert "are reserved" in device["full"]
         assert device["fenced"] == ""
     assert "z1d1 is full: it t" in cluster.ringstead("status", check=False).stdout
     assert "a device is full" in (cluster.data / "logs" / "storage-z1d1.log").read_text()

@@ -96,7 +96,7 @@ def form_cluster(hosts: TestHosts) -> None:
     for group in ("libvirt", "libvirt-qemu"):
         assert re.search(rf"usermod -aG \S*{group}\S* ringstead", run(two, *joins[0], code=1))
         two.run("usermod", "-aG", group, "ringstead")
-    assert "eth0 is no Linux bridge" in run(two, *joins[0], "--bridge", "eth0", code=2)
+    assert "eth0 is not a Linux bridge" in run(two, *joins[0], "--bridge", "eth0", code=2)
     assert two.run("find", "/var/lib/ringstead", "/etc/ringstead/", "-mindepth", "1").stdout == ""
     assert "runs servers with emulation" in run(two, *joins[0])
     run(three, *joins[1])

@@ -119,5 +119,5 @@ def test_twins_are_refused():
     one = devices(1)[0]
     with pytest.raises(TopologyError, match="id 0 occurs twice"):
         Topology.of([one, one])
-    with pytest.raises(TopologyError, match="is there already, as id 0"):
+    with pytest.raises(TopologyError, match="already exists, as id 0"):
         Topology.of([one, Device(1, 2, 2, one.node, one.port, one.name, 1.0)])

@@ -110,7 +110,7 @@ def test_a_pickle_that_would_run_something_is_refused():
         b"\x80\x02cbuiltins\neval\n(X\x01\x00\x00\x001tR.",
         b"\x80\x02carray\n_array_reconstructor.__globals__\n.",
     ):
-        with pytest.raises(SwiftFileError, match=r"wants to run|no pickle|no builder"):
+        with pytest.raises(SwiftFileError, match=r"wants to run|not a pickle|no builder|not a builder|unknown format"):
             swift_builder_file.loads(data, 1)
     assert not Path("/tmp/never-made-by-a-test").exists()
 

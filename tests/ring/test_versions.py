@@ -25,7 +25,7 @@ def test_newer_versions_sort_first(one: int, other: int) -> None:
 @pytest.mark.parametrize("age", [b"", b"\x80" * 10, b"\x90" + b"\x80" * 10, b"\x80" * 10 + b"a"])
 def test_what_is_no_age_is_refused(age: bytes) -> None:
     """Bytes that `pack_age` does not make have no timestamp."""
-    with pytest.raises(ValueError, match="no age"):
+    with pytest.raises(ValueError, match="not a valid age"):
         timestamp_of(age)
 
 

@@ -47,7 +47,7 @@ CANARY_SEEDS = 60
 OPERATOR_S = 400.0
 LOOK_S = 5.0
 CALM_LOOKS = 3
-NAMELESS = "is a file that nothing names"
+NAMELESS = "is an orphaned file"
 BY_ROT = ("log:", "index: a forgotten name")
 """Findings that rot may leave: dead bytes of the log, and notes of what was forgotten, which no replica has."""
 

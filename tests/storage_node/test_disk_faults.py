@@ -96,7 +96,7 @@ def test_a_failed_sync_fences_and_is_never_retried(memory_path: Path) -> None:
     assert (status_of(device, 1), status_of(device, 2)) == (Status.FOUND, Status.MISSING)
     with pytest.raises(DeviceFenced):
         device.open_write()
-    with pytest.raises(DeviceFenced, match="anew"):
+    with pytest.raises(DeviceFenced, match="reopen"):
         device.release_fence()
     device.close()
     device = open_device(path, disk=disk)
@@ -141,7 +141,7 @@ def test_a_full_disk_leaves_no_half_batch(memory_path: Path, room: int) -> None:
     assert (path / "log" / "0000000001.seg").stat().st_size == end
     disk.room = 1 << 60
     assert device.fenced == ""
-    assert device.statistics().full.startswith("it turned writes away")
+    assert device.statistics().full.startswith("it refused writes")
     assert status_of(device, 2) == Status.MISSING
     assert device.apply([put(3), LockObject(hash_of(8), b"/a/c/8", 7, 1000)])[1].status == Status.APPLIED
     die(device)
@@ -243,11 +243,11 @@ def test_a_device_that_turned_a_blob_away_is_full_until_there_is_room_for_it(mem
         return stored.statistics.full
 
     turn_away(15 * MIB)
-    assert "turned writes away" in full_after(30_000)
+    assert "refused writes" in full_after(30_000)
     disk.free = 26 * MIB
     assert full_after(1_000) == ""
     turn_away(17 * MIB)
-    assert "turned writes away" in full_after(59_000)
+    assert "refused writes" in full_after(59_000)
     assert full_after(2_000) == ""
     device.close()
 

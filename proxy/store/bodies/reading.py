@@ -136,7 +136,7 @@ class StoredStream:
         if found.entry is None or found.entry.timestamp < old.timestamp:
             raise error
         if found.entry.deleted or found.entry.timestamp > old.timestamp:
-            raise Overwritten("the object is being overwritten all the time; retry") from error
+            raise Overwritten("other requests keep overwriting the object; retry") from error
         if body_id_of(found.entry.meta) == body_id_of(old.meta):
             raise error
         self._version = found

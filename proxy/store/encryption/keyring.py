@@ -144,7 +144,7 @@ def unseal(sealed: bytes, master_keys: Sequence[bytes]) -> tuple[Keyring, bytes]
     """The keyring, and the master key that opened it. Raises KeysUnavailable."""
     head, rest = sealed[:_HEAD_BYTES], sealed[_HEAD_BYTES:]
     if not head.startswith(_MAGIC) or len(rest) < NONCE_BYTES:
-        raise KeysUnavailable("this is no keyring, or one of a later release")
+        raise KeysUnavailable("this is not a keyring, or a later release wrote it")
     wanted = head[len(_MAGIC) :].hex()
     master_key = next((key for key in master_keys if master_id(key) == wanted), None)
     if master_key is None:

@@ -214,7 +214,7 @@ class StoredRecords:
                 continue
             with suppress(RecordChanged):
                 return await self.replace(name, before.etag, data, content_type)
-        raise Unavailable("the record is being changed by others all the time; retry")
+        raise Unavailable("other requests keep changing the record; retry")
 
     async def replace(self, name: ObjectName, etag: str, data: bytes | None, content_type: str = BYTES) -> Record:
         """Store `data`, or delete the record for None, if the record has this etag. Raises RecordChanged."""

@@ -164,7 +164,7 @@ async def hold_object(
         release(placement, timestamp, [*locks.holders, *locks.unheard])
         cluster.observe(key, locks.newest_timestamp + gap)
         if not locks.contended:
-            raise Unavailable("a conditional write needs a majority of the object's own devices; retry")
+            raise Unavailable("a conditional write needs a majority of the object's primary devices; retry")
         await trio.sleep(delay_s * draw())
         delay_s = min(2 * delay_s, RETRY_MAX_S)
     raise PreconditionFailed("another conditional write of this object is under way", "If-None-Match", racing=True)
@@ -190,7 +190,7 @@ async def try_hold(cluster: Cluster, key: bytes, timestamp: int, check: Callable
         if not locks.sufficient:
             if locks.contended:
                 raise Contended(locks.newest_timestamp)
-            raise Unavailable("a conditional write needs a majority of the object's own devices; retry")
+            raise Unavailable("a conditional write needs a majority of the object's primary devices; retry")
         check(locks.newest)
         holders = list(locks.holders)
     finally:

@@ -319,7 +319,7 @@ async def write_newest(
         cluster.observe(key, result.newest_timestamp)
         if Status.LOCKED in result.statuses:
             await trio.sleep(min(LOCKED_WAIT_S * 2**attempt, LOCKED_WAIT_MAX_S))
-    raise Unavailable("the object is being written by others all the time; retry")
+    raise Unavailable("other requests keep writing this object; retry")
 
 
 def shortage(statuses: Sequence[int], detail: str, applied: int, need: int) -> Exception:
@@ -329,8 +329,8 @@ def shortage(statuses: Sequence[int], detail: str, applied: int, need: int) -> E
             return ObjectLocked(detail)
         return NameInvalid(detail or "the devices refuse this request")
     if Status.FULL in statuses:
-        return InsufficientStorage("too many devices are full; nothing was stored that could be relied on")
-    return Unavailable(f"{applied} of the {need} devices that are needed took the write; retry")
+        return InsufficientStorage("too many devices are full; the write was not stored durably")
+    return Unavailable(f"only {applied} of the {need} required devices stored the write; retry")
 
 
 class Gather(Waiter):

@@ -228,7 +228,7 @@ class Sender(ABC):
     def _shortage(self, count: int, need: int) -> Exception:
         if Status.FULL in self._failures:
             return shortage(self._failures, "", count, need)
-        return Unavailable(f"{count} of the {need} devices that are needed take the upload; retry")
+        return Unavailable(f"only {count} of the {need} required devices accept the upload; retry")
 
     def _failed(self, error: BulkFailed) -> None:
         self._failures.append(error.status)

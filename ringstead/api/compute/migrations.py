@@ -114,7 +114,7 @@ async def _named(call: Call) -> ServerMigration:
 async def _running(call: Call) -> ServerMigration:
     migration = await _named(call)
     if not _is_live_now(migration) or migration.phase is not Phase.MOVING:
-        raise ApiError(400, f"migration {migration.task.id} is no live migration that is running")
+        raise ApiError(400, f"migration {migration.task.id} is not a running live migration")
     return migration
 
 
@@ -130,7 +130,9 @@ async def _list(call: Call) -> Json:
 @routes.get("/servers/{server}/migrations/{migration}", Rule.ADMIN, since=(2, 23))
 async def _show(call: Call) -> Json:
     if not _is_live_now(migration := await _named(call)):
-        raise ApiError(404, f"migration {migration.task.id} is no live migration in progress; /os-migrations lists it")
+        raise ApiError(
+            404, f"migration {migration.task.id} is not a live migration in progress; /os-migrations lists it"
+        )
     return {"migration": _in_progress(call, migration)}
 
 

@@ -199,7 +199,7 @@ class Api:
         if call.version < route.since:
             raise ApiError(404, f"this request needs microversion {dotted(route.since)} or later")
         if route.until and call.version > route.until:
-            raise ApiError(404, f"this request ended with microversion {dotted(route.until)}")
+            raise ApiError(404, f"this request was removed after microversion {dotted(route.until)}")
         answer = await route.handler(call)
         if isinstance(answer, Response):
             return answer
@@ -217,7 +217,7 @@ class Api:
         if asked in ("", "latest"):
             return highest if asked else lowest
         if not (match := _VERSION.fullmatch(asked)):
-            raise ApiError(400, f"{asked!r} is no microversion; write it like {dotted(lowest)}")
+            raise ApiError(400, f"{asked!r} is not a microversion; write it like {dotted(lowest)}")
         version = (int(match[1]), int(match[2]))
         if not lowest <= version <= highest:
             offered = f"Minimum is {dotted(lowest)} and maximum is {dotted(highest)}."

@@ -94,7 +94,7 @@ async def _signer(call: Call, verifier: sigv4.Verifier, body: bytes) -> User:
     scope = call.request.scope
     query, headers = scope["query_string"], dict(scope["headers"])
     if not sigv4.has_claim(query, headers):
-        raise ApiError(401, "the request needs a signature of version 4", "AuthFailure")
+        raise ApiError(401, "the request must be signed with Signature Version 4", "AuthFailure")
     token = headers.get(b"x-amz-security-token") or call.request.query_params.get("X-Amz-Security-Token", "").encode()
     digest = hashlib.sha256(body).hexdigest()
     try:

@@ -54,7 +54,9 @@ def parse_parameters(form: bytes) -> Fields:
     try:
         pairs = parse_qsl(form.decode(), True, errors="strict", max_num_fields=PARAMETERS_MAX)
     except ValueError:
-        raise ApiError(400, f"parameters must be UTF-8, and at most {PARAMETERS_MAX}", "MalformedQueryString") from None
+        raise ApiError(
+            400, f"parameters must be UTF-8, and there can be at most {PARAMETERS_MAX}", "MalformedQueryString"
+        ) from None
     tree: Json = {}
     for name, value in pairs:
         *path, last = name.split(".", DEPTH_MAX)

@@ -23,7 +23,7 @@ _DESCRIPTIONS: Final = {
     ProjectRole.GUEST: "Logs in to the project, and may do only what ACLs and bucket policies give",
     ProjectRole.READER: "Reads everything in the project",
     ProjectRole.MEMBER: "Reads and changes everything in the project",
-    ProjectRole.SERVICE: "A member whose token is good as Swift's X-Service-Token",
+    ProjectRole.SERVICE: "A member whose token is valid as Swift's X-Service-Token",
     ProjectRole.RESELLER_ADMIN: "A member who administers all accounts of the object store",
     ProjectRole.ADMIN: "Administers the whole cluster and all projects",
 }

@@ -31,7 +31,7 @@ async def finish(call: Call, task_id: int | None, project: str) -> None:
                 return
             if task.state is TaskState.FAILED:
                 raise ApiError(409, task.error)
-    raise ApiError(503, f"task {task_id} is not done after {WAIT_S_MAX:.0f} s and continues; look again later")
+    raise ApiError(503, f"task {task_id} is not done after {WAIT_S_MAX:.0f} s and continues; check again later")
 
 
 async def in_turn(call: Call, operation: Operation[A]) -> A:

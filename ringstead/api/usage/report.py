@@ -48,7 +48,7 @@ def parse_period(start: str, end: str, now_s: float) -> Period:
     end_s = _parse_time(end) if end.strip() else now_s
     start_s = _parse_time(start.strip() or f"{datetime.fromtimestamp(max(0, end_s - 0.001), UTC):%Y-%m}")
     if start_s >= end_s:
-        raise ValueError("the period is empty: its start must be before its end, which is now unless it is given")
+        raise ValueError("the period is empty: its start must be before its end, which defaults to now")
     return Period(start_s, end_s)
 
 
@@ -63,7 +63,7 @@ def _parse_time(text: str) -> float:
             return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
     except ValueError:
         pass
-    raise ValueError(f"{text[:40]!r} is no time after 1970; write it like 2026-12, 2026-12-24 or 2026-12-24T18:00")
+    raise ValueError(f"{text[:40]!r} is not a time after 1970; write it like 2026-12, 2026-12-24 or 2026-12-24T18:00")
 
 
 async def report(

@@ -96,7 +96,9 @@ async def _list_associations(call: Call) -> Json:
 async def _type_id(call: Call) -> str:
     found: str = (await find_type(call, call.query.text("vol_type_id")))["id"]
     if found == DEFAULT_TYPE:
-        raise ApiError(400, f"{DEFAULT_TYPE} has no limits; `openstack volume type create` makes a type that can")
+        raise ApiError(
+            400, f"{DEFAULT_TYPE} can't have limits; create another type with `openstack volume type create`"
+        )
     return found
 
 

@@ -15,7 +15,7 @@ routes = Routes("/types")
 async def _changeable(call: Call) -> Json:
     found = await find_type(call, call.path("volume_type"))
     if found["id"] == DEFAULT_TYPE:
-        raise ApiError(400, f"{DEFAULT_TYPE} is any storage, and cannot be changed or deleted")
+        raise ApiError(400, f"{DEFAULT_TYPE} stands for any storage, and cannot be changed or deleted")
     return found
 
 

@@ -79,7 +79,7 @@ async def _require_free(host: Host, found: _Found, owner: str, disk_id: str, tak
     """Raises Refused unless the disk can have that id. `takers` may have it attached."""
     disk = found.disk
     if disk.owner and ((disk.owner, disk.disk_id) != (owner, disk_id) or disk.attached_to not in ("", *takers)):
-        raise Refused(f"disk {disk.name!r} belongs to something else of Ringstead's")
+        raise Refused(f"disk {disk.name!r} is already in use by Ringstead")
     if disk.snapshot_of or disk.unfinished:
         raise Refused(f"disk {disk.name!r} is a snapshot, or not finished")
     host.require_holder(disk)
@@ -159,10 +159,10 @@ async def adopt_vm(host: Host, call: AdoptVm, channel: Channel) -> None:
         domain, vm = await host.libvirt.domain(wanted.vm), host.vms.find(wanted.server_id)
         for other in host.vms:
             if (other is vm) != (other.uuid == wanted.vm) or (other is vm and other.owner != call.owner):
-                raise Refused(f"VM {other.name!r} is another server's already")
+                raise Refused(f"VM {other.name!r} already belongs to another server")
         if vm is not None:
             if vm.unfinished or vm.move is not None:
-                raise TryAgain(f"something is going on with VM {vm.name!r}")
+                raise TryAgain(f"VM {vm.name!r} is busy with another operation")
             await _take_disks(host, call, [_Found(await host.disk(slot.sr, slot.disk_id)) for slot in vm.media])
         elif domain is None:
             raise Gone(f"host {host.name} has no domain {wanted.vm}")
@@ -228,14 +228,12 @@ async def _record(host: Host, call: AdoptVm, domain: Domain) -> None:
     places = adopted_xml.positions(root, runs=runs)
     for nic in devices.nics:
         if nic.bridge not in host.settings.bridges:
-            raise Refused(
-                f"domain {name!r} has a NIC on {nic.bridge}, which is none of the bridges of host {host.name}"
-            )
+            raise Refused(f"domain {name!r} has a NIC on {nic.bridge}, which is not a bridge of host {host.name}")
     others = {
         disk.source for uuid, each in (await _foreign_domains(host)).items() if uuid != wanted.vm for disk in each.disks
     }
     for source in others & {disk.source for disk in devices.disks}:
-        raise Refused(f"disk {source} is in another domain as well; take it out there")
+        raise Refused(f"disk {source} is in another domain as well; detach it there")
     recorded = await foreign.by_source(host, await _recorded(host))
     disks = [await _of_domain(host, element, recorded) for element in elements]
     ids = await _take_disks(host, call, disks)

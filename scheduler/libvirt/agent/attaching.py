@@ -38,7 +38,7 @@ def free_position(vm: Vm) -> int:
     for position in range(1 if vm.slots else 0, SLOTS_MAX):
         if position not in taken:
             return position
-    raise Refused(f"server {vm.name} has {SLOTS_MAX} disks, which is the most; detach one first")
+    raise Refused(f"server {vm.name} has {SLOTS_MAX} disks, which is the limit; detach one first")
 
 
 def with_slot(vm: Vm, slot: Slot) -> Vm:

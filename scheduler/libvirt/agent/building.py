@@ -31,7 +31,7 @@ async def begin_vm(host: Host, call: BeginVm, channel: Channel) -> bool:
             if not present.unfinished:
                 return False
             if present.build > vm.build:
-                raise Superseded(f"a later build of server {vm.name} is at work")
+                raise Superseded(f"a later build of server {vm.name} is in progress")
             await _destroy(host, vm.server_id, present)
         if not host.identity.enabled:
             raise NextHost(f"host {host.name} is disabled")

@@ -59,7 +59,7 @@ class Channel:
                 with trio.fail_after(UPLOAD_SILENCE_S):
                     kind, body = await self._frames.receive()
             except BROKEN as error:
-                raise CallerLeft("the upload broke off") from error
+                raise CallerLeft("the upload was interrupted") from error
             if kind == Kind.END:
                 return
             yield body
@@ -69,7 +69,7 @@ class Channel:
         try:
             await self._frames.send_data(data)
         except BROKEN as error:
-            raise CallerLeft("the download broke off") from error
+            raise CallerLeft("the download was interrupted") from error
 
     async def tunnel(self) -> trio.abc.Stream:
         """The connection as a plain stream, until the handler returns. No answer or error is sent after this."""

@@ -252,7 +252,7 @@ async def read_layer(host: Host, call: ReadLayer, channel: Channel) -> None:
     """See `ReadLayer`."""
     storage, layer = host.storage(call.sr), call.layer
     if not isinstance(storage, Directory):
-        raise Refused(f"storage {storage.name} is no directory")
+        raise Refused(f"storage {storage.name} is not a directory")
     async with await trio.open_file(storage.folder.layers / _checked(layer), "rb") as file:
         while piece := await file.read(PIECE_BYTES):
             await channel.send(piece)

@@ -150,7 +150,7 @@ class Host:
             finally:
                 self._giving_way.pop(server_id, None)
         if scope.cancelled_caught:
-            raise TryAgain(f"server {server_id} was needed for something else")
+            raise TryAgain(f"another operation interrupted the work on server {server_id}")
 
     def interrupt(self, server_id: str) -> None:
         """Before waiting for a server's lock to switch or delete it. Work that is about to end may still do so."""
@@ -203,7 +203,7 @@ class Host:
             server_id = (await self.disk(sr, disk_id)).attached_to
             if (vm := self.vms.find(server_id)) is not None:
                 self._refuse_if_moving(vm)
-            async with self.locks[server_id or f"{disk_id} is in no server"], self.locks[disk_id]:
+            async with self.locks[server_id or f"{disk_id} is not attached to a server"], self.locks[disk_id]:
                 disk = await self.disk(sr, disk_id)
                 if disk.attached_to == server_id:
                     self.require_holder(disk)

@@ -94,7 +94,11 @@ async def merge(host: Host, storage: Directory, disk_id: str) -> bool:
     async with host.locked_with_original(storage.uuid, members[0].disk.disk_id) as member:
         original = await storage.find(disk_id)
         server_id = member.server_id if original is None else original.attached_to
-        locks = [host.locks[key] for key in (server_id, disk_id, member.disk_id, f"{disk_id} is in no server") if key]
+        locks = [
+            host.locks[key]
+            for key in (server_id, disk_id, member.disk_id, f"{disk_id} is not attached to a server")
+            if key
+        ]
         with first_error():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_give_way, storage, disk_id, locks)
@@ -110,7 +114,7 @@ async def _give_way(storage: Directory, disk_id: str, locks: list[trio.Lock]) ->
         if is_free and ((now := await storage.find(disk_id)) is None or now.holder):
             break
         await trio.sleep(WATCH_S)
-    raise TryAgain(f"disk {disk_id} is needed for something else")
+    raise TryAgain(f"another operation needs disk {disk_id}")
 
 
 async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:

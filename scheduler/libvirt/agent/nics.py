@@ -85,7 +85,7 @@ async def _add(host: Host, vm: Vm, mac: str, bridge: str) -> Vm:
 def _free_position(vm: Vm) -> int:
     if free := set(range(NICS_MAX)) - {nic.position for nic in vm.nics}:
         return min(free)
-    raise Refused(f"server {vm.name} has {NICS_MAX} NICs, which is the most; remove one first")
+    raise Refused(f"server {vm.name} has {NICS_MAX} NICs, which is the limit; remove one first")
 
 
 HANDLERS: Final[Handlers] = {SetNics: set_nics}

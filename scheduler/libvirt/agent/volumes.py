@@ -78,9 +78,13 @@ async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None
 def _sized(disk: Disk, content_bytes: int) -> Disk:
     size_bytes = -(-(disk.size_bytes or content_bytes) // SECTOR_BYTES) * SECTOR_BYTES
     if size_bytes < content_bytes:
-        raise Refused(f"disk {disk.name} is to have {size_bytes:,} bytes, but its content has {content_bytes:,}")
+        raise Refused(
+            f"disk {disk.name} was requested with {size_bytes:,} bytes, but its content has {content_bytes:,}"
+        )
     if not 0 < size_bytes <= DISK_BYTES_MAX:
-        raise Refused(f"disk {disk.name} is to have {size_bytes:,} bytes; the limit is {DISK_BYTES_MAX >> 30} GiB")
+        raise Refused(
+            f"disk {disk.name} was requested with {size_bytes:,} bytes; the limit is {DISK_BYTES_MAX >> 30} GiB"
+        )
     return replace(disk, size_bytes=size_bytes)
 
 
@@ -101,7 +105,7 @@ async def make_filled(storage: Storage, disk: Disk, content: Content | None, pro
 
     def ours(found: Disk) -> Disk:
         if found.uuid != disk.uuid:
-            raise TryAgain(f"disk {disk.name} is being made through another host")
+            raise TryAgain(f"disk {disk.name} is being created through another host")
         return found
 
     try:

@@ -132,7 +132,7 @@ async def plug_ports(agent: NetworkAgent, call: PlugPorts, channel: Channel) -> 
         present = {mac for mac, owner_id in switch.taps.items() if owner_id == server_id}
         new, gone = set(call.macs) - present, present - set(call.macs)
         if new and not agent.confirmed.exists():
-            raise TryAgain(f"host {agent.name} has not got its networks from the controller since it booted")
+            raise TryAgain(f"host {agent.name} has not received its networks from the controller since it booted")
         for mac in new:
             if switch.port_of(mac, server_id) is None:
                 raise TryAgain(f"host {agent.name} knows no port with the MAC {mac} for this server")
@@ -161,7 +161,7 @@ async def check_tunnels(agent: NetworkAgent, call: CheckTunnels, channel: Channe
     """See `CheckTunnels`."""
     async with agent.checking:
         if (own := agent.switch.own) is None:
-            raise TryAgain(f"host {agent.name} has not got its networks from the controller yet")
+            raise TryAgain(f"host {agent.name} has not received its networks from the controller yet")
         return await tunnel_check.check_tunnels(agent.switch.plan, own, call.mtu, call.wait_s)
 
 

@@ -12,7 +12,7 @@ from scheduler.libvirt.view import View
 
 def _require_free(view: View, uuid: str, disk_id: str) -> None:
     if (known := view.disks.get(disk_id)) is not None and known.uuid != uuid:
-        raise Refused(f"disk {disk_id} is there already: {known.uuid}")
+        raise Refused(f"disk {disk_id} already exists: {known.uuid}")
 
 
 def _host_of_vm(view: View, adoption: Adoption) -> str:
@@ -23,7 +23,7 @@ def _host_of_vm(view: View, adoption: Adoption) -> str:
         return known.host
     for placed in view.records:
         if placed.vm.uuid == adoption.vm:
-            raise Refused(f"VM {placed.vm.name!r} is another server's already")
+            raise Refused(f"VM {placed.vm.name!r} already belongs to another server")
     hosts = [host for host, seen in view.hosts.items() if any(vm.uuid == adoption.vm for vm in seen.report.foreign)]
     if not hosts:
         raise Gone(f"the pool has no VM {adoption.vm}")

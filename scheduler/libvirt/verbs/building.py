@@ -75,7 +75,7 @@ class Building:
             if not present.vm.unfinished:
                 return hosts.view.vm_facts(present)
             if present.vm.build > spec.build:
-                raise Superseded(f"a later build of server {spec.name} is at work")
+                raise Superseded(f"a later build of server {spec.name} is in progress")
             if present.host != host:
                 await hosts.call(present.host, DestroyVm(spec.server_id, present.vm.uuid, only_unfinished=True))
         if host not in hosts.view.hosts:

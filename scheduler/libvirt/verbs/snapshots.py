@@ -30,7 +30,7 @@ class Snapshots:
         await self._hosts.call((await self._hosts.vm(server_id)).host, SnapshotVm(server_id, snapshot_id, name))
         placed = self._hosts.view.vms.get(server_id)
         if placed is None or all(each.snapshot_id != snapshot_id for each in placed.vm.snapshots):
-            raise Unreachable(f"the host of server {server_id} fell silent before it reported snapshot {name}")
+            raise Unreachable(f"the host of server {server_id} stopped answering before it reported snapshot {name}")
 
     async def revert(self, server_id: str, snapshot_id: str, require_lease: Callable[[], Awaitable[None]]) -> None:
         """See `RevertVerbs.revert`. The host counts a server's reverts, and refuses a call with an old count.

@@ -45,7 +45,7 @@ class Storages:
             first, *others = self._live_users(definition)
             definition = replace(definition, sr=await self._hosts.call(first, ProbeStorage(definition, is_first=True)))
             if definition.sr in view.srs:
-                raise WrongState(f"that is storage {view.srs[definition.sr].facts.name}, which is there already")
+                raise WrongState(f"that is storage {view.srs[definition.sr].facts.name}, which already exists")
             await self._probe(others, definition)
             return await self._publish([definition])
 
@@ -100,7 +100,9 @@ class Storages:
         if (definition := in_use(view.definitions).get(sr)) is not None:
             return definition
         if sr in view.srs:
-            raise RequestError(f"storage {view.srs[sr].facts.name} is a host's own, and comes and goes with that host")
+            raise RequestError(
+                f"storage {view.srs[sr].facts.name} is a host's own, and is added and removed with that host"
+            )
         raise Gone(f"the pool has no storage {sr}")
 
     async def _with_secret(self, definition: Definition) -> Definition:

@@ -36,7 +36,7 @@ async def adopt_server(job: Job) -> Outcome:
     inventory = await job.tools.pools.look(pool_id, fresh=True)
     found = next((vm for vm in inventory.vms if vm.uuid == uuid), None)
     if found is None:
-        raise Gone(f"VM {uuid} is not there any more")
+        raise Gone(f"VM {uuid} no longer exists")
     vm = await job.tools.pools.hypervisor(pool_id).adopt_server(adoption_of(server, found, inventory, volumes))
     changes = {"pool_id": pool_id, "host_id": vm.host, "state": STATES[vm.power], "vm_uuid": uuid, "fault": ""}
 

@@ -87,10 +87,10 @@ async def adopt_cards(job: Job) -> Outcome:
                 with connection.begin_nested():
                     _add_port(job, connection, server, network, mac, reported.get(mac, ()))
             except SchedulerError as error:
-                notices.append(f"card {mac} on network {network.name} is not managed: {error}")
+                notices.append(f"NIC {mac} on network {network.name} is not managed: {error}")
         if {*job.data(AdoptVmData).addresses, *job.data(AdoptVmData).groups} - in_use(connection, server.id):
             raise RequestError(
-                notices[0] if notices else "no network of the VM has use for that address or security group"
+                notices[0] if notices else "that address or security group fits none of the VM's networks"
             )
         return notices
 
@@ -99,7 +99,7 @@ async def adopt_cards(job: Job) -> Outcome:
     try:
         await keeper.apply_for(job.tools, [server.id] if ours or has_ports else [])
     except Unreachable as error:
-        notices.append(f"protection of its cards: {error}")
+        notices.append(f"protection of its NICs: {error}")
     return Outcome(data=TaskData(notices=tuple(notices)))
 
 

@@ -98,9 +98,7 @@ async def match_cards(tools: Tools, server_id: str, pool_id: str) -> None:
     missing = {port.record.mac for port in own if hosts.is_switched(link, port.network)} - dict(vm.cards).keys()
     if (stale or missing) and not tools.pools.host(vm.home).fenced:
         await put_cards(tools, server_id, pool_id)
-        log.warning(
-            "a server's cards now match its ports", server=vm.name, removed=sorted(stale), added=sorted(missing)
-        )
+        log.warning("a server's NICs now match its ports", server=vm.name, removed=sorted(stale), added=sorted(missing))
 
 
 async def enforce_after_move(job: Job) -> TaskData:

@@ -211,7 +211,7 @@ async def clean_pool(job: Job) -> Outcome:
         async with _scratch_connection(job, state.pool_id) as pool:
             removal = await remove_scratch(pool, state.unclean_runs, state.disowned, journal.save)
     except (HypervisorError, SchedulerError, ValueError) as error:
-        removal = Removal(0, ("whatever the steps have made",), error)
+        removal = Removal(0, ("any objects that the check created",), error)
     if isinstance(removal.error, TryAgain | Unreachable) and job.task.attempt + 1 < REMOVAL_ATTEMPTS_MAX:
         return Outcome(Event.AGAIN, "the scratch objects cannot be removed yet", state)
     await job.tools.database.block(lambda: job.tools.claims.release([job.task.subject], guard=job.fenced))

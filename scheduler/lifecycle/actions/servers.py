@@ -307,8 +307,8 @@ def assert_identified(inventory: PoolInventory, *ids: str) -> None:
     if claimants:
         where = ", ".join(f"{each.uuid} ({each.name})" for each in claimants)
         raise WrongState(
-            f"pool {inventory.name}: {where} may be it, or a copy; name the one to delete: `ringstead server adopt NAME VM`,"
-            " `ringstead volume adopt NAME DISK`"
+            f"pool {inventory.name}: {where} may be the original or a copy; name the one to delete: `ringstead server "
+            "adopt NAME VM`, `ringstead volume adopt NAME DISK`"
         )
 
 

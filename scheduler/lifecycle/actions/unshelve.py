@@ -15,6 +15,7 @@ from scheduler.lifecycle.task_data import MoveData
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.placement.claim import Claim
+from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import GroupRecord, ServerRecord, TaskData, VolumeRecord
 
@@ -28,7 +29,7 @@ async def claim_again(job: Job) -> Outcome:
     data, pools = job.data(MoveData), job.tools.pools
     host, zone = pools.host(held.host.host_id), parse_zone(data.to_zone)
     if zone not in (None, pools.zone_of_host(host.uuid)):
-        why = f"host {host.name} is not in zone {data.to_zone}"
+        why = f"host {host.name} is not in zone {zone_label(data.to_zone)}"
     elif not await has_traits(job, host, server):
         why = f"host {host.name} lacks traits or aggregates that the server needs"
     else:

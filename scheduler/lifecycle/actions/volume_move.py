@@ -113,7 +113,7 @@ async def copy_volume(job: Job) -> Outcome:
 async def _assert_detached(job: Job, volume: VolumeRecord) -> None:
     for vm in (await job.tools.pools.look(volume.pool_id, fresh=True)).vms:
         if any(disk.disk_id == volume.id for disk in vm.disks):
-            raise WrongState(f"volume {volume.name} is in the VM {vm.name!r}; take it out first")
+            raise WrongState(f"volume {volume.name} is in the VM {vm.name!r}; detach it first")
 
 
 async def settle_volume_move(job: Job) -> Outcome:

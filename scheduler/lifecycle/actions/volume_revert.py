@@ -28,7 +28,7 @@ async def copy_snapshot(job: Job) -> Outcome:
     if (old := present.get(volume.id)) is None:
         raise Gone(f"the pool does not have the disk of volume {volume.name}; make a new volume from the snapshot")
     if any(disk.disk_id == volume.id for vm in inventory.vms for disk in vm.disks):
-        raise WrongState(f"volume {volume.name} is in a VM; take it out first")
+        raise WrongState(f"volume {volume.name} is in a VM; detach it first")
     spec = DiskSpec(scratch_id(job.task, 0), old.name, old.size_bytes, old.sr, copy_of=data.snapshot)
     if spec.disk_id not in present and (await room_by_sr(job)).get(old.sr, 0) < old.size_bytes:
         raise NextSr(f"the storage of {volume.name} has no room for a second copy; make a new volume from the snapshot")

@@ -80,7 +80,7 @@ async def create_volume(job: Job) -> Outcome:
     if volume.image_id:
         image = await job.tools.database.transact(lambda c: store.find(c, ImageRecord, volume.image_id))
         if image is None or image.state is not ImageState.READY:
-            raise Refused(f"image {volume.image_id} is not there any more")
+            raise Refused(f"image {volume.image_id} no longer exists")
     data, hypervisor = job.data(VolumeCreateData), job.tools.pools.hypervisor(job.task.data.pool)
     frozen = data.scratch and scratch_id(job.task, 0)
     if frozen:
@@ -158,11 +158,11 @@ async def attach_volume(job: Job) -> Outcome:
     server_id = job.data(AttachData).server
     server = await job.tools.database.transact(lambda c: store.find(c, ServerRecord, server_id))
     if server is None:
-        raise Gone(f"server {server_id} is not there any more")
+        raise Gone(f"server {server_id} no longer exists")
     if server.pool_id != volume.pool_id:
         raise RequestError(
-            f"volume {volume.name} lies in another pool than server {server.name}; migrate the server there first, or "
-            "bring the volume with `ringstead volume move --near`"
+            f"volume {volume.name} and server {server.name} are in different pools; migrate the server, or move the "
+            "volume with `ringstead volume move --near`"
         )
     hypervisor = job.tools.pools.hypervisor(volume.pool_id)
     others = await job.tools.database.transact(lambda c: store.count_of(c, VolumeRecord, server_id=server.id))

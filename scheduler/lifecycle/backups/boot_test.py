@@ -113,7 +113,10 @@ async def _boot(job: Job, manifest: Manifest, compare: Compare) -> str:
             f"the restored server gave no sign of life in {limit_s:.0f} s, although at the backup {manifest.server[SIGN]};"
             " restore it as a new server and look at its console"
         )
-    return f"ran for {limit_s:.0f} s without a network; it is unknown whether it booted: no guest agent or console told"
+    return (
+        f"ran for {limit_s:.0f} s without a network; it is unknown whether it booted: neither a guest agent nor the "
+        "console confirmed it"
+    )
 
 
 async def _book(job: Job, manifest: Manifest) -> Claim:

@@ -162,8 +162,8 @@ def add_server(
         store.add(connection, first_boot)
     if left_out:
         notices.append(
-            f"server {server.name} lacks its card on a network that is not offered to project {server.project};"
-            " add a card on one of the project's networks"
+            f"server {server.name} lacks its NIC on a network that is not offered to project {server.project}; add a "
+            "NIC on one of the project's networks"
         )
     if cards and not replaces:
         notices.append(f"server {server.name} is a copy of {backup.source_name}, with new MAC and IP addresses")

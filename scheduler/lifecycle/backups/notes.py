@@ -42,7 +42,9 @@ def restorable(connection: Connection, name: str, project: str, size_bytes: int)
         raise WrongStateForThis(f"backup {backup.name} is {backup.state.value}; this needs one that is available")
     needed_bytes = backup.disks[0].size_bytes
     if 0 < size_bytes < needed_bytes:
-        raise RequestError(f"backup {backup.name} holds a disk of {needed_bytes} bytes; {size_bytes} are too few")
+        raise RequestError(
+            f"backup {backup.name} holds a disk of {needed_bytes} bytes, which does not fit in {size_bytes}"
+        )
     return replace(notes_of(connection, backup), size_bytes=needed_bytes)
 
 

@@ -37,6 +37,7 @@ from scheduler.lifecycle.task_data import (
 )
 from scheduler.lifecycle.tools import Job
 from scheduler.lifecycle.volume_operations import idle_volume, type_id_of
+from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, SourceKind
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
@@ -97,7 +98,7 @@ def check_networks(pools: Pools, manifest: Manifest, zone: str) -> None:
             listed = f" ({', '.join(there[:5])})" if there else ""
             raise RequestError(
                 f"the server of backup {manifest.record.name} was on network {name!r}, which no pool"
-                f"{f' in zone {zone}' if zone else ''} has; choose another with --network"
+                f"{f' in zone {zone_label(zone)}' if zone else ''} has; choose another with --network"
                 f"{listed}, or map it with `ringstead pool set --network`"
             )
 

@@ -115,7 +115,7 @@ class Monitor:
             self._failed(host, str(error))
         except Exception as error:  # a defect that one host's answer brings out must not stop the controller
             log.exception("measuring a host failed unforeseen", host=host.name)
-            self._failed(host, f"unforeseen {type(error).__name__}; see the controller's log")
+            self._failed(host, f"unexpected {type(error).__name__}; see the controller's log")
         else:
             self.problems.pop(host.uuid, None)
             if sample is not None:

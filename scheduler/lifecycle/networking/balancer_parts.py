@@ -258,7 +258,7 @@ class Editor:
             raise RequestError("a member is either an address or a server")
         name, address = self._server(wanted.server) if wanted.server else ("", wanted.address)
         if not (port := wanted.port or usual_port):
-            raise RequestError(f"member {(name or address)[:60]} needs a port, because its pool has no usual one")
+            raise RequestError(f"member {(name or address)[:60]} needs a port, because its pool has no default port")
         values = {"name": name, "address": self._address(address), "port": port, "subnet_id": subnet_id}
         return self._with_member_settings(self._new(MemberRecord, pool_id=pool.id, **values), wanted.settings)
 
@@ -282,5 +282,5 @@ class Editor:
             if parse_address(fixed.address).version == version
         ]
         if not own:
-            raise RequestError(f"server {server.name} has no IPv{version} address; give it a card on a subnet first")
+            raise RequestError(f"server {server.name} has no IPv{version} address; give it a NIC on a subnet first")
         return server.name, min(own, key=lambda each: each.subnet.id != self._subnet.id).address

@@ -32,7 +32,7 @@ IPV6_MODES: Final = ("dhcpv6-stateful", "dhcpv6-stateless", "slaac")
 def obstacle(connection: Connection, network: NetworkRecord, block: Block) -> str:
     """Why the subnet can have no DHCP; empty if it can."""
     if not network.vni and not pool_kinds(connection).is_libvirt_only:
-        return f"network {network.name} is no overlay, and XCP-ng hosts serve no DHCP"
+        return f"network {network.name} is not an overlay, and XCP-ng hosts serve no DHCP"
     if is_plain_bridge(connection, network):
         return f"network {network.name} is a plain bridge without protection, on which hosts serve no DHCP"
     if block.version == 6 and block.prefixlen < DHCP6_PREFIX_MIN:
@@ -80,7 +80,7 @@ def check_ipv6_modes(block: Block, address_mode: str, ra_mode: str) -> None:
     if len(modes) > 1:
         raise RequestError(f"the address mode {address_mode} and the advertisement mode {ra_mode} must be the same")
     if modes - {"dhcpv6-stateful"} and block.prefixlen != 64:
-        raise RequestError(f"{modes.pop()} needs a /64, and {block} is none")
+        raise RequestError(f"{modes.pop()} needs a /64, not {block}")
 
 
 def checked_routes(

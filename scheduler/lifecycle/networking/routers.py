@@ -118,7 +118,7 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str)
     own = read_layout(connection).ports.get(server.id, ())
     subnet = references.owned(connection, SubnetRecord, name, server.project)
     if version_of(subnet) != 4 or not subnet.gateway:
-        raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is none")
+        raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is not one")
     _check_apart(subnet, own)
     network = store.get(connection, NetworkRecord, subnet.network_id)
     if network.external:
@@ -166,7 +166,7 @@ def add_port(connection: Connection, router: RouterRecord, port: PortRecord) -> 
         if len(addresses) > 1 or version_of(subnet) != 4:
             raise RequestError(f"router {router.name} is a VM, and takes only ports with a single IPv4 address")
         if len(own) >= ports.CARDS_MAX:
-            raise RequestError(f"a server has at most {ports.CARDS_MAX} network cards")
+            raise RequestError(f"a server has at most {ports.CARDS_MAX} NICs")
         _check_apart(subnet, own)
         xcp_limits.check_ports(connection, [replace(port, server_id=router.id)])
     take_port(connection, router, port)
@@ -265,7 +265,7 @@ def route_to_address(
     A subnet's gateway comes before other routers on it. With `stay`, only the router that has the address counts.
     """
     if any(port.record.server_id in layout.routers for port in candidates):
-        raise RequestError(f"{owner} is a router's; attach the address to a server behind it")
+        raise RequestError(f"{owner} belongs to a router; attach the address to a server behind it")
     fixed = fixed and str(parse_address(fixed))
     interfaces = [
         (each, router)

@@ -204,18 +204,18 @@ def _vms(picture: Picture) -> Iterable[Difference]:
                 continue  # restored under its old UUID: `foreign` has it
             if server is None and vm.server_id in whole and vm.server_id not in picture.worked_on:
                 text = (
-                    f"VM {vm.name} ({vm.uuid}) is ours, and no record has ever known server {vm.server_id}; "
-                    f"`ringstead server adopt NAME {vm.uuid}` records it again"
+                    f"VM {vm.name} ({vm.uuid}) has this cluster's mark, but server {vm.server_id} was never recorded; "
+                    f"`ringstead server adopt NAME {vm.uuid}` records it"
                 )
                 yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
             elif server is None:
-                text = f"VM {vm.name} ({vm.uuid}) has our mark, and there is no server {vm.server_id}"
+                text = f"VM {vm.name} ({vm.uuid}) has this cluster's mark, but there is no server {vm.server_id}"
                 yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.DESTROY_VM)
             elif vm.unfinished:
-                text = f"the making of VM {vm.uuid} of server {server.name} was broken off, and nobody works on it"
+                text = f"the creation of VM {vm.uuid} of server {server.name} was interrupted, and no task continues it"
                 yield Difference(Kind.UNFINISHED, vm.server_id, pool_id, text, Remedy.REMOVE_VM, vm.uuid)
             elif server.state is ServerState.ERROR:
-                text = f"server {server.name} failed, and its VM {vm.uuid} is there; delete the server, or look at it"
+                text = f"server {server.name} failed, but its VM {vm.uuid} exists; inspect or delete the server"
                 yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
     for server_id, places in whole.items():
         if len(places) > 1 and server_id in picture.servers and server_id not in picture.busy:
@@ -295,7 +295,7 @@ def _copies(picture: Picture, server_id: str) -> str:
     copies = [vm for inventory in picture.pools.values() for vm in inventory.vms if vm.copy_of == server_id]
     if not copies:
         return ""
-    return f"; copies are there ({', '.join(vm.uuid for vm in copies)}), and `ringstead server adopt` takes one over"
+    return f"; copies exist ({', '.join(vm.uuid for vm in copies)}), and `ringstead server adopt` takes one over"
 
 
 def _moved(server: ServerRecord, claim: Claim, inventory: PoolInventory, vm: VmFacts) -> str | None:
@@ -308,7 +308,7 @@ def _moved(server: ServerRecord, claim: Claim, inventory: PoolInventory, vm: VmF
     lies = {disk.disk_id: disk.sr for disk in inventory.disks if disk.disk_id}
     for share in claim.disks:
         if share.disk_id in lies and lies[share.disk_id] != share.sr_id:
-            return f"disk {share.disk_id} of server {server.name} lies on {lies[share.disk_id]}, not on {share.sr_id}"
+            return f"disk {share.disk_id} of server {server.name} is on {lies[share.disk_id]}, not on {share.sr_id}"
     return None
 
 
@@ -350,13 +350,13 @@ def _volumes(picture: Picture) -> Iterable[Difference]:
         claim = held.get(volume.id)
         if claim is None or all(share.sr_id != disk.sr for share in claim.disks):
             kind = Kind.VOLUME_WITHOUT_CLAIM if claim is None else Kind.MOVED
-            text = f"volume {volume.name} lies on {disk.sr} and claims {_srs(claim)}"
+            text = f"volume {volume.name} is on {disk.sr}, but claims {_srs(claim)}"
             yield Difference(kind, volume.id, pool_id, text, Remedy.CLAIM_THERE)
         elif (vm := attached.get(volume.id)) is not None and vm.server_id != volume.server_id:
             text = f"volume {volume.name} is recorded in {volume.server_id or 'no server'} and is in {vm.server_id}"
             yield Difference(Kind.ATTACHMENT, volume.id, pool_id, text, Remedy.ADOPT_STATE)
         elif vm is None and volume.server_id:
-            text = f"volume {volume.name} is recorded in {volume.server_id} and is in no server"
+            text = f"volume {volume.name} is recorded in {volume.server_id}, but is not attached"
             yield Difference(Kind.ATTACHMENT, volume.id, pool_id, text, Remedy.ADOPT_STATE)
 
 
@@ -383,19 +383,21 @@ def _disks(picture: Picture) -> Iterable[Difference]:
                 continue
             if disk.disk_id not in known and not disk.unfinished and {disk.disk_id, disk.server_id} & picture.deleted:
                 text = (
-                    f"disk {disk.name} ({disk.uuid}) is there again after it was deleted; somebody may have restored it"
+                    f"disk {disk.name} ({disk.uuid}) has reappeared after its deletion; somebody may have restored it"
                 )
                 yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid)
             elif disk.disk_id not in known and not _is_leftover(picture, disk):
-                text = f"disk {disk.name} ({disk.uuid}) is ours, and no record has ever known {disk.disk_id}"
+                text = f"disk {disk.name} ({disk.uuid}) has this cluster's mark, but {disk.disk_id} was never recorded"
                 if not disk.server_id and not disk.snapshot_of:
-                    text += f"; `ringstead volume adopt NAME {disk.uuid}` records it again"
+                    text += f"; `ringstead volume adopt NAME {disk.uuid}` records it"
                 yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid)
             elif disk.disk_id not in known:
-                text = f"disk {disk.name} ({disk.uuid}) has our mark, and nothing knows {disk.disk_id}"
+                text = (
+                    f"disk {disk.name} ({disk.uuid}) has this cluster's mark, but there is no record of {disk.disk_id}"
+                )
                 yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
             elif disk.unfinished:
-                text = f"the making of disk {disk.uuid} was broken off, and nobody works on it"
+                text = f"the creation of disk {disk.uuid} was interrupted, and no task continues it"
                 yield Difference(Kind.UNFINISHED, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
 
 
@@ -425,13 +427,13 @@ def _claims(picture: Picture) -> Iterable[Difference]:
         if pool in picture.silent:
             continue
         if owner is None:
-            text = f"{claim.owner} holds a claim and is no server or volume"
+            text = f"{claim.owner} holds a claim, but is neither a server nor a volume"
             yield Difference(Kind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
         elif failed and not owner_lost(owner):
             text = f"{owner.name} failed and holds a claim"
             yield Difference(Kind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
         elif claim.role is Role.TARGET:
-            text = f"{owner.name} holds the target of a move that nobody works on"
+            text = f"{owner.name} still claims the target of an abandoned move"
             yield Difference(Kind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
 
 

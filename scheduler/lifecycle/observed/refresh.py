@@ -122,7 +122,7 @@ class Refresher:
                     srs_of(link, sr_records, self.thin_ratio),
                 )
             except (InventoryError, ValueError) as error:  # of that pool alone
-                link.problem = f"what it says makes no sense: {error}"
+                link.problem = f"its answer is invalid: {error}"
                 log.warning("a pool makes no sense", pool=link.record.name, reason=str(error))
                 continue
             hosts += [replace(host, tags=host.tags | aggregate_tags(host.host_id, aggregates)) for host in its_hosts]

@@ -160,7 +160,7 @@ class _Walk:
     def _require_running(self, port: Port) -> None:
         subject, owner_id, status = self._subject(port), port.owner_id, self.scene.status
         if not owner_id:
-            raise Ended(subject, "it is in no server")
+            raise Ended(subject, "it is not attached to a server")
         if owner_id in self.scene.stopped:
             raise Ended(subject, "it is not running")
         if owner_id in self.scene.elsewhere:
@@ -177,7 +177,7 @@ class _Walk:
         sent = known or (packet if is_answer else routing.with_fixed_destination(router, packet))
         if sent.destination in routing.addresses_of(router):
             if sent.protocol != "icmp":
-                raise Ended(subject, f"it leads {packet.service} of {packet.destination} to no server")
+                raise Ended(subject, f"it does not forward {packet.service} of {packet.destination} to any server")
             return sent, None
         hop = routing.next_hop(router.interfaces, reversed(router.routes), sent.destination)
         if hop is None or is_in(sent.destination, "169.254.0.0/16"):

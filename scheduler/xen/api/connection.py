@@ -107,7 +107,7 @@ class HostConnection(http.client.HTTPConnection):
         """Until the deadline. Raises TimeoutError when there is nothing left."""
         left = self._deadline - time.monotonic()
         if left <= 0 or self._aborted:
-            raise TimeoutError("the time for this call is over")
+            raise TimeoutError("the call timed out")
         return left
 
     def _arm(self) -> None:
@@ -282,7 +282,7 @@ class RpcTransport(xmlrpc.client.Transport):
                 return NoAnswer(f"{where} closed the connection without an answer")
             case http.client.BadStatusLine() | http.client.LineTooLong() | http.client.UnknownProtocol():
                 return NotXenApi(f"no HTTP but {str(error)[:80]!r}")
-        return NoAnswer(f"{where} broke off: {error!r:.200}")
+        return NoAnswer(f"{where} was interrupted: {error!r:.200}")
 
     def _check(self, status: int, reason: str, *, will_close: bool) -> None:
         if will_close:

@@ -203,7 +203,7 @@ _CODES: dict[type[HypervisorError], str] = {
 
 _ADVICE = dict.fromkeys(
     ("VM_LACKS_FEATURE", "VM_MISSING_PV_DRIVERS", "VM_OLD_PV_DRIVERS"),
-    ": the guest cannot be asked (it is still booting, or has no guest tools); --hard does without",
+    ": the guest does not respond (it is still booting, or has no guest tools); use --hard",
 )
 """What a person can do, where the code alone does not say it."""
 

@@ -160,7 +160,7 @@ class Worker:
             except (PoolUnreachable, CertificateRefused) as error:  # the master that was; nothing was sent
                 self.forget()
                 problem = error
-        message = f"pool {self._settings.name}: no session lasts for one call: {problem}"
+        message = f"pool {self._settings.name}: new sessions expire before the first call: {problem}"
         if isinstance(
             problem, SessionLost
         ):  # the call was not done, and whose session it is the caller may know better
@@ -266,7 +266,7 @@ class Worker:
         if problem is not None:
             raise PoolUnreachable(str(problem))
         raise PoolUnreachable(
-            f"pool {self._settings.name}: each host takes another for the master; a new one is being made"
+            f"pool {self._settings.name}: the hosts disagree on who is master; a new one is being elected"
         )
 
     def _login_at(self, address: Address, deadline: float, *, check_pool: bool) -> XenAPI.Session:
@@ -283,16 +283,14 @@ class Worker:
             self.forget()
             if getattr(error, "code", "") in ("SESSION_AUTHENTICATION_FAILED", "SESSION_AUTHORIZATION_FAILED"):
                 raise CredentialsRefused(
-                    f"pool {self._settings.name}: {address} does not take user {self._settings.username!r} with this"
-                    f" password",
+                    f"pool {self._settings.name}: {address} rejects user {self._settings.username!r} with this "
+                    "password",
                     str(getattr(error, "code", "")),
                 ) from None
             raise
         if not isinstance(handle, str) or not handle:
             self.forget()
-            raise NotAXenPool(
-                f"pool {self._settings.name}: {address} answers a login with something else than a session"
-            )
+            raise NotAXenPool(f"pool {self._settings.name}: {address} returned no session for the login")
         session._session = handle  # the binding's own login would keep the password, and log in again at the wrong host
         self._session = session
         if check_pool and self.trust.known.pool:
@@ -336,7 +334,7 @@ class Worker:
     def _nonsense(self, login: bool, method: str, what: str) -> Exception:
         where = f"pool {self._settings.name}: {self._address}"
         if login:
-            return NotAXenPool(f"{where} is no Xen pool: {what}")
+            return NotAXenPool(f"{where} is not a Xen pool: {what}")
         return NoAnswer(f"{where} answered {method} with {what}")
 
 

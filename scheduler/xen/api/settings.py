@@ -31,7 +31,7 @@ class Address:
 
     def __post_init__(self) -> None:
         if not HOST.fullmatch(self.host):
-            raise BadPoolSettings(f"{self.host[:80]!r} is no name or address of a host")
+            raise BadPoolSettings(f"{self.host[:80]!r} is not a host name or address")
 
     def __str__(self) -> str:
         return f"{self.scheme}://{self.netloc}"
@@ -49,9 +49,9 @@ class Address:
             parts = urlsplit(text if "//" in text else f"https://{text}")
             host, port = parts.hostname, parts.port
         except ValueError as error:
-            raise BadPoolSettings(f"{text!r} is no address of a pool: {error}") from None
+            raise BadPoolSettings(f"{text!r} is not the address of a pool: {error}") from None
         if parts.scheme not in ("http", "https") or not host or parts.username is not None:
-            raise BadPoolSettings(f"{text!r} is no address of a pool; give https://HOST or https://HOST:PORT")
+            raise BadPoolSettings(f"{text!r} is not the address of a pool; give https://HOST or https://HOST:PORT")
         return cls(parts.scheme, host, port or (443 if parts.scheme == "https" else 80))
 
     def beside(self, text: str) -> Address:
@@ -66,7 +66,7 @@ class Address:
             parts = urlsplit(f"//{text}")
             return Address(self.scheme, parts.hostname or text, parts.port or self.port)
         except ValueError:
-            raise BadPoolSettings(f"{text!r} is no address of a host") from None
+            raise BadPoolSettings(f"{text!r} is not the address of a host") from None
 
 
 @dataclass(frozen=True)

@@ -129,12 +129,12 @@ class Tasks:
                 away_since = None
             except Gone:
                 raise NoAnswer(
-                    f"pool {self._session.settings.name}: lost the task of {method}; it may be done or not"
+                    f"pool {self._session.settings.name}: lost the task of {method}; its outcome is unknown"
                 ) from None
             except Unreachable as error:
                 away_since = away_since or trio.current_time()
                 if trio.current_time() - away_since > AWAY_S_MAX:
-                    raise NoAnswer(f"{error}; {method} may be done or not") from None
+                    raise NoAnswer(f"{error}; the outcome of {method} is unknown") from None
                 record = {}
             status = record.get("status")
             if status == "success":

@@ -85,7 +85,7 @@ _FOR_CODES: Final = {
     ),
     "VM_MISSING_PV_DRIVERS VM_OLD_PV_DRIVERS VM_LACKS_FEATURE": "Install current guest tools in the image.",
     "VM_SHUTDOWN_TIMEOUT VM_FAILED_SHUTDOWN_ACKNOWLEDGMENT VM_SUSPEND_TIMEOUT VM_FAILED_SUSPEND_ACKNOWLEDGMENT": (
-        "The guest did not obey. Update the image's guest tools, or try another image."
+        "The guest did not respond. Update the image's guest tools, or try another image."
     ),
     "DEVICE_DETACH_REJECTED DEVICE_DETACH_TIMEOUT": "The guest keeps the device. Use an image that mounts no new disks.",
     "XENAPI_MISSING_PLUGIN XENAPI_PLUGIN_FAILURE OPENVSWITCH_NOT_ACTIVE": INSTALL_PLUGIN,

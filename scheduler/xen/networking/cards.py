@@ -103,7 +103,7 @@ class Cards:
     async def _free_device(self, vm: str) -> str:
         free = await self._context.call("VM.get_allowed_VIF_devices", vm)
         if not free:
-            raise Refused(f"pool {self._context.name}: the server has no room for another network card")
+            raise Refused(f"pool {self._context.name}: the server has no room for another NIC")
         return str(min(free, key=int))
 
     async def _create(self, server_id: str, card: Card, vm: str, network: str, device: str) -> None:

@@ -58,7 +58,7 @@ async def delete_vlan(context: Context, network_id: str) -> None:
         for vif in refs(network, "VIFs"):
             vm = picture.record("VM", text(picture.record("VIF", vif), "VM")) or {}
             what = f"{'VM' if is_server(vm) else 'snapshot or template'} {text(vm, 'name_label')!r}"
-            raise WrongState(f"pool {context.name}: {what} is still on the network; remove it or its card")
+            raise WrongState(f"pool {context.name}: {what} is still on the network; remove it or its NIC")
         for vlan in [text(picture.record("PIF", pif), "VLAN_master_of") for pif in refs(network, "PIFs")]:
             await context.call("VLAN.destroy", vlan)
         await context.call("network.destroy", ref)

@@ -99,7 +99,7 @@ class Follower:
             await self._catch_up()
             if self.picture.token:  # the reader may have started anew while this task waited for its turn
                 return self.picture
-        raise NoAnswer(f"pool {self._session.settings.name}: its events are lost again and again")
+        raise NoAnswer(f"pool {self._session.settings.name}: its events keep getting lost")
 
     async def _read_on(self) -> None:
         """Bring the picture up to this moment."""
@@ -111,7 +111,7 @@ class Follower:
             if timeout.cancelled_caught:
                 if self._poll is not None:
                     self._poll.cancel()  # its connection is dead, and nobody has told
-                raise NoAnswer(f"pool {settings.name}: its events do not come")
+                raise NoAnswer(f"pool {settings.name}: its events do not arrive")
         async with self._reading:
             await self._read()
 
@@ -142,7 +142,7 @@ class Follower:
                     return
             except EventsLost:
                 self._forget()
-        raise NoAnswer(f"pool {self._session.settings.name}: it counts other objects than it tells of")
+        raise NoAnswer(f"pool {self._session.settings.name}: its object counts do not match its events")
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Follow the pool until cancelled; started after the first attempt, well or not. Raises no HypervisorError."""
@@ -366,7 +366,7 @@ class Follower:
                 )
                 self._take(batch, asked_with)
                 return worker
-        raise NoAnswer(f"pool {self._session.settings.name}: its events did not come")
+        raise NoAnswer(f"pool {self._session.settings.name}: its events did not arrive")
 
     def _take(self, batch: object, asked_with: str) -> bool:
         """Take a batch in; False if the picture had moved on, or has to be read anew."""

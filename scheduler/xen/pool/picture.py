@@ -117,7 +117,7 @@ def _changes(events: Any) -> Iterable[tuple[str, str, Record | None]]:
         raise Nonsense("an answer to event.from without events")
     for event in events:
         if not isinstance(event, (dict, Mapping)):
-            raise Nonsense("an event that is none")
+            raise Nonsense("a malformed event")
         name = _BY_LOWER.get(str(event.get("class")).lower())
         ref, operation, snapshot = event.get("ref"), event.get("operation"), event.get("snapshot")
         if name is None:

@@ -57,20 +57,20 @@ class Adoptions:
         if not is_server(vm):
             raise Refused(f"pool {context.name}: {name!r} is a template, a snapshot or a control domain")
         if tags.server_of(vm, context.cluster) not in ("", server_id):
-            raise Refused(f"pool {context.name}: VM {name!r} is another server's already")
+            raise Refused(f"pool {context.name}: VM {name!r} already belongs to another server")
         self._assert_no_other_cluster(vm)
         for other, twin in context.vms_of(picture, server_id):
             if other != ref:
                 raise Refused(f"pool {context.name}: the server has a VM already: {text(twin, 'uuid')}")
         if vm.get("current_operations"):
-            raise TryAgain(f"pool {context.name}: something is going on with VM {name!r}")
+            raise TryAgain(f"pool {context.name}: VM {name!r} is busy with another operation")
 
     def _assert_no_other_cluster(self, record: Record) -> None:
         config = mapping(record, "other_config")
         cluster = config.get(tags.CLUSTER, self._context.cluster)
         if cluster != self._context.cluster and config.get(tags.UUID) in (None, text(record, "uuid")):
             raise Refused(
-                f"pool {self._context.name}: {text(record, 'name_label')!r} is of another Ringstead, {cluster}"
+                f"pool {self._context.name}: {text(record, 'name_label')!r} belongs to another Ringstead, {cluster}"
             )
 
     def _assert_disk_free(self, picture: Owned, ref: str, disk_id: str, vm: str = "") -> None:
@@ -78,11 +78,11 @@ class Adoptions:
         context = self._context
         vdi = picture.record("VDI", ref) or {}
         if tags.disk_of(vdi, context.cluster) not in ("", disk_id):
-            raise Refused(f"pool {context.name}: disk {text(vdi, 'uuid')} is something else of Ringstead's")
+            raise Refused(f"pool {context.name}: disk {text(vdi, 'uuid')} is already in use by Ringstead")
         self._assert_no_other_cluster(vdi)
         known = context.find_disk(picture, disk_id)
         if known is not None and known[0] != ref:
-            raise Refused(f"pool {context.name}: disk {disk_id} is there already: {text(known[1], 'uuid')}")
+            raise Refused(f"pool {context.name}: disk {disk_id} already exists: {text(known[1], 'uuid')}")
         holders = {text(picture.record("VBD", vbd), "VM") for vbd in refs(vdi, "VBDs")} - {vm, ""}
         if vm and holders:
             raise Refused(f"pool {context.name}: disk {text(vdi, 'uuid')} is in another VM as well")

@@ -82,7 +82,7 @@ class Attachments:
         state = text(record, "power_state")
         runs = state == "Running"
         if state == "Paused":
-            raise WrongState(f"pool {context.name}: the server is paused, and takes no disks until it goes on")
+            raise WrongState(f"pool {context.name}: the server is paused; unpause it to attach a disk")
         if runs and read_only and is_hvm(record):
             raise Refused(
                 f"pool {context.name}: a running server takes no read-only disk (HVM); attach it for writing, or stop the"
@@ -133,7 +133,7 @@ class Attachments:
             )
 
         try:
-            await once_tools_run(plug, self._context.name, "stop the server and attach the disk then")
+            await once_tools_run(plug, self._context.name, "stop the server, then attach the disk")
         except WrongState as error:
             if error.code not in ALREADY:
                 raise
@@ -149,7 +149,7 @@ class Attachments:
         state = text(record, "power_state")
         for vbd, _ in joins(picture, vm, found[0]) if found is not None else ():
             if state == "Paused":
-                raise WrongState(f"pool {context.name}: the server is paused, and lets go of no disk until it goes on")
+                raise WrongState(f"pool {context.name}: the server is paused; unpause it to detach a disk")
             if state == "Running":
                 await self._unplug(vbd, disk_id)
             await self._remove(vbd)
@@ -166,12 +166,12 @@ class Attachments:
         deadline = trio.current_time() + DETACH_S_MAX
         while True:
             try:
-                await once_tools_run(unplug, self._context.name, "stop the server and detach the disk then")
+                await once_tools_run(unplug, self._context.name, "stop the server, then detach the disk")
                 return
             except DetachRejected as error:
                 if trio.current_time() + DETACH_RETRY_S > deadline:
                     raise TryAgain(
-                        f"pool {self._context.name}: the guest does not let go of disk {disk_id}; unmount it there",
+                        f"pool {self._context.name}: the guest does not release disk {disk_id}; unmount it there",
                         error.code,
                     ) from None
             except WrongState as error:

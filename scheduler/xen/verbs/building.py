@@ -86,7 +86,7 @@ class Building:
             if not tags.is_unfinished(vm, context.cluster):
                 return vm_facts(picture, vm, context.cluster)
             if tags.build_of(vm, context.cluster) > spec.build:
-                raise Superseded(f"pool {context.name}: a later build of server {spec.server_id} is there")
+                raise Superseded(f"pool {context.name}: a later build of server {spec.server_id} exists")
         if (
             context.vms_of(picture, spec.server_id)
             or self._disks.owned_by(picture, spec.server_id)
@@ -174,8 +174,8 @@ class Building:
         copied = spec.root.image is None and bool(disks) and any(text(vdi, "SR") != sr for vdi in disks)
         if spec.root.image is None and disks and 0 < spec.root.size_bytes < number(disks[0], "virtual_size"):
             raise Refused(
-                f"disk {spec.root.disk_id} is to have {spec.root.size_bytes} bytes; that of template {spec.template!r} has"
-                f" {number(disks[0], 'virtual_size')}"
+                f"disk {spec.root.disk_id} was requested with {spec.root.size_bytes} bytes, but the disk of template "
+                f"{spec.template!r} has {number(disks[0], 'virtual_size')}"
             )
         try:
             if copied:
@@ -263,7 +263,7 @@ class Building:
             picture = await self._context.now()
             vdi, _ = self._context.disk(picture, spec.root.disk_id)
             if self._disks.is_in_a_vm(picture, vdi):
-                raise Refused(f"pool {self._context.name}: the boot volume is in another VM; take it out first")
+                raise Refused(f"pool {self._context.name}: the boot volume is in another VM; detach it first")
             await self._attachments.create(
                 vm, vdi, tags.for_vbd(self._context.cluster, spec.root.disk_id), bootable=True
             )

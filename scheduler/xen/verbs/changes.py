@@ -107,7 +107,7 @@ class Changes:
             ref, vm = context.vm(picture, server_id)
             for holder in {text(vbd, "VM") for _, vbd in vbds} - {ref, *refs(vm, "snapshots")}:
                 name = text(picture.record("VM", holder), "name_label")
-                raise WrongState(f"pool {context.name}: disk {disk_id} is also in the VM {name!r}; take it out there")
+                raise WrongState(f"pool {context.name}: disk {disk_id} is also in the VM {name!r}; detach it there")
         await context.sign_moved(picture, found[0])
         for vbd_ref, vbd in vbds:
             await context.call("VBD.eject" if text(vbd, "type") == "CD" else "VBD.destroy", vbd_ref)

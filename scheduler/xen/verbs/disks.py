@@ -82,7 +82,7 @@ class Disks:
 
     def _assert_holds(self, spec: DiskSpec, needed: int, what: str) -> None:
         if 0 < spec.size_bytes < needed:
-            raise Refused(f"disk {spec.disk_id} is to have {spec.size_bytes} bytes; {what} has {needed}")
+            raise Refused(f"disk {spec.disk_id} was requested with {spec.size_bytes} bytes, but {what} has {needed}")
 
     async def make(
         self,

@@ -112,7 +112,7 @@ class ImageCache:
             return await self._clone_and_sign(await context.recent(), source, spec, server_id)
         with trio.move_on_after(context.session.settings.task_timeout_s):
             return await self._clone_and_sign(await context.now(), source, spec, server_id)
-        raise NoAnswer(f"pool {self._context.name}: the clone for disk {spec.disk_id} does not come to its end")
+        raise NoAnswer(f"pool {self._context.name}: the clone for disk {spec.disk_id} did not finish")
 
     async def _clone_and_sign(self, picture: Owned, source: str, spec: DiskSpec, server_id: str) -> str:
         context, purpose = self._context, f"{spec.disk_id} {source}"

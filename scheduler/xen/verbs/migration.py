@@ -53,7 +53,7 @@ from scheduler.xen.verbs.guest_tools import once_tools_run
 from scheduler.xen.verbs.move_map import OURS, disk_map, network_map, there, tracked
 from scheduler.xen.verbs.undo import undoing
 
-STOP_FIRST = "stop the server and move it then"
+STOP_FIRST = "stop the server, then move it"
 TRACKING_ENDED = (
     "changed block tracking was switched off for {}: a disk does not move with it. The next backup of it is a full one"
 )
@@ -192,8 +192,8 @@ class Migrations:
             vdi = picture.record("VDI", ref) or {}
             if not tags.disk_of(vdi, self._context.cluster) and not (inside and sr == text(vdi, "SR")):
                 raise WrongState(
-                    f"pool {self._context.name}: the server has a disk that is not Ringstead's and would move with it,"
-                    f" {text(vdi, 'name_label')!r} ({text(vdi, 'uuid')}); take it out first"
+                    f"pool {self._context.name}: the server has a disk that is not Ringstead's and would move with "
+                    f"it, {text(vdi, 'name_label')!r} ({text(vdi, 'uuid')}); detach it first"
                 )
 
     @asynccontextmanager
@@ -216,7 +216,7 @@ class Migrations:
         picture = await self._context.now()
         if inside and self._is_there(picture, ref, migration):
             return True
-        raise MigrationFailed(f"pool {self._context.name}: the move broke off; the server is where it was")
+        raise MigrationFailed(f"pool {self._context.name}: the move was interrupted; the server is where it was")
 
 
 def _names(picture: Picture, disks: list[str]) -> list[str]:

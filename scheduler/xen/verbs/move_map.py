@@ -53,7 +53,7 @@ def disk_map(picture: Picture, vm: Record, wanted: Mapping[str, str], host: str)
         elif wanted:
             found[text(vbd, "VDI")] = next(iter(wanted.values()))
         else:
-            raise Refused(f"disk {text(vdi, 'name_label')!r} ({text(vdi, 'uuid')}) has no place where the server goes")
+            raise Refused(f"disk {text(vdi, 'name_label')!r} ({text(vdi, 'uuid')}) has no storage at the destination")
     return found
 
 

@@ -100,7 +100,7 @@ class Servers:
                 if text(vm, "power_state") not in ("Halted", "Suspended"):
                     raise WrongState(f"pool {context.name}: VM {uuid} runs")
                 if is_arriving(picture, vm) or vm.get("current_operations"):
-                    raise TryAgain(f"pool {context.name}: something is going on with VM {uuid}")
+                    raise TryAgain(f"pool {context.name}: VM {uuid} is busy with another operation")
                 await self.remove_vm(picture, ref, vm)
 
     async def remove_vm(self, picture: Owned, ref: str, vm: Record) -> None:
@@ -211,7 +211,7 @@ class Servers:
                 undo.push("a start", lambda: self.cut(ref))
                 await self._start_paused(ref, host_ref)
                 if host_ref and not await self._came_up_on(ref, host_ref):
-                    raise TryAgain(f"pool {self._context.name}: the server came up on another host than it was sent to")
+                    raise TryAgain(f"pool {self._context.name}: the server started on the wrong host")
             await self._traffic.enforce_for(ref)
             await self._context.settle(
                 "VM", ref, lambda: self._unpause(ref), lambda record: text(record, "power_state") == "Running"

@@ -92,7 +92,7 @@ class Snapshots:
             raise Gone(f"pool {context.name}: snapshot {snapshot_id} of server {server_id} is not here")
         volumes = self._volumes(picture, vm)
         if not all(disk_id for _, _, disk_id in volumes):
-            raise WrongState(f"pool {context.name}: the server has a disk that is not Ringstead's; take it out first")
+            raise WrongState(f"pool {context.name}: the server has a disk that is not Ringstead's; detach it first")
         await self._servers.cut(ref)
         for vdi, vbd, disk_id in volumes:
             await context.put_tags("VDI", vdi, {tags.SET_ASIDE: f"{server_id} {text(vbd, 'mode')}"})

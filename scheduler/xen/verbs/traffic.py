@@ -68,7 +68,7 @@ def decode_flows(written: str) -> tuple[Flow, ...]:
     try:
         return tuple(Flow(*row) for row in json.loads(written))
     except (ValueError, TypeError):
-        raise Refused(f"the value of {FLOWS} on a network card is damaged") from None
+        raise Refused(f"the value of {FLOWS} on a NIC is damaged") from None
 
 
 @dataclass

@@ -193,7 +193,7 @@ class Transfers:
                     raise
                 except _Redirected as to:
                     address, target = self._redirect(base, to.location)
-            raise NoAnswer(f"pool {self._context.name}: its hosts send an import in a circle")
+            raise NoAnswer(f"pool {self._context.name}: an import is in a redirect loop")
 
     @asynccontextmanager
     async def get(self, vdi: str, image_format: ImageFormat, length: int | None) -> AsyncIterator[AsyncIterator[bytes]]:
@@ -215,7 +215,7 @@ class Transfers:
                     return
                 finally:
                     await self._close(connection)
-            raise NoAnswer(f"pool {self._context.name}: its hosts send an export in a circle")
+            raise NoAnswer(f"pool {self._context.name}: an export is in a redirect loop")
 
     async def _watched(
         self, connection: TransferConnection, step: Callable[[], Result], address: Address, task: str
@@ -247,7 +247,7 @@ class Transfers:
             await trio.sleep(WATCH_S)
             if await self._has_succeeded(task, "export_raw_vdi"):
                 await trio.sleep(STALL_S)  # its bytes may still be on their way
-                raise NoAnswer(f"pool {self._context.name}: a transfer stands still")
+                raise NoAnswer(f"pool {self._context.name}: a transfer has stalled")
             if not await self._context.follower.answers_at(address):
                 raise NoAnswer(f"pool {self._context.name}: {address} stopped answering before it sent the disk")
 
@@ -276,10 +276,12 @@ class Transfers:
         if length is not None and seen != length:
             with suppress(NoAnswer):  # the head is sent before the disk is attached, so only the task knows why
                 await self._export_verdict(task, BROKEN_S_MAX)
-            raise NoAnswer(f"pool {self._context.name}: an export broke off after {seen} of {length} bytes")
+            raise NoAnswer(f"pool {self._context.name}: an export was interrupted after {seen} of {length} bytes")
         await self._export_verdict(task, VERDICT_S_MAX)
         if image_format == "vhd" and (seen <= VHD_FOOTER_BYTES or tail != head):
-            raise NoAnswer(f"pool {self._context.name}: an export broke off after {seen} bytes, before its VHD footer")
+            raise NoAnswer(
+                f"pool {self._context.name}: an export was interrupted after {seen} bytes, before its VHD footer"
+            )
 
     async def _export_verdict(self, task: str, seconds: float) -> None:
         """As `_verdict`. A lost connection and an unreadable disk are both VDI_IO_ERROR, so that is worth another try."""
@@ -288,7 +290,7 @@ class Transfers:
         except CallFailed as error:
             if error.code != "VDI_IO_ERROR":
                 raise
-            raise NoAnswer(f"{error}: an export broke off") from None
+            raise NoAnswer(f"{error}: an export was interrupted") from None
 
     async def _put_at(self, address: Address, target: str, source: ImageSource, progress: Progress) -> None:
         connection, sent = await self._begin(address, "PUT", target, source.size_bytes), 0
@@ -312,7 +314,7 @@ class Transfers:
                 self._check(await self._do(connection, connection.answer))
                 raise
             if sent != source.size_bytes:
-                raise Refused(f"the image has {sent} bytes where {source.size_bytes} were promised")
+                raise Refused(f"the image has {sent} bytes instead of the announced {source.size_bytes}")
             if answer is None:
                 self._check(await self._do(connection, connection.answer))
             connection.close()  # no thread is left in it
@@ -349,10 +351,10 @@ class Transfers:
                 return await trio.to_thread.run_sync(step, *args, abandon_on_cancel=True, limiter=limit)
         except trio.TooSlowError:
             connection.abort()
-            raise NoAnswer(f"pool {self._context.name}: a transfer stands still") from None
+            raise NoAnswer(f"pool {self._context.name}: a transfer has stalled") from None
         except (OSError, http.client.HTTPException, ValueError) as error:
             what = without_secrets(f"{error!r:.200}")
-            raise NoAnswer(f"pool {self._context.name}: a transfer broke off: {what}") from None
+            raise NoAnswer(f"pool {self._context.name}: a transfer was interrupted: {what}") from None
         except trio.Cancelled:
             connection.abort()
             raise
@@ -376,13 +378,13 @@ class Transfers:
             same = parts.scheme in ("", base.scheme)
             address = base.beside(parts.netloc if same else f"{parts.scheme}://{parts.netloc}")
         except BadPoolSettings:
-            raise NoAnswer(f"pool {self._context.name}: a redirect to nowhere") from None
+            raise NoAnswer(f"pool {self._context.name}: a redirect has no valid location") from None
         hosts = {text(host, "address") for host in self._context.follower.picture.table("host").values()}
         hosts |= {known.host for known in self._context.session.whereabouts.all()}
         names = {base.beside(host).host for host in hosts if host}
         if address.host not in names or (base.scheme == "https" and address.scheme != "https"):
             raise Refused(
-                f"pool {self._context.name}: redirects a disk to {address}, which is no host of it; not followed"
+                f"pool {self._context.name}: redirects a disk to {address}, which is not one of its hosts; not followed"
             )
         return address, f"{parts.path}?{parts.query}"
 
@@ -418,7 +420,7 @@ class Transfers:
                 if await self._has_succeeded(task, what):
                     return
                 await trio.sleep(VERDICT_POLL_S)
-        raise NoAnswer(f"pool {self._context.name}: {what} does not come to its end")
+        raise NoAnswer(f"pool {self._context.name}: {what} did not finish")
 
     async def _has_succeeded(self, task: str, what: str) -> bool:
         """False while a task is pending. Raises what it failed with."""

@@ -155,7 +155,7 @@ class Volumes:
         for _, vbd in self._disks.attachments(picture, vdi):
             if not but(vdi, vbd, vm := picture.table("VM")[text(vbd, "VM")]):
                 disk, name = text(vdi, "name_label"), text(vm, "name_label")
-                raise WrongState(f"pool {self._context.name}: disk {disk!r} is in the VM {name!r}; take it out there")
+                raise WrongState(f"pool {self._context.name}: disk {disk!r} is in the VM {name!r}; detach it there")
 
     async def remove_by_uuid(self, uuid: str) -> None:
         """See `Hypervisor.remove_disk`."""
@@ -174,7 +174,7 @@ class Volumes:
         """A disk of the same id as one on which something is going on is not left over: it is what a move is making."""
         for other in picture.table("VDI").values():
             if disk_id and tags.disk_of(other, self._context.cluster) == disk_id and self._is_busy(picture, other):
-                raise TryAgain(f"pool {self._context.name}: something is going on with disk {disk_id}")
+                raise TryAgain(f"pool {self._context.name}: disk {disk_id} is busy with another operation")
 
     def _is_busy(self, picture: Picture, vdi: Record) -> bool:
         vms = (picture.record("VM", text(vbd, "VM")) for _, vbd in self._disks.attachments(picture, vdi))

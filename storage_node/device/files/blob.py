@@ -143,7 +143,9 @@ class BlobReader:
         table_bytes = 8 * chunk_count(self._size)
         tail = self._disk.pread(self._fd, table_bytes + FOOTER_BYTES, self._size)
         if len(tail) != table_bytes + FOOTER_BYTES or self._disk.size(self._fd) != self._size + len(tail):
-            raise CorruptData(f"blob {blob_id.hex()}: the file has not the length of its {self._size} bytes and table")
+            raise CorruptData(
+                f"blob {blob_id.hex()}: the file's length does not match its {self._size} bytes and table"
+            )
         if xxh3_64_intdigest(tail[:-8]) != checksum or int.from_bytes(tail[-8:], "little") != checksum:
             raise CorruptData(f"blob {blob_id.hex()}: the table's checksum is wrong")
         magic, chunk_bytes, _, size, stated = FOOTER.unpack_from(tail, table_bytes)

@@ -175,7 +175,7 @@ def create_directories(
         raise NotADevice(f"a device's name has 1 to {NAME_BYTES_MAX} bytes, not {name!r}")
     Path(path).mkdir(parents=True, exist_ok=True)
     if not is_vacant(disk, path):
-        raise NotADevice(f"{path} is not empty: a device is made in a directory of its own")
+        raise NotADevice(f"{path} is not empty: a new device needs a directory of its own")
     _clear(disk, path)
     layout = Layout(path)
     for directory in (layout.log, layout.blobs, layout.incoming):

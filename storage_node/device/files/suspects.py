@@ -89,7 +89,7 @@ def take_disk_error(root: str) -> str:
     except FileNotFoundError:
         return ""
     os.unlink(path)
-    return lines[0] if lines else "an error that could not be written down"
+    return lines[0] if lines else "an error that could not be recorded"
 
 
 def note_last_writes(disk: Disk, root: str, writes: Iterable[tuple[bytes, bytes]]) -> None:

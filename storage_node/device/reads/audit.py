@@ -132,7 +132,7 @@ def _audit_object(view: View, hash_: bytes, value: bytes) -> tuple[bytes, Entry,
     try:
         record = _record_of(view, value)
         if not same_entry(item, hash_, record):
-            return item.key, item.entry(), "its record says something else"
+            return item.key, item.entry(), "its record differs from the index"
         if item.blob_id:
             with closing(view.open_blob(hash_, item)):
                 pass
@@ -154,7 +154,7 @@ def _audit_catalog(view: View, value: bytes) -> tuple[bytes, Catalog, str]:
         record = _record_of(view, value)
     except (CorruptData, PlaceGone, OSError) as error:
         return found.key, catalog, str(error) or "a file is missing"
-    return found.key, catalog, "" if same_catalog(found, record) else "its record says something else"
+    return found.key, catalog, "" if same_catalog(found, record) else "its record differs from the index"
 
 
 def _audit_row(view: View, space: int, hash_: bytes, name: bytes, value: bytes) -> str:
@@ -162,7 +162,7 @@ def _audit_row(view: View, space: int, hash_: bytes, name: bytes, value: bytes) 
         record = _record_of(view, value)
     except (CorruptData, PlaceGone, OSError) as error:
         return str(error) or "a file is missing"
-    return "" if same_row(decode_row(value), space, hash_, name, record) else "its record says something else"
+    return "" if same_row(decode_row(value), space, hash_, name, record) else "its record differs from the index"
 
 
 def _record_of(view: View, value: bytes) -> Record:
@@ -170,7 +170,7 @@ def _record_of(view: View, value: bytes) -> Record:
     segment, offset, length = PLACE.unpack_from(value)
     record = decode(view.record(segment, offset, length))
     if record is None:
-        raise CorruptData(f"segment {segment}: the record at {offset} makes no sense")
+        raise CorruptData(f"segment {segment}: the record at {offset} is corrupt")
     return record
 
 

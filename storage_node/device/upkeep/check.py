@@ -175,7 +175,7 @@ class Checker:
             return
         if value is None:
             if len(self._unknown) < FINDINGS_MAX:
-                self._unknown[key] = (position, f"{where}: the index knows nothing of {record.key!r}")
+                self._unknown[key] = (position, f"{where}: the index lacks {record.key!r}")
             return
         if PLACE.unpack_from(value) == (number, record.offset, record.length):
             return
@@ -199,7 +199,7 @@ class Checker:
         self.entries += 1
         record = decode(view.record(segment, offset, length))
         if record is None:
-            raise CorruptData(f"segment {segment}: the record at {offset} makes no sense")
+            raise CorruptData(f"segment {segment}: the record at {offset} is corrupt")
         return record
 
     # ---------------------------------------------------------------------------------------------------------- objects
@@ -225,7 +225,7 @@ class Checker:
                 yield f"{_named(hash_, item.key)}: {error}"
                 continue
             if not same_entry(item, hash_, record):
-                yield f"{_named(hash_, item.key)}: its record says something else"
+                yield f"{_named(hash_, item.key)}: its record differs from the index"
             if item.blob_id:
                 yield from self._check_blob(view, hash_, item)
 
@@ -256,7 +256,7 @@ class Checker:
             for blob_id in blob_ids_in(self._parts.disk, f"{root}/{number:02x}"):
                 on_its_way = bool(self._token) and blob_id.endswith(self._token)
                 if blob_id not in self._blob_ids and not on_its_way:
-                    yield f"blob {blob_id.hex()} is a file that nothing names"
+                    yield f"blob {blob_id.hex()} is an orphaned file"
 
     # --------------------------------------------------------------------------------------------------------- catalogs
 
@@ -284,7 +284,7 @@ class Checker:
             yield f"catalog {found.key!r}: {error}"
             return
         if record.hash != hash_ or not same_catalog(found, record):
-            yield f"catalog {found.key!r}: its record says something else"
+            yield f"catalog {found.key!r}: its record differs from the index"
 
     def _check_rows(self, view: View, space: int, hash_: bytes, found: IndexedCatalog) -> Iterator[str]:
         count = objects = size = digest = newest = 0
@@ -304,12 +304,12 @@ class Checker:
                 yield f"row {name!r} of catalog {found.key!r}: {error}"
                 continue
             if not same_row(row, space, hash_, name, record):
-                yield f"row {name!r} of catalog {found.key!r}: its record says something else"
+                yield f"row {name!r} of catalog {found.key!r}: its record differs from the index"
         self._counters.rows += count
         counted = (count, objects, size, digest)
         stated = (found.row_count, found.object_count, found.size_bytes, found.digest)
         if counted != stated:
-            yield f"catalog {found.key!r}: its totals are {stated}, its rows make {counted}"
+            yield f"catalog {found.key!r}: its totals are {stated}, but its rows add up to {counted}"
         if newest > found.newest_row:
             yield f"catalog {found.key!r}: its newest row is of {newest}, not {found.newest_row}"
 
@@ -336,12 +336,12 @@ class Checker:
                 yield f"a forgotten name {key[1:].hex()}: {error}"
                 continue
             if record.kind != FORGET or record_key(record) != key:
-                yield f"a forgotten name {key[1:].hex()}: its record says something else"
+                yield f"a forgotten name {key[1:].hex()}: its record differs from the index"
             there = view.value(key[1:])
             if there is None and record.flags & FLAG_ROW:
                 there = view.value(rows.row_twin(key[1:]))
             if there is not None and log_position(*PLACE.unpack_from(there)[:2]) < FORGOTTEN.unpack(value)[3]:
-                yield f"{record.key!r} is forgotten, and there"
+                yield f"{record.key!r} is marked as forgotten, but still exists"
 
     # ---------------------------------------------------------------------------------------------------------- figures
 
@@ -360,7 +360,7 @@ class Checker:
     def _check_figures(self, _: View) -> Iterator[str]:
         state = self._parts.state
         if state.counters != self._counters:
-            yield f"the counters say {state.counters}, counted are {self._counters}"
+            yield f"the counters say {state.counters}, but a recount gives {self._counters}"
         kept = {number: live for number, live in state.live.items() if live}
         for number in sorted(kept.keys() | self._live.keys()):
             if kept.get(number, 0) != self._live.get(number, 0):

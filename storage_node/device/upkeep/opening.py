@@ -122,7 +122,7 @@ class Parts:
         if history.closed or not inode or history.index_inode in (0, inode):
             return []
         shutil.rmtree(self.layout.index_env, ignore_errors=True)
-        return ["the directory was copied while the device was in use: the index is made again from the log"]
+        return ["the directory was copied while the device was in use: the index is rebuilt from the log"]
 
     def _recover(self) -> Recovered:
         recovery = Recovery(self.disk, self.layout, self.identity.uuid, self.settings, self.view, self._begin_filling)

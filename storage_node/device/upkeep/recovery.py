@@ -267,7 +267,7 @@ class Recovery:
         except lmdb.Error as error:
             if not known or isinstance(error, (lmdb.MapFullError, lmdb.ReadersFullError, lmdb.LockError)):
                 raise
-            self._notes.append(f"the index can't be opened ({error}): made again from the log")
+            self._notes.append(f"the index can't be opened ({error}): rebuilt from the log")
             shutil.rmtree(path)
             env = open_index(path, self._settings.index_map_bytes, writable=True, durable=True)
         self._disk.sync_directory(path)

@@ -72,7 +72,7 @@ async def test_what_cannot_work_is_refused_with_the_reason(pair):
         (configuration(there.name, role="any"), "There are: b, self"),
         (configuration(f"self/{here.name}"), "this same bucket"),
         (configuration("b/.."), "can't name a bucket"),
-        (configuration(there.name, **tagged), "filter by tags"),
+        (configuration(there.name, **tagged), "filters by tags"),
         (configuration(there.name, Prefix="p"), "MalformedXML"),
     ):
         assert reason in await refusal(here, written)

@@ -63,7 +63,7 @@ def test_a_ring_is_not_begun_twice(files: BuilderFiles):
     with pytest.raises(BuilderFileError, match="there is a ring already"):
         files.create(design_of(devices(6), 6), "create")
     files.path.unlink()
-    with pytest.raises(BuilderFileError, match="left of an earlier ring"):
+    with pytest.raises(BuilderFileError, match="left over from an earlier ring"):
         files.create(design_of(devices(6), 6), "create")
 
 
@@ -262,10 +262,10 @@ def test_damaged_files_are_named(files: BuilderFiles):
         files.read()
     files.memory_path.write_bytes(memory)
     files.path.write_bytes(b"\x80\x02}q\x00.")
-    with pytest.raises(BuilderFileError, match="a builder of Swift: `import` it"):
+    with pytest.raises(BuilderFileError, match="a Swift builder file: `import` it"):
         files.read()
     files.path.unlink()
-    with pytest.raises(BuilderFileError, match="there is no such file; begin one with `create`"):
+    with pytest.raises(BuilderFileError, match="there is no such file; run `create`"):
         files.read()
 
 

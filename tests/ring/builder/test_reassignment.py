@@ -178,7 +178,7 @@ def test_the_check_finds_what_is_wrong():
         check(quotas, moved)
     missing = table.copy()
     missing[2, 5] = NO_DEVICE
-    with pytest.raises(CheckError, match="another number of replicas"):
+    with pytest.raises(CheckError, match="wrong number of replicas"):
         check(quotas, missing)
     foreign = table.copy()
     foreign[0, 0] = 77

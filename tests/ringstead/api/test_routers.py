@@ -199,7 +199,7 @@ async def test_a_second_router_joins_a_subnet_by_a_port(api, hosts):
     assert "detach it first" in message(await connect(neutron, first, status=409, port_id=port["id"]))
     floating = await neutron.create("floatingip", floating_network_id=api.public, port_id=client["id"])
     assert floating["router_id"] == first
-    assert "a router's" in message(await neutron.update("floatingip", floating["id"], 400, port_id=port["id"]))
+    assert "belongs to a router" in message(await neutron.update("floatingip", floating["id"], 400, port_id=port["id"]))
     assert "needs this route" in message(await connect(neutron, first, "remove", 409, subnet_id=subnet))
     shared = networks.CreateNetwork("shared", "admin", NewNetwork(shared=True), NewSubnet("10.7.0.0/24"))
     foreign = await neutron.create("port", network_id=(await api.cloud.ask(shared)).record.id)

@@ -196,7 +196,7 @@ def test_bad_backups_change_nothing(source: TestCluster, file: Path, tmp_path: P
         with pytest.raises(UsageError, match="damaged, cut off"):
             run(tmp_path, "restore", tmp_path / "bad", "--yes")
     make_cluster_key(tmp_path / "cluster.key")
-    with pytest.raises(UsageError, match="another cluster"):
+    with pytest.raises(UsageError, match="not the key of the backup's cluster"):
         run(tmp_path, "restore", file, "--yes", "--replace")
     assert {path.name for path in tmp_path.iterdir()} == {"bad", "cluster.key"}
     with pytest.raises(UsageError, match="exists"):

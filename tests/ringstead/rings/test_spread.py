@@ -149,10 +149,10 @@ async def test_another_clusters_ring_and_a_second_one_of_the_same_epoch_are_refu
     async with asking(tmp_path, theirs) as client:
         spread = RingSpread(mine, "here")
         await spread.ask_all([Source("there", client)])
-        assert "another cluster's" in spread.problems["there"]
+        assert "another cluster" in spread.problems["there"]
         theirs.write_bytes(ring_of(1, count=5).dumps())
         await spread.ask_all([Source("there", client)])
-        assert "two were made" in spread.problems["there"]
+        assert "differs from this node's ring" in spread.problems["there"]
         theirs.write_bytes(ring_of(1).dumps())
         await spread.ask_all([Source("there", client)])
         assert spread.problems == {}

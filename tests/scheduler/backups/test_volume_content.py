@@ -309,7 +309,7 @@ async def test_a_backup_of_a_snapshot_has_the_snapshots_content(site: Site) -> N
     await site.do(volumes.CreateVolume("copy", "demo", backup=made.record.id))
     assert site.read("copy") == first
     assert (await site.ask(backups.ShowBackup(await back_up(site, incremental=True)))).read_bytes == 0
-    assert "too few" in await site.refused(volumes.CreateVolume("small", "demo", MIB, backup=made.record.id))
+    assert "not fit in" in await site.refused(volumes.CreateVolume("small", "demo", MIB, backup=made.record.id))
     await site.do(backups.DeleteBackup(made.record.id, "demo"))
     assert site.records(BackupNotesRecord, id=made.record.id) == []
 
@@ -349,7 +349,7 @@ async def test_an_upload_obeys_the_limit_on_images(site: Site) -> None:
     await site.volume("data")
     site.controller.self_service = SelfService(image_bytes_max=MIB)
     assert "does not fit" in await site.refused(UploadVolume("data", "demo", "saved"))
-    assert "larger than the room" in (await site.attempt(UploadVolume("data", "demo", "saved", "vhd"))).error
+    assert "remaining space" in (await site.attempt(UploadVolume("data", "demo", "saved", "vhd"))).error
     assert site.records(ImageRecord, name="saved")[0].state is ImageState.ERROR
     assert await site.leftovers() == []
 

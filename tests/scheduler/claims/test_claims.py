@@ -179,7 +179,7 @@ def test_owner_holds_once(claims):
     with pytest.raises(ClaimStateError, match="moving already"):
         claims.commit(Batch("k5", (server("s", "h2", role=Role.TARGET),)))
     claims.abort_move(["s"])
-    with pytest.raises(ClaimStateError, match="neither project nor group"):
+    with pytest.raises(ClaimStateError, match="can't change the project"):
         claims.commit(Batch("k6", (server("s", "h2", role=Role.TARGET, project="q"),)))
     with pytest.raises(ClaimStateError, match="no disk d"):
         claims.commit(Batch("k7", (server("s", "h2", 2048, 1, DiskShare("d", "sr0", GIB), role=Role.TARGET),)))

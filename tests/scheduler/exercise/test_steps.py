@@ -164,7 +164,7 @@ def no_suspend_sr(cloud: CheckedCloud, _: pytest.MonkeyPatch) -> None:
 FAULTS = {
     "full SR": (fails("VDI.create", "SR_BACKEND_FAILURE_44", "", "There is insufficient space"), "create a volume",
                 "insufficient space", "xe sr-scan"),
-    "rotting storage": (rotting_storage, "export a raw disk", "other bytes", "--sr"),
+    "rotting storage": (rotting_storage, "export a raw disk", "differs from", "--sr"),
     "long chain": (fails("VDI.snapshot", "SR_BACKEND_FAILURE_109", "", "The snapshot chain is too long"),
                    "snapshot a volume", "too long", "coalesced"),
     "weak role": (weak_role, "create and delete a VLAN", "vlan.create", "xe subject-role-add"),

@@ -93,7 +93,7 @@ async def test_a_server_whose_records_were_lost_is_adopted_with_its_nics(cloud, 
     for project, given, groups, reason in (
         ("demo", (), ("default",), "give the NIC's address"),
         ("demo", addresses[:1], ("default",), "in the order of the NICs"),
-        ("demo", (*addresses, "10.9.9.9"), ("default",), "has use for that address"),
+        ("demo", (*addresses, "10.9.9.9"), ("default",), "fits none of the VM's networks"),
         ("demo", addresses, (), "--security-group"),
         ("other", ("10.0.0.8", "10.0.0.9"), ("default",), "in use by port"),
     ):

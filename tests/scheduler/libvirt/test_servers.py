@@ -189,7 +189,7 @@ async def test_a_build_whose_one_disk_fails_leaves_none_of_the_others(hosts, poo
     """Its disks are made at the same time, and the first one to end is the refused one."""
     host, sr = await place_of(pool, hosts[0])
     spec = replace(idle_spec("s1", sr), disks=(DiskSpec("empty", "empty", 0, sr), DiskSpec("good", "good", MIB, sr)))
-    with pytest.raises(Refused, match="disk empty is to have 0 bytes"):
+    with pytest.raises(Refused, match="disk empty was requested with 0 bytes"):
         await pool.create_server(spec, host)
     inventory = await pool.inventory(fresh=True)
     assert (inventory.vms, [disk for disk in inventory.disks if disk.server_id]) == ((), [])

@@ -41,7 +41,7 @@ async def test_everything_is_listed_in_its_own_zone(autojump_clock: trio.abc.Clo
     assert (storage["h3-local"], storage["shared"]) == ("r1z3", "r1z1,r1z2")
     for listing in (servers.ListServers(zone="z3"), servers.SummarizeServers()):
         assert [(each.zone, each.host) for each in await cloud.ask(listing)] == [("r1z3", "h3")]
-    with pytest.raises(ServiceError, match=r"there are r1z1, r1z2, r1z3$"):
+    with pytest.raises(ServiceError, match=r"there are z1, z2, z3$"):
         await cloud.create("lost", zone="r0z0")
 
 
@@ -60,7 +60,7 @@ async def test_shared_storage_serves_each_zone_that_reaches_it(
     assert [each.record.name for each in await cloud.ask(volumes.ListVolumes(zone="z2"))] == ["z2"]
     lost = [(await cloud.ask(hosts.ShowZone(zone))).volumes for zone in ("z2", "z3")]
     assert [[each.record.name for each in found] for found in lost] == [[], ["z3"]]
-    with pytest.raises(ServiceError, match="asked to be in zone r1z3"):
+    with pytest.raises(ServiceError, match="requested in zone z3"):
         await cloud.ask(volumes.AttachVolume("z3", "demo", "web", bring=True))
 
 

@@ -90,7 +90,7 @@ def test_each_step_names_its_rule_or_route():
         ("[fd00::1]:22", {}, "blocked server web: it has no route to fd00::1: it has no IPv6 address"),
         ("10.0.2.6", {}, "blocked network back: no port has the address 10.0.2.6"),
         ("192.168.1.1", {}, "blocked network back: no router has the address 10.0.2.77"),
-        ("10.0.1.8", {}, "blocked port spare: it is in no server"),
+        ("10.0.1.8", {}, "blocked port spare: it is not attached to a server"),
         ("10.0.2.5:5432", {"stopped": {"db"}}, "blocked server db: it is not running"),
         ("10.0.2.5:5432", {"active": ()}, "blocked router edge: no host runs it"),
         (
@@ -99,7 +99,7 @@ def test_each_step_names_its_rule_or_route():
             "blocked server db: it has no route back to 10.0.1.5",
         ),
         ("10.0.2.1", {}, "passes router edge: answers"),
-        ("10.0.2.1:22", {}, "blocked router edge: it leads tcp port 22 of 10.0.2.1 to no server"),
+        ("10.0.2.1:22", {}, "blocked router edge: it does not forward tcp port 22 of 10.0.2.1 to any server"),
         ("10.0.1.2:53", {}, "passes network front: its DNS service answers"),
         ("10.0.1.250:80", {}, "passes network front: its metadata service answers"),
         ("10.0.1.250:22", {}, "blocked network front: 10.0.1.250 is its metadata service, which has no tcp port 22"),

@@ -154,7 +154,7 @@ def reasons_of(hosts, srs, request, claims=None) -> dict[str, tuple[str, str]]:
         ({"maintenance": True}, "maintenance", "in maintenance"),
         ({"live": False}, "not-live", "does not answer"),
         ({"weight": 0.0}, "drained", "drained: its weight in the ring is 0"),
-        ({"zone": 2}, "zone", "is in zone r1z2, r1z1 is asked for"),
+        ({"zone": 2}, "zone", "is in zone r1z2, not in the requested r1z1"),
         ({"traits": frozenset()}, "trait", "lacks trait gpu"),
         ({"traits": frozenset({"gpu", "old"})}, "trait", "has trait old, which is forbidden"),
         ({"tags": frozenset()}, "tag", "lacks tag gold"),

@@ -161,7 +161,7 @@ async def test_bad_requests_are_refused(cloud: CheckedCloud) -> None:
         (replace(exercise, image="none"), "no image 'none'"),
         (replace(exercise, image="installer"), "is an ISO"),
         (replace(exercise, sr="Fast"), "has no SRs called 'Fast'; it has .*'Shared storage'"),
-        (WatchExercise(7), "task 7 is no pool check"),
+        (WatchExercise(7), "task 7 is not a pool check"),
     ):
         with pytest.raises(ServiceError, match=says):
             await cloud.ask(request)

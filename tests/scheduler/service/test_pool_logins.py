@@ -181,16 +181,16 @@ async def test_a_login_that_fails_changes_nothing(sim: Simulation, engine: Engin
         await cloud.states()
         before = stored(engine)
         for changes, said in (
-            ({"password": "wrong"}, "does not take user 'root'"),
-            ({"user": "nobody"}, "does not take user 'nobody'"),
+            ({"password": "wrong"}, "rejects user 'root'"),
+            ({"user": "nobody"}, "rejects user 'nobody'"),
             ({"verify": stranger}, "unknown fingerprint"),
             ({"verify": f"pin:{sim.fingerprint(1)}"}, sim.fingerprint(0)),
             ({"verify": "pin:SHA1 Fingerprint=" + "AB:" * 19 + "AB"}, "SHA-1"),
-            ({"verify": "ca:/no/such/file"}, "no file"),
+            ({"verify": "ca:/no/such/file"}, "does not exist"),
             ({"url": url(sim, 0, 1)}, "unknown fingerprint"),
             ({"url": url(sim, 0, 1), "verify": stranger}, "another pool than p1"),
             ({"url": url(sim, 0).replace("https", "http")}, "plain text"),
-            ({"url": ""}, "no address"),
+            ({"url": ""}, "not the address"),
             ({"password": "opensesame", "networks": {"DMZ": "none"}}, "no network"),
         ):
             with pytest.raises(ServiceError, match=said):

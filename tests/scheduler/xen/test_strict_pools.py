@@ -79,9 +79,9 @@ async def test_a_guest_without_tools_is_waited_for_in_vain(
     monkeypatch.setattr(guest_tools, "TOOLS_S_MAX", 0.1)
     sim.pool().latencies = Latencies(factor=0.01, boot_s=1e6)
     move = await started(pool)
-    with pytest.raises(WrongState, match=r"guest tools .* or stop the server and attach the disk then"):
+    with pytest.raises(WrongState, match=r"guest tools .* or stop the server, then attach the disk"):
         await pool.attach_disk("s1", "v1")
-    with pytest.raises(WrongState, match="or stop the server and move it then"):
+    with pytest.raises(WrongState, match="or stop the server, then move it"):
         await pool.migrate("s1", move)
     found = await pool.find_server("s1")
     assert found is not None

@@ -147,7 +147,7 @@ async def test_connections_are_bounded(address: str, device: Device) -> None:
     """A server with as many connections as it takes says so to the next, and serves the others."""
     async with serving(device, address, settings=ServerSettings(connections_max=1)), connected(address) as first:
         async with connected(address) as second:
-            assert "as many connections" in second.last_error
+            assert "connection limit" in second.last_error
             assert not second.connected
         assert (await first.call(an_object(1))).status == Status.APPLIED
 

@@ -130,7 +130,7 @@ async def _delete_floating(call: Call) -> None:
 
 async def _addressed(call: Call, server: ServerRecord, body: Fields) -> routers.FloatingIpDetails:
     if at_least(call, 44):
-        raise ApiError(404, "this action ended with microversion 2.43; use the Network API")
+        raise ApiError(404, "this action was removed after microversion 2.43; use the Network API")
     address = body.text("address")
     for details in await call.ask(routers.ListFloatingIps(server.project)):
         if details.record.name == address:

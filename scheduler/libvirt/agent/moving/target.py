@@ -77,7 +77,7 @@ async def check_target(host: Host, call: CheckTarget, channel: Channel) -> None:
 async def _require_compatible(host: Host, vm: Vm, xml: str) -> None:
     """A guest that has seen a CPU feature crashes on a host without it."""
     domain, hypervisor = fromstring(xml), (await host.machine()).hypervisor
-    advice = f"stop server {vm.name} and move it then"
+    advice = f"stop server {vm.name}, then move it"
     if hypervisor == "xen":
         raise NextHost(f"host {host.name} runs Xen, to which only stopped servers move; {advice}")
     if domain.get("type") != DOMAIN_TYPES[hypervisor]:

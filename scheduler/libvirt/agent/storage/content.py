@@ -72,7 +72,7 @@ async def _of_length(pieces: AsyncIterator[bytes], size_bytes: int, start: bytes
             break
         yield piece
     if seen_bytes != size_bytes:
-        raise TryAgain(f"the image was to have {size_bytes:,} bytes, and {seen_bytes:,} arrived")
+        raise TryAgain(f"the image should have {size_bytes:,} bytes, but {seen_bytes:,} arrived")
 
 
 async def _consecutive(file: AsyncGenerator[bytes, None]) -> Extents:

@@ -209,7 +209,7 @@ class NetworkStorage(ABC):
     async def _checked(self) -> tuple[Catalog, Any]:
         catalog, version = await self._load()
         if catalog.uuid != self.uuid:
-            raise Refused(f"other storage than {self.name} is at its address")
+            raise Refused(f"the address of storage {self.name} now leads to other storage")
         return catalog, version
 
     async def _catalog(self) -> Catalog:

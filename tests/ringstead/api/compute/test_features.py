@@ -169,7 +169,7 @@ async def test_the_proxies_show_what_the_other_apis_have(demo: Demo) -> None:
         group["id"]
     ]
     await old("DELETE", f"os-security-groups/{group['id']}", status=400)
-    for version, status in (("2.43", "no floating IP"), ("2.44", "ended with")):
+    for version, status in (("2.43", "no floating IP"), ("2.44", "removed after")):
         action = {"addFloatingIp": {"address": "192.0.2.9"}}
         assert status in str(await demo.call("POST", f"{path}/action", action, status=404, version=version))
 

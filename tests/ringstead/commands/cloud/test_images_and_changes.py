@@ -119,7 +119,7 @@ def test_bad_input_is_one_line_and_leaves_nothing(shell: Shell, site: str, tmp_p
     create, wrong = "server create bad --flavor tiny --image whole", f"--checksum {'0' * 64}"
     for line, cause in {
         "image create bad half": "truncated",
-        "image create bad half --format vmdk": "it is qcow2",
+        "image create bad half --format vmdk": "format is qcow2",
         "image create bad half --checksum sha256:abc": "malformed",
         f"image create bad {site}/half": "needs --checksum",
         f"image create bad {site}/half {wrong}": "not the one given",

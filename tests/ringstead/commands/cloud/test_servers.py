@@ -261,10 +261,10 @@ def test_what_makes_no_sense_is_one_clear_line(cloud: Cloud) -> None:
         (("server", "create", "x", "--flavor", "huge", "--image", "debian"), "there is no flavor 'huge'"),
         (("server", "create", "x", "--flavor", "tiny", "--image", "windows"), "there is no image 'windows'"),
         (("server", "create", "x", "--flavor", "tiny"), "from an image or from a template"),
-        (("server", "create", "x", *spec, "--zone", "z9"), "there is no availability zone z9; there are r1z1"),
-        (("server", "create", "x", *spec, "--zone", "mars"), "'mars' is no zone"),
+        (("server", "create", "x", *spec, "--zone", "z9"), "there is no availability zone z9; there are z1"),
+        (("server", "create", "x", *spec, "--zone", "mars"), "'mars' is not a zone"),
         (("server", "create", "x", *spec, "--group", "none"), "there is no server group 'none'"),
-        (("server", "create", "x", *spec, "--disk", "1K"), "1024 are too few"),
+        (("server", "create", "x", *spec, "--disk", "1K"), "does not fit in 1024"),
         (("server", "create", "x", *spec, "--disk", "9000T"), "is outside 1 MiB"),
         (("server", "create", "x", *spec, "--disk", "much"), "is no size"),
         (("server", "create", "x", *spec, "--volume", "none"), "there is no volume 'none'"),
@@ -289,7 +289,7 @@ def test_what_makes_no_sense_is_one_clear_line(cloud: Cloud) -> None:
         (("flavor", "create", "f", "--memory", "1000", "--vcpus", "1", "--disk", "1G"), "no whole number of MiB"),
         (("flavor", "create", "tiny", "--memory", "1G", "--vcpus", "1", "--disk", "1G"), "already"),
         (("image", "create", "debian", __file__), "there is an image 'debian' already"),
-        (("image", "create", "i", __file__, "--format", "vhd"), "is no VHD"),
+        (("image", "create", "i", __file__, "--format", "vhd"), "not vhd"),
         (("image", "create", "i"), "give a FILE, or --server"),
         (("zone", "show", "z9"), "no availability zone"),
         (("quota", "--servers", "-5"), "a quota is a number, or -1"),
@@ -328,11 +328,11 @@ def test_pools_that_cannot_be_used_are_refused(cloud: Cloud) -> None:
     with _nonsense() as nonsense, running_xensim("--tls", "--hosts", "1", "--address", "127.0.1.1") as tls:
         for words, environment, said in (
             ((*add, url, "--zone", "z1"), password, "password"),
-            ((*add, url, "--zone", "z1"), right, "which is there already"),
-            ((*add, url, "--zone", "mars"), right, "'mars' is no zone"),
+            ((*add, url, "--zone", "z1"), right, "which already exists"),
+            ((*add, url, "--zone", "mars"), right, "'mars' is not a zone"),
             ((*add, "http://127.0.1.9:1", "--zone", "z1"), right, "cannot connect"),
-            ((*add, "ftp://127.0.0.1", "--zone", "z1"), right, "is no address"),
-            ((*add, nonsense, "--zone", "z1"), right, "is no Xen pool"),
+            ((*add, "ftp://127.0.0.1", "--zone", "z1"), right, "is not the address"),
+            ((*add, nonsense, "--zone", "z1"), right, "is not a Xen pool"),
             ((*add, tls.urls[0], "--zone", "z1"), right, "certificate"),
             ((*add, tls.urls[0], "--zone", "z1", "--fingerprint", "00" * 32), right, "certificate"),
             ((*add, tls.urls[0], "--zone", "z1", "--fingerprint", "zz"), right, "fingerprint"),
@@ -365,7 +365,7 @@ def test_a_pools_login_is_changed(cloud: Cloud, tmp_path: Path) -> None:
             (change, "nothing to set"),
             ((*change, "--password"), "RINGSTEAD_POOL_PASSWORD"),
             ((*change, "--system-ca", "--insecure"), "one of them"),
-            ((*change, "--url", tls.urls[1]), "does not take user 'root'"),
+            ((*change, "--url", tls.urls[1]), "rejects user 'root'"),
         ):
             assert said in cloud.refusal(*words)
         cloud.run(*change, environment={"RINGSTEAD_POOL_PASSWORD": "second"})

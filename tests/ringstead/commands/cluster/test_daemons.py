@@ -51,7 +51,7 @@ def test_each_daemon_tells_its_backlog_and_its_rates(cluster: TestCluster) -> No
         assert statistics["paused"] is False
         assert all(rate["value"] == rate["setting"] > 0 for rate in described["rates"].values())
         assert described["failures"] == 0
-    assert "partitions that could not be settled" in cluster.ringstead("daemon", "replicator").stdout
+    assert "partitions that could not be synchronized" in cluster.ringstead("daemon", "replicator").stdout
 
 
 def test_pause_and_rate_survive_the_death_of_the_process(make_cluster: ClusterFactory) -> None:
@@ -116,8 +116,8 @@ def test_metrics_of_daemons_and_devices_are_on_the_proxies_page(cluster: TestClu
         (["nobody"], "there is no daemon 'nobody'; there are replicator, auditor"),
         (["nobody", "pause"], "there is no daemon 'nobody'; there are replicator, auditor"),
         (["auditor", "rate"], "`rate` takes a value"),
-        (["auditor", "rate", "fast"], "'fast' is no rate"),
-        (["auditor", "rate", "-5"], "'-5' is no rate"),
+        (["auditor", "rate", "fast"], "'fast' is not a rate"),
+        (["auditor", "rate", "-5"], "'-5' is not a rate"),
         (["auditor", "rate", "fast", "5"], "no rate 'fast'; it has bytes_per_s, entries_per_s"),
         (["auditor", "pause", "5"], "`pause` takes nothing more"),
         (["list", "pause"], "name one daemon"),

@@ -43,7 +43,7 @@ def test_a_key_comes_and_goes(cluster: TestCluster) -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (("--bucket", "s3://photos"), "'s3://photos' is no bucket's name"),
+        (("--bucket", "s3://photos"), "'s3://photos' is not a bucket name"),
         (("--prefix", ""), "a prefix has 1 to 1024 bytes"),
         (("--expires", "2020-01-31"), "'2020-01-31' has passed already"),
         (("--expires", "later"), "write 30d, 12h or 2027-01-31"),

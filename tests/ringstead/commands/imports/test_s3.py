@@ -262,7 +262,7 @@ def test_what_makes_no_sense_is_one_line(old: Old) -> None:
         (("--bucket", "nowhere"), "no bucket 'nowhere'"),
         (("--rename", f"{old.bucket}=No"), "refuses the bucket names No"),
         (("--from", "old:9000"), "no address"),
-        (("--limit", "fast"), "no rate"),
+        (("--limit", "fast"), "not a rate"),
     ):
         done = old.run(*words)
         assert (done.code, complaint in done.error) == (2, True), done

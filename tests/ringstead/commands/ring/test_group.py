@@ -419,7 +419,7 @@ def test_both_commands_are_installed(tmp_path: Path):
         [sys.executable, "-m", "ringstead", "ring", "add", "x", "1"], env=env, capture_output=True, text=True
     )
     assert done.returncode == 2
-    assert done.stderr == "ringstead: 'x' is no device: write r1z2-10.0.0.1:6200/sdb\n"
+    assert done.stderr == "ringstead: 'x' is not a device: write r1z2-10.0.0.1:6200/sdb\n"
 
 
 @pytest.mark.slow

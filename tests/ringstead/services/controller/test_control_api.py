@@ -116,7 +116,7 @@ def test_a_repeated_creation_is_the_same_one() -> None:
     answers = asked(world, server, volume, server, volume, ("server.create", {**SERVER, "name": "x", "id": "../x"}))
     assert [answer.get("task") for answer in answers] == [1, 2, 1, 2, None]
     assert [each.id for each in (*world.records(ServerRecord), *world.records(VolumeRecord))] == ids
-    assert "is no UUID" in answers[4]["error"]
+    assert "is not a UUID" in answers[4]["error"]
 
 
 def test_what_is_there_stays_when_there_is_no_room_for_more() -> None:
@@ -154,8 +154,8 @@ def test_a_zone_may_be_written_short() -> None:
     )
     for noun, found in (("servers", answers[2:7]), ("volumes", answers[7:])):
         assert [len(answer[noun]) for answer in found[:3]] == [1, 1, 0]
-        assert "there is no availability zone 'z9'; there are r1z1, r1z2" in found[3]["error"]
-        assert "is no zone" in found[4]["error"]
+        assert "there is no availability zone 'z9'; there are z1, z2" in found[3]["error"]
+        assert "is not a zone" in found[4]["error"]
         assert [answer["code"] for answer in found[3:]] == [2, 2]
 
 

@@ -59,7 +59,7 @@ async def _listed() -> None:
         assert short == full
         assert {host["zone"] for host in short} == {"r1z2"}
         assert len((await operations["host.list"]({}))["hosts"]) > len(short)
-        assert "there are r1z1, r1z2" in (await operations["host.list"]({"zone": "z9"}))["error"]
+        assert "there are z1, z2" in (await operations["host.list"]({"zone": "z9"}))["error"]
         nursery.cancel_scope.cancel()
 
 

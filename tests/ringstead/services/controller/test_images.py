@@ -111,7 +111,7 @@ def test_files_are_what_they_look_like(tmp_path: Path) -> None:
         inspect_file(path, "vhd")
     path.write_bytes(b"x" * 1000 + footer)
     for wanted in ("auto", "vhd"):
-        with pytest.raises(ValueError, match="no dynamic VHD; convert it"):
+        with pytest.raises(ValueError, match="not a dynamic VHD; convert it"):
             inspect_file(path, wanted)
     path.write_bytes(b"QFI\xfb" + bytes(1000))
     with pytest.raises(ValueError, match="a qcow2 image"):

@@ -111,9 +111,9 @@ async def test_what_cannot_be_kept_is_refused_with_its_reason(rig: LibvirtRig) -
     for devices, reason in (
         (rig.disk_xml(good, image_format="raw"), "not a qcow2 file"),
         (rig.disk_xml(overlay), "has a backing file"),
-        (rig.disk_xml(rig.top_of("v1")), "belongs to something else"),
+        (rig.disk_xml(rig.top_of("v1")), "already in use"),
         (disk + rig.disk_xml(rig.theirs / "missing", "vdb"), "No such file"),
-        (disk + NIC.replace(BRIDGE, "other0"), "none of the bridges"),
+        (disk + NIC.replace(BRIDGE, "other0"), "not a bridge of host"),
         (disk + f"<disk device='cdrom'><source file='{overlay}'/><target dev='hdc'/></disk>", "has a CD"),
     ):
         rig.define(devices)

@@ -145,7 +145,7 @@ async def test_a_refused_way_back_leaves_the_server_running(sim: Simulation, poo
     theirs = await operator(pool, "VDI.copy", volume.ref, volume["SR"])
     await operator(pool, "VBD.create", put_in(vm.ref, theirs))
     await pool.power("s1", PowerAction.START, inventory.hosts[0].uuid)
-    with pytest.raises(WrongState, match="take it out first"):
+    with pytest.raises(WrongState, match="detach it first"):
         await pool.revert_server("s1", "n1")
     found = await pool.find_server("s1")
     assert found is not None

@@ -105,7 +105,7 @@ async def test_a_cut_export_is_not_taken_for_whole(pool: XenPool, sim: Simulatio
     """It ends like a whole one, and is worth another attempt."""
     sim.fault("http.export_raw_vdi", cut="during")
     sim.pool().promote(sim.host(1))  # no redirect, which the fault would cut first
-    with pytest.raises(Unreachable, match="broke off"):
+    with pytest.raises(Unreachable, match="was interrupted"):
         await pieces_of(pool, image_format)
 
 
@@ -116,5 +116,5 @@ async def test_a_vhd_whose_end_is_lost_on_the_way_is_not_taken_for_whole(
     """The host has sent everything, so its task succeeds; a proxy closes the connection early."""
     read = transfer.TransferConnection.read
     monkeypatch.setattr(transfer.TransferConnection, "read", lambda it: b"".join(iter(lambda: read(it), b""))[kept])
-    with pytest.raises(Unreachable, match="broke off"):
+    with pytest.raises(Unreachable, match="was interrupted"):
         await pieces_of(pool, "vhd")

@@ -271,7 +271,7 @@ async def test_a_redirect_out_of_the_pool_is_not_followed(sim: Simulation, pool:
     inventory = await pool.inventory()
     sim.pool().urls[sim.host(1).ref] = f"http://127.0.77.7:{sim.port}"
     sr = local_sr(inventory, inventory.hosts[1]).uuid
-    with pytest.raises(Refused, match="no host of it"):
+    with pytest.raises(Refused, match="not one of its hosts"):
         await pool.create_disk(DiskSpec("v1", "x", MIB, sr, Image(bytes(MIB))))
     assert sim.disks() == []
 

@@ -125,7 +125,7 @@ def test_an_index_that_was_copied_while_in_use_is_made_again(memory_path: Path) 
     shutil.copytree(memory_path / "d", memory_path / "resting")
     for name, noted in (("live", True), ("resting", False)):
         copy = open_device(memory_path / name)
-        assert any("made again from the log" in note for note in copy.notes) is noted
+        assert any("rebuilt from the log" in note for note in copy.notes) is noted
         assert copy.statistics().object_count == 2
         assert copy.check() == []
         copy.close()

@@ -67,17 +67,20 @@ def more_rows(value: bytes) -> bytes:
 OBJECT_KEY, CATALOG_KEY = b"\x00" + hash_of(2), SPACE_TAGS[1] + CATALOG[1]
 
 LIES: dict[str, tuple[Lie, str]] = {
-    "an object is gone from the index": (lambda d: edit(d, OBJECT_KEY, None), "the index knows nothing of"),
+    "an object is gone from the index": (lambda d: edit(d, OBJECT_KEY, None), "the index lacks"),
     "an object points elsewhere": (lambda d: edit(d, OBJECT_KEY, flipped(4)), "wrong checksum"),
-    "an object's metadata differ": (lambda d: edit(d, OBJECT_KEY, flipped(-1)), "its record says something else"),
+    "an object's metadata differ": (lambda d: edit(d, OBJECT_KEY, flipped(-1)), "its record differs from the index"),
     "an object's timestamp differs": (lambda d: edit(d, OBJECT_KEY, flipped(16)), "digests of space 0 are wrong"),
     "a row is gone": (lambda d: edit(d, row_key(BASE, b"a"), None), "its totals are"),
-    "a row's payload differs": (lambda d: edit(d, row_key(BASE, b"a"), flipped(-1)), "its record says something else"),
+    "a row's payload differs": (
+        lambda d: edit(d, row_key(BASE, b"a"), flipped(-1)),
+        "its record differs from the index",
+    ),
     "a row has no pointer": (
         lambda d: edit(d, pointer_keys(BASE, LONG)[0], None),
         "can be reached from their catalogs",
     ),
-    "a catalog's totals differ": (lambda d: edit(d, CATALOG_KEY, more_rows), "its rows make"),
+    "a catalog's totals differ": (lambda d: edit(d, CATALOG_KEY, more_rows), "its rows add up to"),
     "a catalog is gone": (lambda d: edit(d, CATALOG_KEY, None), "can be reached from their catalogs"),
     "a blob is gone": (lambda d: blob_file(d).unlink(), "is missing"),
     "a blob's table is rotten": (lambda d: flip_byte(blob_file(d), 700 * KIB + 3), "table's checksum"),
@@ -90,9 +93,9 @@ LIES: dict[str, tuple[Lie, str]] = {
         lambda d: edit(d, BLOB_TAG + bytes.fromhex(blob_file(d).name), lambda _: hash_of(9)),
         "listed as another's",
     ),
-    "a file that nothing names": (
+    "an orphaned file": (
         lambda d: (d.path / "blobs" / "00" / ("00" * 16)).touch(),
-        "a file that nothing names",
+        "an orphaned file",
     ),
     "a record is rotten": (lambda d: flip_byte(d.path / "log" / "0000000001.seg", 200), "no record verifies"),
     "a segment is cut short": (lambda d: cut(d.path / "log" / "0000000001.seg"), "bytes long"),

@@ -66,7 +66,7 @@ async def is_ready(running: Running, source_name: str) -> bool:
     for disk in await read_disks(running.libvirt, running.domain, source_name):
         if disk.device == running.device and disk.mirror_offset is not None:
             return disk.is_ready
-    raise TryAgain(f"the copy of the running disk {running.device} broke off")
+    raise TryAgain(f"the copy of the running disk {running.device} was interrupted")
 
 
 async def end(running: Running, *, pivot: bool) -> None:

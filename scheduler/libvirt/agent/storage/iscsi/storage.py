@@ -130,7 +130,7 @@ class IscsiStorage(NetworkStorage):
             await mirror.is_ready(running, self._source_name)
             await self._commit(spare, entry.disk, entry)
         if (await self._entry(entry.disk)).place != spare.place:
-            raise TryAgain(f"the copy of disk {entry.disk.name} broke off")
+            raise TryAgain(f"the copy of disk {entry.disk.name} was interrupted")
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
         """See `Storage.snapshot`. Of a running disk it has the content of the instant at which the copy ends."""
