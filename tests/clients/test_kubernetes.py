@@ -1,4 +1,4 @@
-"""docs/how-to/kubernetes.md with the real integrations and real guests. `make kubernetes` builds the programs in `kubernetes/`.
+"""docs/how-to/kubernetes.md with the real integrations and real guests. `make kubernetes` builds and runs them.
 
 The switch stands for the outside world, and BusyBox's HTTP server for kube-proxy. Only a guest runs the CSI node service.
 """
@@ -12,7 +12,6 @@ import shutil
 import struct
 import subprocess
 import sys
-import textwrap
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,11 +24,12 @@ import yaml
 from ringstead.one_machine.hosts import switch
 from ringstead.one_machine.up import parse_exports
 from scheduler.images.demo.build import ROOT_AT, SECTOR_BYTES
+from tests.clients.kubernetes_page import PAGE, page_file
 from tests.ringstead.api.identity.openstack import Openstack, openstack
 from tests.scheduler.first_boot.test_drive import run
 from tests.support.balancers import certificate_pem
 from tests.support.cluster import GuestCluster
-from tests.support.guest import ROOT, built, demo_image
+from tests.support.guest import built, demo_image
 from tests.support.hosts import needs_hosts
 from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
@@ -37,8 +37,8 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), needs_hosts, long_libvirt]
 
-PAGE = (ROOT / "docs/how-to/kubernetes.md").read_text()
 PROGRAMS = built("kubernetes-clients")
+MACHINE = page_file("machine.yaml").replace("flavor: medium", "flavor: demo")
 NODES = ["control", "worker"]
 ZONES = ["z1", "z2", "z3"]
 SERVE = (
@@ -59,8 +59,7 @@ class Cloud:
 
     def file(self, name: str, **more: str) -> str:
         """A file of the page, with its variables filled in."""
-        [block] = re.findall(rf"^    # {re.escape(name)}\n(?:    .*\n|\n)*", PAGE, re.MULTILINE)
-        return Template(textwrap.dedent(block)).substitute(self.variables, **more)
+        return Template(page_file(name)).substitute(self.variables, **more)
 
     def fetch(self, address: str, port: int = 80, scheme: str = "http") -> str:
         """The page as the outside world gets it; empty if it gets none."""
@@ -119,10 +118,9 @@ class Shop:
 def shop(cloud: Cloud) -> Iterator[Shop]:
     """The control plane's machine is the page's. The worker also has volumes and a server group."""
     cloud.ringstead("flavor create demo --memory 128M --vcpus 1 --disk 1G")
-    cloud.client(f"image create demo --disk-format qcow2 --file {demo_image()}")
+    cloud.client(f"image create kube-node --disk-format qcow2 --file {demo_image()}")
     cloud.client("server group create workers --policy anti-affinity")
-    control = cloud.file("machine.yaml", FLAVOR="demo", IMAGE="demo")
-    worker = yaml.safe_load(control)
+    worker = yaml.safe_load(MACHINE)
     worker["spec"]["template"]["spec"] |= {
         "rootVolume": {"sizeGiB": 1, "availabilityZone": {"from": "Machine"}},
         "additionalBlockDevices": [{"name": "etcd", "sizeGiB": 1, "storage": {"type": "Volume"}}],
@@ -138,10 +136,10 @@ def shop(cloud: Cloud) -> Iterator[Shop]:
                 name: kubernetes.ensure_machine(
                     name=name, manifest=manifest, zone=zone, userData=SERVE, controlPlane=name == "control"
                 )
-                for name, manifest, zone in zip(NODES, (control, json.dumps(worker)), ZONES[:2], strict=True)
+                for name, manifest, zone in zip(NODES, (MACHINE, json.dumps(worker)), ZONES[:2], strict=True)
             }
             routes = cloud.file("routes.conf", ROUTER_ID=cluster["status"]["router"]["id"])
-            kubernetes.start_cloud_provider(manifest=cloud.file("cloud.conf") + routes)
+            kubernetes.start_cloud_provider(manifest=cloud.file("cloud.conf.in") + routes)
             yield Shop(kubernetes, cluster, machines, {name: kubernetes.register_node(name=name) for name in NODES})
         finally:
             process.kill()
@@ -156,9 +154,8 @@ def test_cluster_api_builds_a_cluster_once(cloud: Cloud, shop: Shop) -> None:
     for part in ("network", "router", "apiServerLoadBalancer", "workerSecurityGroup"):
         assert again["status"][part]["id"] == shop.cluster["status"][part]["id"]
     assert cloud.client.column("security group rule list", "ID") == rules
-    manifest = cloud.file("machine.yaml", FLAVOR="demo", IMAGE="demo")
     assert (
-        shop.kubernetes.ensure_machine(name="control", manifest=manifest, controlPlane=True) == shop.machines["control"]
+        shop.kubernetes.ensure_machine(name="control", manifest=MACHINE, controlPlane=True) == shop.machines["control"]
     )
 
 
@@ -284,7 +281,7 @@ def node_image(folder: Path, settings: str) -> Path:
 @pytest.fixture(scope="module")
 def csi_sanity(cloud: Cloud) -> Iterator[Callable[..., int]]:
     """Runs csi-sanity with some variables, and gives the number of its tests that passed. None may fail."""
-    (settings := cloud.folder / "cloud.conf").write_text(cloud.file("cloud.conf"))
+    (settings := cloud.folder / "cloud.conf").write_text(cloud.file("cloud.conf.in"))
     volume_type = yaml.safe_load(cloud.file("storage-class.yaml"))["parameters"]["type"]
     cloud.ringstead(f"image create node {node_image(cloud.folder, settings.read_text())} --project shop")
     cloud.ringstead("flavor create node --memory 512M --vcpus 1 --disk 256M")
