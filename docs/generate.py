@@ -44,7 +44,8 @@ service starts again; a proxy takes
     ringstead config show proxy > proxy.toml        # all settings with their explanations
     ringstead config check proxy.toml               # names, types and ranges
 
-- A file needs only `service = "…"` and what differs from the defaults. [Services](../operation/services.md#settings) has examples.
+- A file needs only `service = "…"` and what differs from the defaults.
+  [Services](../operation/services.md#settings) has examples.
 - An unknown name, a wrong type or a value out of range stops the start with one line that names it.
 - Relative paths start at the file's own folder.
 - Sizes are bytes and times are seconds. Write numbers without quotes or units: `idle_timeout_s = 90`.

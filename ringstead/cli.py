@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 import click
 
 from ringstead.commands.groups import Group
-from ringstead.commands.options import ImportedChoice, config_option, data_option, json_option
+from ringstead.commands.options import COMPLETE_VARIABLE, ImportedChoice, config_option, data_option, json_option
 from ringstead.errors import RingsteadError
 
 _ELSEWHERE: Mapping[str, tuple[str, str]] = {
@@ -81,7 +81,7 @@ _SECTIONS: Mapping[str, str] = {
     "Backups": "backup restore",
     "Hosts and zones": "host pool az zone controller reconcile",
     "Disks and data placement": "device rebalance ring daemon fsck",
-    "Settings and tools": "config serve bench xensim version",
+    "Tools": "config serve completion bench xensim version",
 }
 _LOGGING = frozenset(
     {
@@ -100,7 +100,6 @@ _LOGGING = frozenset(
         "up",
         "upgrade",
         "usage",
-        "user",
         "xensim",
     }
 )
@@ -175,6 +174,29 @@ def version(verbose: bool = False) -> None:
         from storage_node.native import extensions
 
         click.echo(f"request path: {extensions.status()}")
+
+
+@cli.command()
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+def completion(shell: str) -> None:
+    """Print the script for Tab completion in a shell.
+
+    In bash or zsh, load it with `source <(ringstead completion SHELL)`. In fish, use `ringstead completion fish | source`.
+    """
+    from ringstead.commands.completion.shells import script
+
+    click.echo(script(cli, shell))
+
+
+def _complete_if_asked() -> None:
+    shell, _, wanted = os.environ.get(COMPLETE_VARIABLE, "").partition("_")
+    if wanted == "complete":
+        gc.disable()  # the process ends in a moment
+        from ringstead.commands.completion.shells import answer
+
+        click.echo(answer(cli, shell))
+        gc.freeze()
+        sys.exit(0)
 
 
 @cli.command()
@@ -294,6 +316,7 @@ def main() -> NoReturn:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a terminal that lacks a character ends no command
     try:
+        _complete_if_asked()
         code = cli.main(standalone_mode=False)
         sys.exit(code if isinstance(code, int) else 0)
     except click.exceptions.Abort:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from ringstead.commands.running import PROXY, ask_running
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
@@ -32,6 +33,8 @@ def with_identity(data: Path, config: Path | None, work: Callable[[Identity], Aw
 
 def project_id(data: Path, config: Path | None, name: str) -> str:
     """The ID of the project that was renamed to `name`. Otherwise, or if the store does not answer, `name` itself."""
+    if answer := ask_running(data, config, PROXY, "project_id", name=name):
+        return str(answer["id"])
     import trio
 
     from proxy.identity.registry import RegistryStore

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
@@ -17,6 +18,7 @@ from ringstead.commands.figures import parse_rate
 F = TypeVar("F", bound=Callable[..., Any])
 
 DATA_VARIABLE = "RINGSTEAD_DATA"
+COMPLETE_VARIABLE = "_RINGSTEAD_COMPLETE"
 _NEGATIVE = re.compile(r"-\.?[0-9].*")
 
 
@@ -46,11 +48,22 @@ def data_option(function: F) -> F:
 
 def _or_this_node(ctx: click.Context, _: click.Parameter, data: Path) -> Path:
     """The node's state folder, where no cluster was named and none is in ./data. `up` makes its own."""
+    named = ctx.get_parameter_source("data") is not click.core.ParameterSource.DEFAULT or ctx.params.get("config")
+    return data if named or ctx.command.name == "up" else default_data()
+
+
+def default_data() -> Path:
+    """./data if it holds a cluster or this machine is no node, else the node's state folder. Raises ConfigError."""
     from ringstead.node.location import node_file
 
-    named = ctx.get_parameter_source("data") is not click.core.ParameterSource.DEFAULT or ctx.params.get("config")
-    if named or ctx.command.name == "up" or os.path.exists(data / "cluster.toml") or not os.path.exists(node_file()):
+    data = Path("data")
+    if os.path.exists(data / "cluster.toml") or not os.path.exists(node_file()):
         return data
+    import tomllib
+
+    with suppress(OSError, ValueError, KeyError, TypeError):  # checking all settings takes as long as a list command
+        if (state := Path(tomllib.loads(node_file().read_text())["state_dir"])).is_absolute():
+            return state
     from ringstead.node.settings import load_settings
 
     return load_settings(node_file()).config.state_dir

@@ -1,18 +1,21 @@
-"""How `ringstead ring` prints: tables for people, sizes and times in words, and the reverse for options."""
+"""How commands print: tables for people, sizes and times in words, and the reverse for options."""
 
 from __future__ import annotations
 
+import os
+import re
 import sys
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Any
 
 import click
 
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import decimal_size_text as decimal_size_text
+from scheduler.public_names import zone_label
 
-TABLE_WIDTH = 1000
-"""Wider than any table: a cell is never cut off; a narrow terminal wraps the line instead."""
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 size_text = decimal_size_text
 """Its released name."""
 
@@ -47,20 +50,49 @@ def count_text(count: int, noun: str) -> str:
 
 
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, left: Sequence[str] = ()) -> None:
-    """Print a table; columns named in `left` are aligned to the left. In colour on a terminal."""
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
+    """Print a table with upper-case headers. Columns named in `left` are aligned to the left.
 
-    terminal = sys.stdout.isatty()
-    console = Console(file=sys.stdout, width=TABLE_WIDTH, highlight=False, soft_wrap=True)
-    table = Table(box=box.SIMPLE_HEAD if terminal else None, pad_edge=False, show_edge=False, header_style="bold")
-    for column in columns:
-        table.add_column(column, justify="left" if column in left else "right", no_wrap=True)
-    for row in rows:
-        table.add_row(*(Text(*cell) if isinstance(cell, tuple) else Text(str(cell)) for cell in row))
-    console.print(table)
+    A cell may have several lines, or be a pair of text and colour. No cell is cut off. Rich's tables look the same, but
+    take seconds for a thousand rows.
+    """
+    headers = [
+        (" ".join(w if w.endswith("iB") or w == "h" else w.upper() for w in c.split(" ")), "bold") for c in columns
+    ]
+    lines = [line for row in (headers, *rows) for line in zip_longest(*map(_cell_lines, row), fillvalue=("", ""))]
+    widths = [max(_width(text) for text, _ in cells) for cells in zip_longest(*lines, fillvalue=("", ""))]
+    printed = []
+    for line in lines:
+        cells = []
+        for column, width, (text, style) in zip(columns, widths, line, strict=False):
+            padding, styled = " " * (width - _width(text)), _styled(text, style)
+            cells.append(styled + padding if column in left else padding + styled)
+        printed.append("  ".join(cells).rstrip())
+    click.echo("\n".join(printed))
+
+
+def _cell_lines(cell: object) -> list[tuple[str, str]]:
+    """Control characters are shown as escapes, so that no name can steer the terminal."""
+    text, style = cell if isinstance(cell, tuple) else (str(cell), "")
+    return [(_CONTROL.sub(lambda found: ascii(found[0])[1:-1], line), style) for line in text.split("\n")]
+
+
+def _width(text: str) -> int:
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
+
+
+def _styled(text: str, style: str) -> str:
+    if not style or not sys.stdout.isatty() or os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb":
+        return text
+    return click.style(text, bold=True) if style == "bold" else click.style(text, fg=style)
+
+
+def zone_text(text: str) -> str:
+    """Zones as people see them everywhere: `z2` in region 1, else `r3z2`. Several may be joined by commas."""
+    return ",".join(map(zone_label, text.split(",")))
 
 
 def balance_cell(balance: float, within: float = 1.0) -> tuple[str, str]:

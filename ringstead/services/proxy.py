@@ -54,6 +54,7 @@ from ringstead.processes.neighbours import Neighbours
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
+from ringstead.services.proxy_listings import listing_operations
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import ProxyConfig
 from ringstead.settings.master_keys import MasterKeyFile
@@ -209,7 +210,8 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         nursery.start_soon(health.run)
         nursery.start_soon(ledger.run, accounts)
         nursery.start_soon(activity.logs.run, config.bucket_log_interval_s)
-        await nursery.start(serve_control, control_path(config.socket_dir, config.title), {"statistics": statistics})
+        operations = {"statistics": statistics, **listing_operations(identity)}
+        await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
         await nursery.start(Neighbours(store, config.socket_dir, config.title).run)
         await nursery.start(collector.run)
         async with trio.open_nursery() as serving:

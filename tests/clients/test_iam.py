@@ -61,7 +61,7 @@ def test_a_user_assumes_a_role(cluster, run, bucket_name: str) -> None:
     )
     minio = Minio(f"127.0.0.1:{cluster.port}", secure=False, region="us-east-1", credentials=provider)
     assert minio.stat_object(name, "in/a").size == 4
-    assert f"{name}  (IAM)  {key['AccessKeyId']}" in cluster.ringstead("user", "list").stdout
+    assert f"{name} (IAM) {key['AccessKeyId']}" in " ".join(cluster.ringstead("user", "list").stdout.split())
 
 
 def test_web_identity(make_cluster, tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ done the same way.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import click
@@ -39,3 +39,13 @@ def call(command: click.Command, words: Sequence[str], **options: str) -> Answer
             return Answer(error.exit_code, result.stdout, str(error))
         case error:
             raise error
+
+
+def every_command(command: click.Command, path: str = "") -> Iterator[tuple[str, click.Command]]:
+    """A command and all visible ones below it, each with the words that lead to it."""
+    yield path, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            if (inner := command.get_command(context, name)) is not None and not inner.hidden:
+                yield from every_command(inner, f"{path} {name}".strip())

@@ -16,6 +16,7 @@ from ringstead.commands.cloud.backup_replicate import compare, replicate
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     finish,
     given,
     owner_option,
@@ -133,10 +134,9 @@ def create(name: str | None, data: Path, config: Path | None, as_json: bool, wai
 @cloud_command
 def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List backups, or those of the server or volume SOURCE."""
-    from scheduler.service.backups import ListBackups
 
     show_list(
-        Controller(data, config).send(ListBackups(**given(**where)))["backups"],
+        Controller(data, config).send_fields("ListBackups", **filled(**where))["backups"],
         {
             "NAME": "name",
             "PROJECT": "project",
@@ -158,9 +158,8 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Show a backup."""
-    from scheduler.service.backups import ShowBackup
 
-    found = Controller(data, config).send(ShowBackup(**given(**which)))["backup"]
+    found = Controller(data, config).send_fields("ShowBackup", **given(**which))["backup"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -191,9 +190,8 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 @cloud_command
 def status(age_s_max: int | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show the age of each server's newest verified backup. Exits with 1 if there is a problem."""
-    from scheduler.service.backups import ShowProtection
 
-    rows = Controller(data, config).send(ShowProtection(**given(project=project)))["sources"]
+    rows = Controller(data, config).send_fields("ShowProtection", **filled(project=project))["sources"]
     for row in rows:
         if age_s_max and not row["problem"] and (row["age_s"] is None or row["age_s"] > age_s_max):
             row["problem"] = f"no verified backup in the last {duration_text(age_s_max)}"
@@ -377,11 +375,10 @@ def schedule_set(name: str, project: str, data: Path, config: Path | None, as_js
 @cloud_command
 def schedule_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List schedules."""
-    from scheduler.service.backups import ListSchedules
 
     rules = ("last", "daily", "weekly", "monthly")
     show_list(
-        Controller(data, config).send(ListSchedules(**given(project=project)))["schedules"],
+        Controller(data, config).send_fields("ListSchedules", **filled(project=project))["schedules"],
         {
             "NAME": "name",
             "PROJECT": "project",

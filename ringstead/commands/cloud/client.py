@@ -2,7 +2,7 @@
 
 A command builds a request of `scheduler.service` and sends it to the controller's socket. It imports the request's class
 when it runs, because the service's modules take longer to import than all the rest and `--help` doesn't need them.
-`server create` and `--wait` send only the class's name, because that import takes longer than starting a guest.
+Lists, `server create` and `--wait` send only the class's name, because that import takes longer than their work.
 
 What takes long comes back as a task; with `--wait` the command stays and shows how far it is: a line that is rewritten on
 a terminal, a line a stage elsewhere. Whoever does not wait gets the task's number.
@@ -49,6 +49,7 @@ CONNECT_TIMEOUT_S: Final = 30.0
 DEATHS_MAX: Final = 4
 """One that has died so often is not waited for."""
 ANSWER_TIMEOUT_S: Final = 90.0
+PROJECTS_NAMED_MAX: Final = 5
 PING_S: Final = 2.0
 WAIT_STEP_S: Final = 2.0
 REFUSALS_MAX: Final = 7
@@ -339,13 +340,33 @@ def show_list(
     *,
     right: Sequence[str] = (),
     as_json: bool,
+    everywhere: Callable[[], Sequence[dict[str, Any]]] | None = None,
 ) -> None:
-    """Print things: as they are to programs, else a table. A column is a property's name, or what is made of a thing."""
+    """Print things as JSON or as a table. A column is the name of a field, or a function of the thing.
+
+    `everywhere` lists the things of all projects, for the note below an empty table.
+    """
     if as_json:
         click.echo(json.dumps(things))
         return
     rows = [[each[cell] if isinstance(cell, str) else cell(each) for cell in columns.values()] for each in things]
     table(list(columns), rows, right=right)
+    if not things:
+        _note_project(everywhere)
+
+
+def _note_project(everywhere: Callable[[], Sequence[dict[str, Any]]] | None) -> None:
+    """Say that $RINGSTEAD_PROJECT has narrowed the list, since the command line does not show it."""
+    ctx = click.get_current_context(silent=True)
+    if ctx is None or ctx.get_parameter_source("project") is not click.core.ParameterSource.ENVIRONMENT:
+        return
+    note = f"note: this list is for the project {ctx.params['project']}"
+    if everywhere is not None:
+        if not (others := sorted({each["project"] for each in everywhere()})):
+            return
+        note += f"; there are some in {', '.join(others[:PROJECTS_NAMED_MAX])}"
+        note += " and more" if len(others) > PROJECTS_NAMED_MAX else ""
+    click.echo(f"{note}; --project '' lists all projects", err=True)
 
 
 def state_text(thing: dict[str, Any]) -> str:

@@ -16,7 +16,7 @@ from ringstead.commands.cloud.client import (
     Controller,
     F,
     cloud_command,
-    given,
+    filled,
     owner_option,
     project_option,
     say,
@@ -181,10 +181,9 @@ def _generate(path: Path) -> str:
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List key pairs."""
-    from scheduler.service.key_pairs import ListKeyPairs
 
     show_list(
-        Controller(data, config).send(ListKeyPairs(**given(project=project)))["keypairs"],
+        Controller(data, config).send_fields("ListKeyPairs", **filled(project=project))["keypairs"],
         {
             "NAME": "name",
             "PROJECT": "project",

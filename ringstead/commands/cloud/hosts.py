@@ -13,6 +13,7 @@ from ringstead.commands.cloud.backups import Duration
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     given,
     say,
     short,
@@ -24,7 +25,7 @@ from ringstead.commands.cloud.client import (
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.stats import host_stats
 from ringstead.commands.groups import Group
-from ringstead.commands.output import count_text
+from ringstead.commands.output import count_text, zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 
@@ -123,11 +124,10 @@ def _fencing_text(bmc: BmcRecord | None) -> str:
 def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Show a host, how it is fenced, and what can be done for servers with a disk on it if it is dead."""
     from scheduler.service.fencing import ShowHostFencing
-    from scheduler.service.hosts import ListHosts
 
     controller = Controller(data, config)
     fencing = controller.call(ShowHostFencing(name))
-    found = next((each for each in controller.send(ListHosts())["hosts"] if each["id"] == fencing.host_id), None)
+    found = next((each for each in controller.send_fields("ListHosts")["hosts"] if each["id"] == fencing.host_id), None)
     if found is None:
         raise RingsteadError(f"host {fencing.host} is in no pool that answers; see `ringstead pool list`")
     if as_json:
@@ -136,7 +136,9 @@ def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
     advice = f"if it is dead, `ringstead host fence {found['name']}` restarts its servers"
     show_pairs(
         [
-            *((key, found[key]) for key in ("id", "name", "zone", "pool", "state", "problem", "servers")),
+            *((key, found[key]) for key in ("id", "name")),
+            ("zone", zone_text(found["zone"])),
+            *((key, found[key]) for key in ("pool", "state", "problem", "servers")),
             ("memory", f"{found['memory_mib']}/{found['memory_limit_mib']}M"),
             ("vCPUs", f"{found['vcpus']}/{found['vcpu_limit']}"),
             ("tags", ", ".join(found["tags"])),
@@ -170,21 +172,19 @@ def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: boo
 
 
 @host.command(name="list")
-@click.option("--zone", metavar="ZONE", help="Only those in this zone, z2 or r1z2.")
+@click.option("--zone", metavar="ZONE", help="Only those in this zone, such as z2.")
 @cloud_command
 def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List hosts with what is claimed of them."""
-    from scheduler.service.hosts import ListHosts
-    from scheduler.service.pools import ListPools
 
     controller = Controller(data, config)
-    hosts = controller.send(ListHosts(**given(zone=zone)))["hosts"]
+    hosts = controller.send_fields("ListHosts", **filled(zone=zone))["hosts"]
     show_list(
         hosts,
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
-            "ZONE": "zone",
+            "ZONE": lambda each: zone_text(each["zone"]),
             "POOL": "pool",
             "TYPE": lambda each: each.get("hypervisor", ""),
             "STATE": "state",
@@ -200,7 +200,7 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
             subject = f"host {each['name']}"
             prefix = "" if each["problem"].startswith(f"{subject} ") else f"{subject}: "
             click.echo(f"ringstead: {prefix}{each['problem']}", err=True)
-    for each in () if as_json or zone else controller.send(ListPools())["pools"]:
+    for each in () if as_json or zone else controller.send_fields("ListPools")["pools"]:
         if each["problem"] and not each["hosts"]:
             click.echo(f"ringstead: the hosts of pool {each['name']} are not listed: {each['problem']}", err=True)
 
@@ -295,12 +295,11 @@ def az() -> None:
 @cloud_command
 def az_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List availability zones with their room."""
-    from scheduler.service.hosts import ListZones
 
     show_list(
-        Controller(data, config).send(ListZones())["zones"],
+        Controller(data, config).send_fields("ListZones")["zones"],
         {
-            "ZONE": "zone",
+            "ZONE": lambda each: zone_text(each["zone"]),
             "POOLS": lambda each: ", ".join(each["pools"]),
             "HOSTS UP": lambda each: f"{each['hosts_up']}/{each['hosts']}",
             "SERVERS": "servers",

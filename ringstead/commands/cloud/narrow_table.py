@@ -12,7 +12,7 @@ import click
 
 from ringstead.commands.cloud.client import table
 
-_GAP: Final = 3
+_GAP: Final = 2
 
 
 def terminal_width() -> int:

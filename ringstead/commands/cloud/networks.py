@@ -14,6 +14,7 @@ import click
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     finish,
     given,
     owner_option,
@@ -181,9 +182,8 @@ network.add_command(trace)
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List networks."""
-    from scheduler.service.networks import ListNetworks
 
-    found = Controller(data, config).send(ListNetworks(**given(project=project)))["networks"]
+    found = Controller(data, config).send_fields("ListNetworks", **filled(project=project))["networks"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -208,9 +208,8 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Show a network, the addresses in use, and the hosts that cannot use it."""
-    from scheduler.service.networks import ShowNetwork
 
-    found = Controller(data, config).send(ShowNetwork(**given(**which)))["network"]
+    found = Controller(data, config).send_fields("ShowNetwork", **given(**which))["network"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -304,9 +303,8 @@ def subnet_set(name: str, project: str, data: Path, config: Path | None, as_json
 @cloud_command
 def subnet_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List subnets."""
-    from scheduler.service.networks import ListSubnets
 
-    found = Controller(data, config).send(ListSubnets(**given(project=project)))["subnets"]
+    found = Controller(data, config).send_fields("ListSubnets", **filled(project=project))["subnets"]
     if as_json:
         click.echo(json.dumps(found))
         return

@@ -21,6 +21,7 @@ from ringstead.commands.cloud.client import (
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.pool_check import pool_check
 from ringstead.commands.groups import Group
+from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -63,7 +64,7 @@ def _login_options(function: F) -> F:
 @pool.command(name="add")
 @click.argument("name")
 @click.argument("url")
-@click.option("--zone", metavar="ZONE", help="The zone that a XenAPI pool stands in: z2, or r1z2.")
+@click.option("--zone", metavar="ZONE", help="The zone of a XenAPI pool: z2, or r3z2 in region 3.")
 @click.option("--user", help="The user of a XenAPI pool.  [default: root]")
 @_login_options
 @cloud_command
@@ -97,7 +98,7 @@ def pool_add(
         user, password = "root" if user is None else user, _password(name, password_file)
     answer = Controller(data, config).send(AddPool(name, url, user or "", password, zone or "", verify))
     found = answer["pool"]
-    where = f" in {found['zone']}" if found["zone"] else ""
+    where = f" in {zone_text(found['zone'])}" if found["zone"] else ""
     say(answer, f"pool {name}: {found['hosts']} hosts{where}, {found['vms']} VMs", as_json=as_json)
 
 
@@ -109,14 +110,13 @@ def _password(name: str, file: Path | None) -> str:
 @cloud_command
 def pool_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List pools."""
-    from scheduler.service.pools import ListPools
 
     show_list(
-        Controller(data, config).send(ListPools())["pools"],
+        Controller(data, config).send_fields("ListPools")["pools"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
-            "ZONE": "zone",
+            "ZONE": lambda each: zone_text(each["zone"]),
             "URL": "url",
             "VERIFY": lambda each: each["verify"].partition(":")[0],
             "STATE": "state",

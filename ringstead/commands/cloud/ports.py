@@ -11,6 +11,7 @@ import click
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     given,
     owner_option,
     project_option,
@@ -24,7 +25,6 @@ from ringstead.errors import UsageError
 
 
 def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
-    from scheduler.service.ports import ListPorts
 
     return [
         {
@@ -34,7 +34,7 @@ def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
             "addresses": [address["address"] for address in each["addresses"]],
             "protection": each["protection"],
         }
-        for each in controller.send(ListPorts(**given(project=project)))["answer"]
+        for each in controller.send_fields("ListPorts", **filled(project=project))["answer"]
     ]
 
 

@@ -12,6 +12,7 @@ import click
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     given,
     owner_option,
     project_option,
@@ -119,11 +120,13 @@ def set_(name: str, project: str, data: Path, config: Path | None, as_json: bool
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List QoS policies."""
-    from scheduler.service.qos_policies import ListQosPolicies
 
     words = {"shared": "shared", "is_default": "default"}
     show_list(
-        [_flat(each) for each in Controller(data, config).send(ListQosPolicies(**given(project=project)))["answer"]],
+        [
+            _flat(each)
+            for each in Controller(data, config).send_fields("ListQosPolicies", **filled(project=project))["answer"]
+        ],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",

@@ -12,6 +12,7 @@ import click
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     finish,
     given,
     owner_option,
@@ -50,13 +51,12 @@ def _work(
     request: Callable[..., Request[Any]], data: Path, config: Path | None, as_json: bool, wait: bool, **arguments: Any
 ) -> None:
     """Ask for work on a router, and print the router as it is afterwards."""
-    from scheduler.service.routers import ListRouters
 
     controller = Controller(data, config)
     answer = controller.send(request(**given(**arguments)))
 
     def again() -> dict[str, Any]:
-        for each in controller.send(ListRouters())["routers"]:
+        for each in controller.send_fields("ListRouters")["routers"]:
             if each["id"] == answer["router"]["id"]:
                 return {"router": each if as_json else {**each, "state": _state_text(each)}}
         return {"router": {**answer["router"], "state": "deleted"}}
@@ -105,10 +105,9 @@ def create(external: str | None, image: str | None, flavor: str | None, **argume
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List routers, and whether each has applied its configuration."""
-    from scheduler.service.routers import ListRouters
 
     show_list(
-        Controller(data, config).send(ListRouters(**given(project=project)))["routers"],
+        Controller(data, config).send_fields("ListRouters", **filled(project=project))["routers"],
         {
             "NAME": "name",
             "PROJECT": "project",
@@ -308,10 +307,9 @@ def floating_create(
 @cloud_command
 def floating_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List floating addresses."""
-    from scheduler.service.routers import ListFloatingIps
 
     show_list(
-        Controller(data, config).send(ListFloatingIps(**given(project=project)))["floating_ips"],
+        Controller(data, config).send_fields("ListFloatingIps", **filled(project=project))["floating_ips"],
         {
             "ADDRESS": "name",
             "PROJECT": "project",

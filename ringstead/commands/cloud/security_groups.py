@@ -12,6 +12,7 @@ import click
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     given,
     owner_option,
     project_option,
@@ -87,10 +88,9 @@ def create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> Non
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List security groups."""
-    from scheduler.service.security_groups import ListSecurityGroups
 
     show_list(
-        Controller(data, config).send(ListSecurityGroups(**given(project=project)))["security_groups"],
+        Controller(data, config).send_fields("ListSecurityGroups", **filled(project=project))["security_groups"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -109,9 +109,8 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Show a security group with its rules."""
-    from scheduler.service.security_groups import ShowSecurityGroup
 
-    found = Controller(data, config).send(ShowSecurityGroup(**given(**which)))["security_group"]
+    found = Controller(data, config).send_fields("ShowSecurityGroup", **given(**which))["security_group"]
     if as_json:
         click.echo(json.dumps(found))
         return

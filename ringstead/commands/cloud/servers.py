@@ -46,6 +46,7 @@ from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.commands.identities import project_id
 from ringstead.commands.options import ImportedChoice
+from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 
@@ -155,19 +156,18 @@ def create(
 
 @server.command(name="list")
 @project_option
-@click.option("--zone", metavar="ZONE", help="Only those in this zone, z2 or r1z2.")
+@click.option("--zone", metavar="ZONE", help="Only those in this zone, such as z2.")
 @click.option("--state", metavar="STATE", help="Only those in this state.")
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Only those with this tag; may be repeated.")
 @cloud_command
 def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List servers."""
-    from scheduler.service.servers import ListServers
 
     controller, name = Controller(data, config), where.get("project")
-    servers = controller.send(ListServers(**given(**where)))["servers"]
+    servers = controller.send_fields("ListServers", **filled(**where))["servers"]
     if name and not servers and (project := project_id(data, config, name)) != name:
         click.echo(f"note: project {name} has the ID {project}, which other commands need", err=True)
-        servers = controller.send(ListServers(**given(**where) | {"project": project}))["servers"]
+        servers = controller.send_fields("ListServers", **filled(**where) | {"project": project})["servers"]
     show_list(
         servers,
         {
@@ -175,7 +175,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "NAME": "name",
             "PROJECT": "project",
             "STATE": lambda each: state_text(each) + (", in rescue" if each.get("rescue_image") else ""),
-            "ZONE": "zone",
+            "ZONE": lambda each: zone_text(each["zone"]),
             "HOST": _host_text,
             "VCPUS": "vcpus",
             "MEMORY": lambda each: f"{each['memory_mib']}M",
@@ -184,6 +184,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
         },
         right=["VCPUS", "MEMORY", "DISK"],
         as_json=as_json,
+        everywhere=lambda: controller.send_fields("ListServers", **filled(**where | {"project": ""}))["servers"],
     )
 
 
@@ -199,9 +200,8 @@ def _host_text(server: dict[str, Any]) -> str:
 @cloud_command
 def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show a server."""
-    from scheduler.service.servers import ShowServer
 
-    found = Controller(data, config).send(ShowServer(name, **given(project=project)))["server"]
+    found = Controller(data, config).send_fields("ShowServer", name=name, **filled(project=project))["server"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -217,7 +217,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
                 "held" if task and task.get("held") else "at work",
                 f"task {task['id']}: {task['verb']}, {task['stage']}" if task else "",
             ),
-            ("zone", found["zone"]),
+            ("zone", zone_text(found["zone"])),
             ("host", _host_text(found)),
             ("recovery", found.get("recovery", {}).get("text")),
             ("pool", found["pool"]),
@@ -410,11 +410,11 @@ def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wante
         click.echo()
         rows = [
             [
-                each["zone"],
+                zone_text(each["zone"]),
                 each["host"],
                 each["verdict"],
                 "" if each["score"] is None else f"{each['score']:.3f}",
-                each["reason"],
+                " ".join(map(zone_text, each["reason"].split(" "))),
             ]
             for each in answer["hosts"]
         ]
@@ -452,10 +452,9 @@ def group_create(name: str, policy: str | None, project: str, data: Path, config
 @cloud_command
 def group_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List server groups with their servers."""
-    from scheduler.service.servers import ListGroups
 
     show_list(
-        Controller(data, config).send(ListGroups())["groups"],
+        Controller(data, config).send_fields("ListGroups")["groups"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",

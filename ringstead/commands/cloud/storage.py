@@ -22,6 +22,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
+from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text, size_text
 
@@ -63,16 +64,15 @@ def storage_list(data: Path, config: Path | None, as_json: bool) -> None:
 
 
 def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
-    from scheduler.service.volume_types import ListStorage
 
-    srs = Controller(data, config).send(ListStorage())["srs"]
+    srs = Controller(data, config).send_fields("ListStorage")["srs"]
     show_list(
         srs,
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
             "POOL": "pool",
-            "ZONE": "zone",
+            "ZONE": lambda each: zone_text(each["zone"]),
             "KIND": lambda each: "shared" if each["shared"] else "local",
             "SIZE": lambda each: short_size_text(each["size_bytes"]),
             "FREE": lambda each: short_size_text(each["free_bytes"]),
@@ -100,12 +100,12 @@ def _defining_command(verb: str, help_text: str) -> None:
     @click.option("--bandwidth", metavar="RATE", help="Bytes a second for each volume, such as 100MiB; 0: no limit.")
     @cloud_command
     def run(data: Path, config: Path | None, as_json: bool, bandwidth: str | None, **wanted: Any) -> None:
-        from scheduler.service.volume_types import ListStorage, SetVolumeType
+        from scheduler.service.volume_types import SetVolumeType
 
         rate = None if bandwidth is None else 0 if bandwidth == "0" else max(1, round(parse_rate(bandwidth)))
         controller = Controller(data, config)
         answer = controller.send(SetVolumeType(existing=verb == "set", bytes_per_s=rate, **wanted))
-        where = _where(answer["type"], controller.send(ListStorage())["srs"])
+        where = _where(answer["type"], controller.send_fields("ListStorage")["srs"])
         limits = f"; at most {text}" if (text := _limits(answer["type"])) else ""
         say(answer, f"volume type {wanted['name']}: {where}{limits}", as_json=as_json)
 
@@ -131,12 +131,11 @@ def _where(volume_type: dict[str, Any], srs: list[dict[str, Any]]) -> str:
 @cloud_command
 def type_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List volume types."""
-    from scheduler.service.volume_types import ListStorage, ListVolumeTypes
 
     controller = Controller(data, config)
-    srs = controller.send(ListStorage())["srs"]
+    srs = controller.send_fields("ListStorage")["srs"]
     show_list(
-        controller.send(ListVolumeTypes())["types"],
+        controller.send_fields("ListVolumeTypes")["types"],
         {
             "NAME": "name",
             "TAGS": lambda each: ", ".join(each["tags"]),

@@ -10,6 +10,7 @@ import click
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
+    filled,
     say,
     short,
     show_list,
@@ -30,10 +31,9 @@ def task() -> None:
 @cloud_command
 def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> None:
     """List open work."""
-    from scheduler.service.tasks import ListTasks
 
     show_list(
-        Controller(data, config).send(ListTasks(ended))["tasks"],
+        Controller(data, config).send_fields("ListTasks", **filled(ended=ended))["tasks"],
         {
             "ID": "id",
             "WORK": "verb",

@@ -16,6 +16,7 @@ from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
     disk_size,
+    filled,
     finish,
     given,
     owner_option,
@@ -30,6 +31,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
+from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 
@@ -78,26 +80,27 @@ def volume_create(
 
 @volume.command(name="list")
 @project_option
-@click.option("--zone", metavar="ZONE", help="Only those in this zone, z2 or r1z2.")
+@click.option("--zone", metavar="ZONE", help="Only those in this zone, such as z2.")
 @cloud_command
 def volume_list(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List volumes."""
-    from scheduler.service.volumes import ListVolumes
 
+    controller = Controller(data, config)
     show_list(
-        Controller(data, config).send(ListVolumes(**given(**where)))["volumes"],
+        controller.send_fields("ListVolumes", **filled(**where))["volumes"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
             "PROJECT": "project",
             "STATE": state_text,
             "SIZE": lambda each: short_size_text(each["size_bytes"]),
-            "ZONE": "zone",
+            "ZONE": lambda each: zone_text(each["zone"]),
             "SERVER": lambda each: f"{each['server']} {each['device']}".strip(),
             "SNAPSHOTS": lambda each: ", ".join(snapshot["name"] for snapshot in each["snapshots"]),
         },
         right=["SIZE"],
         as_json=as_json,
+        everywhere=lambda: controller.send_fields("ListVolumes", **filled(**where | {"project": ""}))["volumes"],
     )
 
 
@@ -107,9 +110,8 @@ def volume_list(data: Path, config: Path | None, as_json: bool, **where: Any) ->
 @cloud_command
 def volume_show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show a volume."""
-    from scheduler.service.volumes import ShowVolume
 
-    found = Controller(data, config).send(ShowVolume(name, **given(project=project)))["volume"]
+    found = Controller(data, config).send_fields("ShowVolume", name=name, **filled(project=project))["volume"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -122,7 +124,7 @@ def volume_show(name: str, project: str | None, data: Path, config: Path | None,
             ("fault", found["fault"]),
             ("size", short_size_text(found["size_bytes"])),
             ("type", found["type"]),
-            ("zone", found["zone"]),
+            ("zone", zone_text(found["zone"])),
             ("pool", found["pool"]),
             ("SR", found["sr_id"]),
             ("server", f"{found['server']} {found['device']}".strip()),
@@ -293,9 +295,8 @@ image.add_command(image_sources.image_pull)
 @cloud_command
 def image_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Show an image, and the storage that has a copy to clone from."""
-    from scheduler.service.images import ShowImage
 
-    found = Controller(data, config).send(ShowImage(name))["image"]
+    found = Controller(data, config).send_fields("ShowImage", name=name)["image"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -319,10 +320,9 @@ def _format_text(image: dict[str, Any]) -> str:
 @cloud_command
 def image_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List images."""
-    from scheduler.service.images import ListImages
 
     show_list(
-        Controller(data, config).send(ListImages())["images"],
+        Controller(data, config).send_fields("ListImages")["images"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -378,9 +378,8 @@ def flavor_create(name: str, memory_bytes: int, data: Path, config: Path | None,
 @cloud_command
 def flavor_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List flavors."""
-    from scheduler.service.images import ListFlavors
 
-    flavors = Controller(data, config).send(ListFlavors())["flavors"]
+    flavors = Controller(data, config).send_fields("ListFlavors")["flavors"]
     show_list(
         sorted(flavors, key=lambda each: (each["memory_mib"], each["vcpus"], each["name"])),
         {

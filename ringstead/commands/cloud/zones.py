@@ -20,6 +20,7 @@ from ringstead.commands.cloud.client import Controller, cloud_command, say, tabl
 from ringstead.commands.cloud.hosts import report_drain
 from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
+from ringstead.commands.output import zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 
@@ -43,7 +44,7 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
         click.echo(json.dumps(answer))
         return
     data_part, compute = answer["data"], answer["compute"]
-    click.echo(f"zone {answer['zone']}")
+    click.echo(f"zone {zone_text(answer['zone'])}")
     click.echo(
         f"data     {len(data_part['devices'])} devices, {data_part['replicas']:,} of {data_part['replicas_all']:,} "
         f"replicas of partitions"
@@ -82,7 +83,7 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
         click.echo(json.dumps(answer))
         return
     lost = answer["data"]["loss"]
-    click.echo(f"without zone {answer['zone']}")
+    click.echo(f"without zone {zone_text(answer['zone'])}")
     click.echo("data")
     click.echo(f"  {lost['verdict']}")
     if lost["down"] is None:
@@ -137,7 +138,7 @@ def drain(name: str, data: Path, config: Path | None, as_json: bool, wait: bool)
     from scheduler.service.hosts import DrainZone
 
     controller = Controller(data, config)
-    report_drain(controller, controller.send(DrainZone(name)), f"zone {name}", wait=wait, as_json=as_json)
+    report_drain(controller, controller.send(DrainZone(name)), f"zone {zone_text(name)}", wait=wait, as_json=as_json)
 
 
 @zone.command()
@@ -148,7 +149,7 @@ def enable(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     from scheduler.service.hosts import EnableZone
 
     answer = Controller(data, config).send(EnableZone(name))
-    say(answer, f"{len(answer['hosts'])} hosts in zone {name} take servers", as_json=as_json)
+    say(answer, f"{len(answer['hosts'])} hosts in zone {zone_text(name)} take servers", as_json=as_json)
 
 
 # ------------------------------------------------------------------------------------------------------------- gathering

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ringstead.commands.figures import size_text
+from ringstead.commands.output import zone_text
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask
 
@@ -191,7 +192,7 @@ def device_table(devices: Sequence[DeviceStatus]) -> Table:
         figures = [size_text(device.used_bytes), size_text(device.free_bytes)]
         figures += [f"{device.objects:,}", f"{device.containers:,}"]
         table.add_row(
-            f"r{device.region}z{device.zone}",
+            zone_text(f"r{device.region}z{device.zone}"),
             device.name,
             f"{device.node}:{device.port}",
             f"[{colour}]{state}[/]",

@@ -27,6 +27,7 @@ import click
 from ringstead.commands.figures import age_text, parse_rate, size_text
 from ringstead.commands.groups import Group
 from ringstead.commands.options import RateCommand, config_option, data_option, json_option
+from ringstead.commands.output import zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 
@@ -270,7 +271,7 @@ def _say_plan(planned: MovePreview, waiting: int, rates: tuple[float, float], as
     else:
         click.echo("No data moves: every replica lies where the next ring wants it already; only the ring changes")
     rows = [
-        [tier_name(one), tier_name(other), f"{count:,}", size_text(size)]
+        [zone_text(tier_name(one)), zone_text(tier_name(other)), f"{count:,}", size_text(size)]
         for (one, other), (count, size) in sorted(planned.zones.items(), key=lambda item: -item[1][1])
     ]
     if rows:

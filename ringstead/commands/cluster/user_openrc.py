@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.access import Target
 from ringstead.commands.identities import user_id, with_identity
 from ringstead.commands.options import config_option, data_option
 from ringstead.errors import RingsteadError, UsageError
@@ -95,6 +94,7 @@ def _service(data: Path, config: Path | None, url: str | None) -> tuple[str, str
 
 def _of_joined_node(directory: DataDirectory, api: ApiConfig) -> dict[str, str]:
     """What credentials.env would say; only the first node has one."""
+    from ringstead.commands.access import Target
     from ringstead.processes.sockets import tcp_address
     from ringstead.settings.wire_tls import TlsFiles
 

@@ -9,22 +9,25 @@ from __future__ import annotations
 
 import json
 import os
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from proxy.identity.descriptions import describe as describe
+from proxy.identity.descriptions import describe_all, describe_with_roles
 from ringstead.commands.cluster.user_keys import keys, split_name
 from ringstead.commands.cluster.user_openrc import openrc
 from ringstead.commands.groups import Group
 from ringstead.commands.identities import ROLES, user_id, with_identity
 from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.commands.output import print_table
+from ringstead.commands.running import PROXY, ask_running
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
     from proxy.identity.identity import Identity
-    from proxy.identity.users import NewUser, User, UserRecord
+    from proxy.identity.users import NewUser, UserRecord
 
 
 @click.group(cls=Group)
@@ -68,6 +71,7 @@ def add(
         if details["admin"] and role != "admin":
             raise UsageError(f"--admin and --role {role} contradict each other")
         details["role"] = ProjectRole(role)
+    alone = project is None and ":" not in name and not details["admin"] and role != "admin"
     project, name = split_name(name, project)
     renew = details.pop("renew")
     settings = Target(data, config).settings()
@@ -91,6 +95,13 @@ def add(
     click.echo(f"access key   {made.access_key}")
     click.echo(f"secret key   {made.secret_key}")
     click.echo(f"password     {made.password}")
+    if alone:
+        other = os.environ.get("RINGSTEAD_PROJECT") or "admin"
+        click.echo(
+            f"note: {name} is in a project of their own, and cannot use other projects' buckets; "
+            f"`ringstead user add {name} --project {other}` adds a user to the project {other}",
+            err=True,
+        )
 
 
 @user.command(name="list")
@@ -99,19 +110,19 @@ def add(
 @json_option
 def list_(data: Path, config: Path | None, as_json: bool) -> None:
     """List all users."""
-
-    async def read(identity: Identity) -> list[dict[str, Any]]:
-        records = await identity.users.all() + await identity.users.iam_users()
-        return [await _with_roles(identity, one) for one in sorted(records, key=lambda one: one.user.full_name)]
-
-    users = with_identity(data, config, read)
+    answer = ask_running(data, config, PROXY, "users")
+    users = answer["users"] if answer else with_identity(data, config, describe_all)
     if as_json:
         click.echo(json.dumps(users))
         return
-    for one in users:
-        kind = "  (admin)" if one["admin"] else "  (IAM)" if one["iam"] else ""
-        kind += f"  (renamed to {one['renamed_to']})" if "renamed_to" in one else ""
-        click.echo(f"{one['user']}{kind}{'' if one['enabled'] else '  (disabled)'}  {' '.join(one['access_keys'])}")
+    columns = ("USER", "ACCESS KEYS")
+    print_table(columns, [(_with_notes(one), " ".join(one["access_keys"])) for one in users], left=columns)
+
+
+def _with_notes(user: dict[str, Any]) -> str:
+    notes = "  (admin)" if user["admin"] else "  (IAM)" if user["iam"] else ""
+    notes += f"  (renamed to {user['renamed_to']})" if "renamed_to" in user else ""
+    return f"{user['user']}{notes}{'' if user['enabled'] else '  (disabled)'}"
 
 
 @user.command()
@@ -125,9 +136,8 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
     full_name = ":".join(split_name(name, project))
 
     async def read(identity: Identity) -> dict[str, Any]:
-        return await _with_roles(
-            identity, await identity.record(full_name if project else await user_id(identity, name))
-        )
+        record = await identity.record(full_name if project else await user_id(identity, name))
+        return describe_with_roles(record, await identity.registry())
 
     found = with_identity(data, config, read)
     if as_json:
@@ -177,20 +187,6 @@ def set_(name: str, new_password: bool, data: Path, config: Path | None, **given
     click.echo(f"changed {with_identity(data, config, change).user.full_name}; proxies notice within seconds")
 
 
-async def _with_roles(identity: Identity, record: UserRecord) -> dict[str, Any]:
-    from proxy.identity.scopes import assignments_of, is_enabled, system_role_ids
-
-    registry = await identity.registry()
-    held = assignments_of(record, registry)
-    name = registry.user_name(record.user)
-    return describe(record.user) | {
-        **({} if name == record.user.name else {"renamed_to": name}),
-        "admin": any(role == "admin" for _, role in held) or "admin" in system_role_ids(record, registry),
-        "enabled": is_enabled(record, registry),
-        "roles": sorted({f"{project}:{role}" for project, role in held}),
-    }
-
-
 @user.command("reset-second-factor")
 @click.argument("name")
 @click.option("--project", help="The user's project, unless NAME is PROJECT:NAME.")
@@ -212,25 +208,6 @@ def reset_second_factor(name: str, project: str | None, data: Path, config: Path
 
     run_command(run)
     click.echo(f"{full_name} has no second factor now, and is signed out of the web console")
-
-
-def describe(user: User) -> dict[str, Any]:
-    """A user for programs, without secrets."""
-    created = datetime.fromtimestamp(user.created_us / 1e6, UTC)
-    return {
-        "user": user.full_name,
-        "project": user.project,
-        "name": user.name,
-        "display_name": user.display_name,
-        "email": user.email,
-        "admin": user.admin,
-        "iam": user.iam is not None,
-        "arn": user.names[-1],
-        "account": user.account,
-        "id": user.id,
-        "access_keys": list(user.access_keys),
-        "created": created.isoformat(timespec="seconds"),
-    }
 
 
 def describe_new(made: NewUser) -> dict[str, Any]:

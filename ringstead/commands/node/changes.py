@@ -15,7 +15,7 @@ from ring.topology import Device
 from ringstead.commands.figures import age_text, parse_rate, size_text
 from ringstead.commands.node.session import change_record, connected, survey, takes_classes, this_node
 from ringstead.commands.options import DEVICE_CLASS, RateCommand, bodies_only_option, json_option
-from ringstead.commands.output import count_text, print_table
+from ringstead.commands.output import count_text, print_table, zone_text
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.approval import Survey
 from ringstead.node.planning import Change, plan_change, warnings
@@ -199,7 +199,7 @@ def _print(plan: dict[str, Any]) -> None:
     names = ("address", "zone", "disk", "change")
     rows = [
         [
-            *(disk[name] for name in names),
+            *(zone_text(disk[name]) if name == "zone" else disk[name] for name in names),
             f"{disk['partitions_before']:,} -> {disk['partitions_after']:,}",
             size_text(disk["receives_bytes"]),
         ]

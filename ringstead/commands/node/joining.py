@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
+import shlex
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -121,6 +122,8 @@ def init(
     _start(node, hosts, no_start, as_json, tokens=[token.text() for token in tokens])
     if not as_json:
         click.echo(f"Keys of the user admin: {node.directory.credentials_file}")
+        keys = shlex.quote(str(node.directory.credentials_file))
+        click.echo(f"To work in their project: . {keys}; export RINGSTEAD_PROJECT=admin")
         click.echo("\nOn the next machines, within an hour (each token works once):\n")
         for zone, token in enumerate(tokens, request.place.zone + 1):
             click.echo(_join_command(token, f"z{zone}", no_start=no_start))

@@ -17,7 +17,15 @@ from ring.ring import NO_DEVICE, Ring
 from ring.topology import Device, Topology, tier_name
 from ringstead.commands.now import Now, cluster_now
 from ringstead.commands.options import config_option
-from ringstead.commands.output import SizeType, balance_cell, count_text, decimal_size_text, duration_text, print_table
+from ringstead.commands.output import (
+    SizeType,
+    balance_cell,
+    count_text,
+    decimal_size_text,
+    duration_text,
+    print_table,
+    zone_text,
+)
 from ringstead.commands.ring.devices import all_devices, describe, find, need_ring, search_options, searches
 from ringstead.commands.ring.operator import (
     EXIT_DONE,
@@ -123,7 +131,12 @@ def _print_zones(traffic: Traffic) -> None:
     if not traffic.zones:
         return
     rows = [
-        [tier_name(one), tier_name(other), f"{count:,}", decimal_size_text(count * traffic.replica_bytes)]
+        [
+            zone_text(tier_name(one)),
+            zone_text(tier_name(other)),
+            f"{count:,}",
+            decimal_size_text(count * traffic.replica_bytes),
+        ]
         for (one, other), count in sorted(traffic.zones.items(), key=lambda item: -item[1])
     ]
     click.echo("")

@@ -1,0 +1,35 @@
+"""Questions for this machine's running processes, by callers that can do without an answer.
+
+Opening the store takes a command most of a second of imports. A running proxy has it open, and answers in milliseconds.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+from ringstead.errors import RingsteadError
+from ringstead.processes.control_client import Answer, ask, control_path
+
+PROXY: Final = "proxy-1"
+TIMEOUT_S: Final = 3.0
+
+
+def ask_running(
+    data: Path, config: Path | None, process: str, operation: str, timeout_s: float = TIMEOUT_S, **arguments: Any
+) -> Answer | None:
+    """The answer of a process. None if it is down, too slow, refuses, or runs a release without the operation."""
+    try:
+        answer = ask(_socket(data, config, process), operation, timeout_s, **arguments)
+    except RingsteadError:
+        return None
+    return None if "error" in answer else answer
+
+
+def _socket(data: Path, config: Path | None, process: str) -> Path:
+    if config is None:
+        return control_path(data.absolute() / "run", process)
+    from ringstead.settings.config_file import load_any
+
+    settings = load_any(config)
+    return control_path(settings.socket_dir, settings.title if process.startswith(settings.service) else process)
