@@ -374,6 +374,8 @@ def _keep_details() -> str:
 
 
 def _fail(message: str, code: int) -> NoReturn:
-    line = " ".join(message.split())
+    from ring.messages import short_message
+
+    line = short_message(" ".join(message.split()))
     print(f"ringstead: {line}", file=sys.stderr)
     sys.exit(code)

@@ -33,6 +33,7 @@ from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.processes.control_client import ask, control_path
 from ringstead.settings.sizes import short_size_text
 from scheduler.errors import RequestError
+from scheduler.lifecycle.stage_words import stage_text
 
 if TYPE_CHECKING:
     from scheduler.service.service import Request
@@ -215,7 +216,7 @@ class Progress:
 def _progress_line(task: dict[str, Any]) -> str:
     if task.get("held"):
         return f"{task['verb']}: held"
-    stage = "working" if task["stage"] == "do" else task["stage"]  # the name of a task's only stage says nothing
+    stage = stage_text(task["kind"], task["stage"])
     line = f"{task['verb']}: {stage if task['state'] == 'open' else task['state']}"
     if task["state"] == "open":
         if 0 < task["progress"] < 1:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import errno
 import os
 import sys
-import tempfile
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -30,6 +29,7 @@ from scheduler.images.download import Checksum, download, is_url, public_part
 from scheduler.images.formats import BadImage
 from scheduler.images.library import ImageUnreadable
 from scheduler.images.prepare import Prepared, Progress, prepare
+from scheduler.images.scratch import scratch_folder as scratch_folder
 from scheduler.lifecycle.operations import check_name
 from scheduler.records.templates import DataDisk
 from scheduler.records.types import Firmware
@@ -47,12 +47,6 @@ class Upload:
     firmware: str
     properties: Mapping[str, str] = field(default_factory=dict)
     min_ram_mib: int = 0
-
-
-def scratch_folder() -> tempfile.TemporaryDirectory[str]:
-    """A temporary folder on a disk: /tmp is often in memory, and images are large."""
-    parent = "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
-    return tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent)
 
 
 def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.groups import Group
+from scheduler.lifecycle.stage_words import stage_text
 
 TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
@@ -39,7 +40,7 @@ def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> No
             "WORK": "verb",
             "ON": lambda each: short(each["subject"]),
             "STATE": lambda each: "held" if each.get("held") else each["state"],
-            "STAGE": "stage",
+            "STAGE": lambda each: stage_text(each["kind"], each["stage"]) if each["state"] != "done" else "",
             "DONE": lambda each: f"{each['progress']:.0%}",
             "TROUBLE": "error",
         },

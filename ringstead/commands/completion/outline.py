@@ -41,7 +41,7 @@ def outline_of(command: click.Command, path: str) -> Outline:
 
 
 def _parameter_outline(param: click.Parameter, path: str) -> Outline:
-    outline: Outline = {"words": [*param.opts, *param.secondary_opts], "nargs": param.nargs}
+    outline: Outline = {"name": param.name, "words": [*param.opts, *param.secondary_opts], "nargs": param.nargs}
     if isinstance(param, click.Option):
         summary = first_sentence(param.help or "")
         outline["option"] = {"is_flag": param.is_flag or param.count, "multiple": param.multiple, "help": summary}
@@ -65,7 +65,7 @@ def _parameter(outline: Outline) -> click.Parameter:
     elif outline["kind"]:
         settings["shell_complete"] = partial(complete_names, outline["kind"])
     if "option" in outline:
-        return click.Option(outline["words"], **outline["option"], **settings)
+        return click.Option([outline["name"], *outline["words"]], **outline["option"], **settings)
     return click.Argument(outline["words"], **settings)
 
 

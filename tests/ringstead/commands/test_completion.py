@@ -56,11 +56,11 @@ def filled_cluster(tmp_path_factory, real_processes):
         for line in (
             "user create shop:alice",
             "bucket create photos --project shop",
-            "flavor create odd --vcpus 1 --memory 1G",
+            "flavor create odd --vcpus 1 --memory 1G --disk 1G",
             "volume create disk --size 1G --project shop",
             "qos create slow --egress 1Mbit/s",
         ):
-            cluster.command(*line.split())
+            cluster.ringstead(*line.split())
         yield cluster
     finally:
         cluster.stop()
@@ -181,12 +181,12 @@ def test_completion_loads_no_large_library(node, complete):
 
 def test_user_list_is_the_same_without_a_proxy(node, monkeypatch):
     """The proxy shows a change at once, and the command reads the store itself if no proxy answers."""
-    node.command("user", "list")
-    node.command("user", "set", "admin:admin", "--email", "a@example.org")
-    from_proxy = node.command("user", "list", "--json").stdout
+    node.ringstead("user", "list")
+    node.ringstead("user", "set", "admin:admin", "--email", "a@example.org")
+    from_proxy = node.ringstead("user", "list", "--json").stdout
     assert json.loads(from_proxy)[0]["email"] == "a@example.org"
     monkeypatch.setattr(users, "PROXY", "proxy-9")
-    assert node.command("user", "list", "--json").stdout == from_proxy
+    assert node.ringstead("user", "list", "--json").stdout == from_proxy
 
 
 def test_notes_point_to_other_projects(node, monkeypatch):

@@ -18,6 +18,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, TypeVar
 
+from ring.text import BadJson, json_document
 from ringstead.errors import UsageError
 
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -100,9 +101,11 @@ def read_export(path: Path) -> Export:
 
     def entries(name: str, parse: Callable[[str, Any], T]) -> dict[str, T]:
         try:
-            found = json.loads(files[f"{name}.json"])
+            found = json_document(files[f"{name}.json"])
             json.dumps(found, ensure_ascii=False).encode()  # JSON can escape what is no character
             return {key: parse(key, value) for key, value in sorted(found.items())}
+        except BadJson as error:
+            raise UsageError(f"{name}.json in {path} is damaged: {error}; {_ADVICE}") from None
         except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
             raise UsageError(f"{name}.json in {path} is damaged or has an unknown format; {_ADVICE}") from None
 

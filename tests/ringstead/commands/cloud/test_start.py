@@ -43,7 +43,7 @@ CREATE = """
 import sys
 from ringstead.cli import cli
 from ringstead.commands.cloud import client
-task = {"state": "done", "verb": "build server", "stage": "start"}
+task = {"state": "done", "kind": "build", "verb": "build server", "stage": "start"}
 client.ask = lambda *_, **given: {"task": task if given.get("type") == "WaitForTask" else 1, "server": {"id": "1"}}
 cli.main(["server", "create", "web", "--flavor", "small", "--image", "demo", "--wait"], standalone_mode=False)
 print(*sys.modules)
