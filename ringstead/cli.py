@@ -21,6 +21,7 @@ from typing import Any, NoReturn
 
 import click
 
+from ringstead.commands.audit.context import audit_commands
 from ringstead.commands.groups import Group
 from ringstead.commands.options import COMPLETE_VARIABLE, ImportedChoice, config_option, data_option, json_option
 from ringstead.errors import RingsteadError
@@ -317,6 +318,7 @@ def main() -> NoReturn:
         sys.stdout.reconfigure(errors="backslashreplace")  # a terminal that lacks a character ends no command
     try:
         _complete_if_asked()
+        audit_commands()
         code = cli.main(standalone_mode=False)
         sys.exit(code if isinstance(code, int) else 0)
     except click.exceptions.Abort:

@@ -58,9 +58,10 @@ def filled_cluster(tmp_path_factory, real_processes):
             "bucket create photos --project shop",
             "flavor create odd --vcpus 1 --memory 1G --disk 1G",
             "volume create disk --size 1G --project shop",
-            "qos create slow --egress 1Mbit/s",
+            "security-group create web",
         ):
-            cluster.ringstead(*line.split())
+            done = call(cli, [*line.split(), "--data", str(cluster.data)])
+            assert done.code == 0, done
         yield cluster
     finally:
         cluster.stop()
@@ -135,7 +136,7 @@ def test_names_that_a_shell_would_interpret_are_left_out(complete, monkeypatch):
         ("volume show --project admin ", []),
         ("volume show --data elsewhere ", []),
         ("volume create ", []),
-        ("qos delete ", ["slow"]),
+        ("security-group delete w", ["web"]),
         ("daemon aud", ["auditor"]),
         ("device show ", ["z1d1"]),
     ],
