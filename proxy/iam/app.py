@@ -225,7 +225,7 @@ async def _body_of(request: Request) -> bytes:
     except (DocumentTooLong, BodyTooLarge):
         raise invalid(f"A request must not be longer than {BODY_BYTES_MAX} bytes.") from None
     except (MalformedBody, BodyTimeout):
-        raise invalid("The request's body did not arrive whole.") from None
+        raise invalid("The request's body is incomplete.") from None
 
 
 def _as_iam_error(error: Exception) -> IamError:

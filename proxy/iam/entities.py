@@ -64,7 +64,7 @@ async def _check_name(call: Call, holder: Holder) -> None:
         raise invalid("A user's name must not have a comma, which separates users in Swift's ACLs.")
     record = await UserStore(call.store).find(f"{call.user.project}:{holder.name}")
     if record is not None and record.user.iam is None:
-        raise IamError("EntityAlreadyExists", f"An owner of the project is called {holder.name}.")
+        raise IamError("EntityAlreadyExists", f"The project already has an owner called {holder.name}.")
 
 
 async def _rename(kind: type[Holder], call: Call) -> None:

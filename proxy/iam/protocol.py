@@ -19,6 +19,7 @@ from proxy.access.bucket_policy import POLICY_BYTES_MAX
 from proxy.access.conditions import MalformedPolicy
 from proxy.access.policy_language import Kind, check_readable_by_0_2, parse_policy
 from proxy.s3.xml import DECLARATION, escape
+from ring.messages import short_message
 
 VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
 PAGING: Final = "Marker MaxItems"
@@ -62,6 +63,7 @@ class IamError(Exception):
     """A request that is answered with an error document. The message is for the client."""
 
     def __init__(self, code: str, message: str) -> None:
+        message = short_message(message)
         super().__init__(f"{code}: {message}")
         self.code = code
         self.message = message

@@ -41,7 +41,10 @@ class SessionTags:
             )
         keys = {key.lower() for key, _ in self.pairs}
         if len(keys) < len(self.pairs):
-            raise IamError("InvalidParameterValue", "A tag has the key of another or an inherited one, in any case.")
+            raise IamError(
+                "InvalidParameterValue",
+                "Two session tags have the same key. Inherited tags count, and keys are case-insensitive.",
+            )
         if not keys.issuperset(map(str.lower, self.transitive_keys)):
             raise IamError("InvalidParameterValue", "Each transitive key must be the key of a session tag.")
 

@@ -41,7 +41,7 @@ def with_tags(call: Call, entity: E) -> E:
         return entity
     call.require(call.directory.arn(entity), f"iam:Tag{NOUNS[type(entity)]}")
     if len({name.lower() for name in names}) < len(names):
-        raise IamError("InvalidInput", "Two tags have the same key; case does not count.")
+        raise IamError("InvalidInput", "Two tags have the same key. Keys are case-insensitive.")
     tags = _without(entity.tags, names) | dict(added)
     check_limit(len(tags), TAGS_MAX, "tags")
     return replace(entity, tags=tags)

@@ -22,6 +22,7 @@ from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Refusal, Response
 from proxy.s3.xml import DECLARATION, escape
 from proxy.store import model
+from ring.messages import short_message
 
 CODES: dict[str, tuple[int, str]] = {
     "AccessDenied": (403, "Access Denied"),
@@ -49,7 +50,7 @@ CODES: dict[str, tuple[int, str]] = {
     "ImportSuperseded": (409, "The import would undo what a client has done."),
     "IncompleteBody": (400, "You did not provide the number of bytes specified by the Content-Length HTTP header."),
     "IncorrectNumberOfFilesInPostRequest": (400, "POST requires exactly one file upload per request."),
-    "IllegalVersioningConfigurationException": (400, "The status of versioning is Enabled or Suspended."),
+    "IllegalVersioningConfigurationException": (400, "The versioning status must be Enabled or Suspended."),
     "InternalError": (500, "An internal error occurred. Try again."),
     "InvalidAccessKeyId": (403, "The AWS access key ID that you provided does not exist in our records."),
     "InvalidArgument": (400, "Invalid argument."),
@@ -170,7 +171,7 @@ class S3Error(Exception):
         super().__init__(code)
         self.code = code
         self.status, default = CODES[code]
-        self.message = message or default
+        self.message = short_message(message) or default
         self.fields = fields
         self.headers = headers
         self.close = close

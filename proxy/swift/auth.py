@@ -88,7 +88,7 @@ def _public_address(service: Service, request: Request) -> str:
         return settings.public_url
     address = requested_address(service, request)
     if not address:
-        raise SwiftError(412, "the Host header is needed to tell where your account is")
+        raise SwiftError(412, "the request needs a Host header, from which the storage URL is built")
     return address
 
 

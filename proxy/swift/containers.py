@@ -101,7 +101,7 @@ async def put_account(service: Service, call: Call) -> Response:
     try:
         new = await service.store.create_account(call.account, changes)
     except AccountDeleted as error:
-        message = "Recently deleted: what the account held is not removed yet"
+        message = "Recently deleted: the account's data is still being removed"
         raise SwiftError(403, message, headers=((b"X-Account-Status", b"Deleted"),)) from error
     await etags.settle(service, before, changes)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))

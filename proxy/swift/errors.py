@@ -21,25 +21,26 @@ from proxy.http.message import BodyError, BodyTimeout, BodyTooLarge, ClientDisco
 from proxy.identity.identity import BadCredentials, IdentityBusy, IdentityError
 from proxy.identity.users import TooManyFailures
 from proxy.store import model
+from ring.messages import short_message
 
 PAGES: dict[int, str] = {
     202: "It will be done.",
-    301: "It is at another address.",
-    400: "This request makes no sense to the server.",
-    401: "Who are you? The server could not tell from this request, and what it asks for is not for everybody.",
+    301: "The resource has moved.",
+    400: "The request is malformed.",
+    401: "This request needs valid credentials.",
     403: "You may not do this.",
-    404: "There is nothing of this name.",
-    405: "This method does not work here.",
-    406: "There is no form of this that the request accepts.",
+    404: "The resource was not found.",
+    405: "This resource does not support the method.",
+    406: "The resource is not available in a format that the Accept header allows.",
     408: "The server has waited too long for the rest of the request.",
-    409: "Something else stands in the way of this request.",
-    411: "The request must say how long its body is.",
+    409: "The request conflicts with the resource's current state.",
+    411: "The request needs a Content-Length header or chunked encoding.",
     412: "A precondition of the request does not hold.",
     413: "The body of the request is too large.",
     416: "The object has no bytes in the requested range.",
-    422: "The body of the request is not what the request says that it is.",
+    422: "The request's body does not match its checksum.",
     499: "The client went away.",
-    500: "The server failed to answer this; its log says why, under this transaction's id.",
+    500: "The server had an internal error. Its log has the reason under this transaction ID.",
     503: "The server can't do this now. Try again.",
     507: "There is no room left to store this.",
 }
@@ -58,6 +59,7 @@ class SwiftError(Exception):
     def __init__(
         self, status: int, message: str = "", headers: Sequence[tuple[bytes, bytes]] = (), close: bool = False
     ) -> None:
+        message = "\n".join(map(short_message, message.split("\n")))  # a manifest gets a line for each problem
         super().__init__(f"{status} {message}")
         self.status = status
         self.message = message

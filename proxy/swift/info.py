@@ -20,7 +20,7 @@ async def answer_info(service: Service, request: Request, version: str) -> Respo
     if request.method not in ("GET", "HEAD"):
         raise SwiftError(405, headers=(_ALLOW,))
     if b"swiftinfo_sig=" in request.query or b"swiftinfo_expires=" in request.query:
-        raise SwiftError(403, "swiftinfo_sig: there is no information for administrators only")
+        raise SwiftError(403, "swiftinfo_sig: this server has no admin section in /info")
     headers: HeaderList = [(b"Content-Type", b"application/json; charset=UTF-8")]
     if origin := request.headers.get(b"origin"):
         headers += [(b"Access-Control-Allow-Origin", origin), (b"Access-Control-Expose-Headers", b"x-trans-id")]

@@ -48,7 +48,7 @@ def parse_version(text: str) -> int:
     number, _, offset = text.partition("_")
     seconds = float(number)
     if not (text.isascii() and 0 <= seconds < _SECONDS_LIMIT) or len(offset) > _OFFSET_DIGITS_MAX or "_" in offset:
-        raise ValueError(f"{text!r} is no version id")
+        raise ValueError(f"{text!r} is not a version id")
     if offset and int(offset, 16):
         return NO_VERSION
     return min(from_microseconds(round(seconds * 100_000) * 10), NO_VERSION) or NO_VERSION

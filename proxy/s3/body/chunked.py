@@ -165,7 +165,7 @@ class AwsChunkedDecoder:
         if self._expecting is not _Expecting.TRAILERS:
             if self.received < self._length:
                 raise _wrong_length(self._length, self.received)
-            raise S3Error("IncompleteBody", "The aws-chunked body does not end in a chunk of no bytes.", close=True)
+            raise S3Error("IncompleteBody", "The aws-chunked body does not end with an empty chunk.", close=True)
         headers: dict[bytes, bytes] = {}
         for line in self._buffer.replace(b"\r\n", b"\n").split(b"\n"):
             if line:

@@ -93,7 +93,7 @@ class Lifecycle:
             rules = tuple(map(_for_earlier_releases, rules))
         packed = pack(rules)
         if len(packed) > LIFECYCLE_BYTES_MAX:
-            raise S3Error("InvalidRequest", "The rules are too long to be kept: shorten or join some.")
+            raise S3Error("InvalidRequest", "The rules are too long to store; shorten or merge some.")
         await change_settings(self._store, call, {LIFECYCLE: packed})
         return Response(200, [_minimum_size(rules)])
 
@@ -131,7 +131,7 @@ def _minimum_size(rules: Rules) -> tuple[bytes, bytes]:
 def read_rules(root: Element) -> Rules:
     """The rules of a configuration. Raises MalformedXML, InvalidArgument, InvalidRequest, NotImplemented."""
     if not 1 <= len(root) <= LIFECYCLE_RULES_MAX:
-        raise _malformed(f"A lifecycle configuration has 1 to {LIFECYCLE_RULES_MAX:,} rules.")
+        raise _malformed(f"A lifecycle configuration must have 1 to {LIFECYCLE_RULES_MAX:,} rules.")
     _check_names(root, ("Rule",))
     ids = [child_text(node, "ID") or "" for node in root]
     given = [id_ for id_ in ids if id_]
@@ -155,7 +155,7 @@ def _read_rule(node: Element, id_: str) -> Rule:
         raise S3Error("InvalidArgument", f"ID length should not exceed allowed limit of {_ID_CHARS_MAX}")
     status = (child_text(node, "Status") or "").strip()
     if status not in ("Enabled", "Disabled"):
-        raise _malformed("The Status of a rule is Enabled or Disabled.")
+        raise _malformed("The Status of a rule must be Enabled or Disabled.")
     scope = _read_scope(node)
     actions: dict[str, Any] = {}
     for action in node:
@@ -186,14 +186,14 @@ def _read_scope(node: Element) -> dict[str, Any]:
     """What a rule is about."""
     filters = [child for child in node if local_name(child) in ("Filter", "Prefix")]
     if len(filters) != 1:
-        raise _malformed("A rule has one Filter, or in its place one Prefix; an empty Filter stands for all objects.")
+        raise _malformed("A rule needs either one Filter or one Prefix. An empty Filter matches all objects.")
     (found,) = filters
     if local_name(found) == "Prefix":
         return {"scope": "Prefix", "prefix": found.text or ""}
     _check_names(found, (*_CONDITIONS, "And"))
     if len(found) > 1:
         if child_text(found, "And") is not None:
-            raise _malformed("A Filter with an And has all its conditions in there.")
+            raise _malformed("If a Filter has an And, all conditions must be inside it.")
         return {"scope": "Filter/And", **_read_conditions(found)}  # AWS wants the And; rules written for Ceph omit it
     if not len(found):
         return {"scope": "Filter"}
@@ -228,7 +228,7 @@ def _read_expiration(node: Element) -> dict[str, Any]:
         raise _malformed("ExpiredObjectDeleteMarker is true or false.")
     days, date = (child_text(node, name) for name in ("Days", "Date"))
     if (days is not None) + (date is not None) + (marker == "true") > 1 or not len(node):
-        raise _malformed("An Expiration has one of Days, Date and ExpiredObjectDeleteMarker.")
+        raise _malformed("An Expiration needs exactly one of Days, Date and ExpiredObjectDeleteMarker.")
     if marker == "true":
         return {"expired_delete_marker": True}
     return {
@@ -287,7 +287,7 @@ def _read_date(text: str) -> int:
         moment = datetime.fromisoformat(text.strip())
         at_s = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
     except (ValueError, OverflowError):
-        raise _malformed("A Date is an ISO 8601 date.") from None
+        raise _malformed("Date must be in ISO 8601 format.") from None
     if at_s < 0 or at_s % _DAY_S:
         raise S3Error("InvalidArgument", "'Date' must be at midnight GMT")
     return int(at_s)

@@ -62,7 +62,7 @@ class Notifications:
                 check_upgraded(self._store, "The event s3:ObjectRetention:Put")
             if not await self._store.events.may_use(call.account, target_of(arn)):
                 message = (
-                    f"{arn[:128]} is no target of this project. The operator adds one with `ringstead notify add`."
+                    f"{arn[:128]} is not a target of this project. The operator adds one with `ringstead notify add`."
                 )
                 raise invalid_argument("Destination", arn[:128], message)
         if len({rule["Id"] for _, rule in rules}) < len(rules):

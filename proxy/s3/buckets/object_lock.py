@@ -87,7 +87,7 @@ class ObjectLocks:
         lock = read_bucket_lock(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         metadata = (await self._store.containers.confirmed_container(call.account, call.bucket)).metadata
         if versioning_of(metadata) != ENABLED:
-            raise S3Error("InvalidBucketState", "Versions can be locked where the versioning of the bucket is Enabled.")
+            raise S3Error("InvalidBucketState", "Object lock requires the bucket's versioning to be Enabled.")
         await change_settings(
             self._store, call, {VERSIONING: ENABLED, OBJECT_LOCK: pack_bucket_lock(lock)}, self._settle_s
         )
@@ -155,7 +155,7 @@ def read_bucket_lock(root: Element) -> BucketLock:
     mode = (child_text(defaults[0], "Mode") or "").strip()
     days, years = child_text(defaults[0], "Days"), child_text(defaults[0], "Years")
     if mode not in MODES or (days is None) == (years is None) or len(defaults) > 1:
-        raise _malformed("A DefaultRetention has a Mode, GOVERNANCE or COMPLIANCE, and either Days or Years.")
+        raise _malformed("A DefaultRetention needs a Mode, GOVERNANCE or COMPLIANCE, and either Days or Years.")
     text, most = (days, _DAYS_MAX) if days is not None else (years or "", _YEARS_MAX)
     text = text.strip()
     if not (text.isascii() and text.removeprefix("-").isdigit()):
@@ -169,7 +169,7 @@ def read_legal_hold(root: Element) -> str:
     """The status in a LegalHold. Raises MalformedXML."""
     status = (child_text(root, "Status") or "").strip()
     if status not in ("ON", "OFF"):
-        raise _malformed("The Status of a legal hold is ON or OFF.")
+        raise _malformed("The Status of a legal hold must be ON or OFF.")
     return status
 
 
@@ -181,7 +181,7 @@ def read_retention(root: Element, now_us: int) -> Retention | None:
     mode, until = (child_text(root, "Mode") or "").strip(), (child_text(root, "RetainUntilDate") or "").strip()
     until_us = moment(until)
     if mode not in MODES or until_us is None:
-        raise _malformed("A Retention has a Mode, GOVERNANCE or COMPLIANCE, and a RetainUntilDate.")
+        raise _malformed("A Retention needs a Mode, GOVERNANCE or COMPLIANCE, and a RetainUntilDate.")
     if until_us <= now_us:
         raise invalid_argument("RetainUntilDate", until, "The retain until date must be in the future!")
     return Retention(mode, until_us)

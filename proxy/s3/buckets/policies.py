@@ -28,7 +28,7 @@ from proxy.store.data_format import has_format_3
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.settings import POLICY, PUBLIC_ACCESS_BLOCK, ContainerSettings
 from proxy.store.store import ObjectStore
-from ring.text import plain_utf8
+from ring.text import NotText, text_of
 
 
 class Policies:
@@ -97,15 +97,15 @@ class Policies:
 
     async def _policy_of(self, call: Call) -> tuple[str, Policy]:
         try:
-            text = plain_utf8(await read_body(call.body, POLICY_BYTES_MAX)).decode()
+            text = text_of(await read_body(call.body, POLICY_BYTES_MAX))
             policy = parse(text, call.bucket_text)
             if not has_format_3(self._store.cluster):
                 check_readable_by_0_2(policy)
         except DocumentTooLong:
             message = f"Policies must not be longer than {POLICY_BYTES_MAX} bytes"
             raise S3Error("MalformedPolicy", message, close=True) from None
-        except UnicodeDecodeError:
-            raise S3Error("MalformedPolicy", "Policies must be valid UTF-8") from None
+        except NotText as error:
+            raise S3Error("MalformedPolicy", f"Policies must be valid UTF-8: {error}") from None
         except MalformedPolicy as error:
             raise S3Error("MalformedPolicy", f"{error}.") from None
         return text, policy

@@ -200,7 +200,7 @@ class Completion:
             or found.entry.timestamp != info.timestamp
             or not found.placement.suffices(found.sources)
         ):
-            raise _NotOnMajority("too few devices have the object that this upload became; retry")
+            raise _NotOnMajority("the completed object does not have enough replicas yet; retry")
         await self._store.list_again(stored.key)
         await self._store.changes.add(target, info, Kind.CREATED)
 

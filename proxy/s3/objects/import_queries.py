@@ -96,4 +96,4 @@ def _version(account: str, call: Call, query: Mapping[str, str]) -> ObjectName:
 
 
 def _invalid(call: Call) -> S3Error:
-    return invalid_argument(QUERY.decode(), call.headers[QUERY].decode("latin-1"), "This is no query of an import.")
+    return invalid_argument(QUERY.decode(), call.headers[QUERY].decode("latin-1"), "The import query is not valid.")

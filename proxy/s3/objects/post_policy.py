@@ -12,8 +12,6 @@ Invariants: pure; everything in the policy that is not understood refuses it.
 from __future__ import annotations
 
 import base64
-import binascii
-import json
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -21,6 +19,7 @@ from datetime import datetime
 
 from proxy.s3.errors import S3Error
 from proxy.s3.settings import UPLOAD_SIZE_BYTES_MAX
+from ring.text import BadJson, json_document
 
 _UNSIGNED = frozenset(("awsaccesskeyid", "signature", "file", "policy", "x-amz-signature", "submit"))
 """Fields that need no condition."""
@@ -53,9 +52,11 @@ ANY_FORM = PostPolicy(math.inf, ())
 def parse_policy(encoded: str) -> PostPolicy:
     """The policy in a form's field. Raises InvalidPolicyDocument."""
     try:
-        document = json.loads(base64.b64decode(encoded, validate=True))
-    except (binascii.Error, ValueError, RecursionError):
-        raise _invalid("Invalid Policy: Invalid JSON.") from None
+        document = json_document(base64.b64decode(encoded, validate=True))
+    except BadJson as error:
+        raise _invalid(f"Invalid Policy: Invalid JSON: {error}.") from None
+    except ValueError:
+        raise _invalid("Invalid Policy: Invalid base64.") from None
     if not isinstance(document, dict) or set(document) - {"expiration", "conditions"}:
         raise _invalid("Invalid Policy: Unexpected members.")
     listed = document.get("conditions")

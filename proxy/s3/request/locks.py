@@ -45,7 +45,11 @@ def lock_metadata(
             raise invalid_argument(MODE.decode(), name, "Unknown wormMode directive.")
         until_us = moment(until.decode("latin-1"))
         if until_us is None or until_us <= now_us():
-            message = "The retain until date must be in the future!" if until_us else "The retain until date is no date"
+            message = (
+                "The retain until date must be in the future!"
+                if until_us
+                else "The retain until date is not a valid date"
+            )
             raise invalid_argument(UNTIL.decode(), until.decode("latin-1"), message)
         metadata[RETENTION] = pack_retention(Retention(name, until_us))
     if hold is not None:

@@ -89,7 +89,7 @@ def _carry(carried: dict[str, str], name: str, value: str) -> None:
     if not _NAME.issuperset(name) or not _UNFIT.isdisjoint(text):
         shown = name.encode("utf-8", "replace").decode()
         raise invalid_argument(
-            shown, "", f"The query parameter {shown!a} is no header: control characters are not allowed."
+            shown, "", f"The query parameter {shown!a} is not a valid header: control characters are not allowed."
         )
     if carried.setdefault(name, text) != text:
         raise _contradiction(name, text)

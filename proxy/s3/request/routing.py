@@ -221,7 +221,7 @@ _NAMED_BY_SDKS = frozenset(
 )
 """Operations without a sub-resource of their own, which x-id is there to tell apart."""
 ADDRESSING_HINT = (
-    "Where the host name holds the bucket, the service must know its domain (setting s3_domains of the proxy); path-style "
+    "For virtual-hosted-style requests, the service must know its domain (setting s3_domains of the proxy); path-style "
     "addressing always works."
 )
 _NO_TABLE: dict[str, str] = {}

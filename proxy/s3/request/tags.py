@@ -51,7 +51,7 @@ def tags_in(parent: Element, count_max: int) -> Tags:
     for tag in islice(children(parent, "Tag"), count_max + 1):
         key, value = child_text(tag, "Key"), child_text(tag, "Value")
         if key is None or value is None:
-            raise MalformedDocument("a Tag has a Key and a Value")
+            raise MalformedDocument("a Tag needs a Key and a Value")
         pairs.append((key, value))
     return check_tags(tuple(pairs), count_max)
 

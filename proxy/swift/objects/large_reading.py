@@ -35,7 +35,7 @@ async def check_segments(service: Service, call: Call, account: str, info: Objec
         raise SwiftError(409, str(error)) from None
     except Refused as error:
         if static:
-            raise SwiftError(409, "A segment of this object is not open to this request") from error
+            raise SwiftError(409, "You may not read one of this object's segments") from error
         raise
     if not static and DLO_INCLUSIVE in info.metadata and (place := parse_dlo(info.metadata[DLO])):
         await _check_listing(service, call, account, *place)

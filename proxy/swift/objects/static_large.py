@@ -31,6 +31,7 @@ from proxy.store.model import MANIFEST_ETAG, ObjectInfo, Segment, SegmentDetails
 from proxy.swift.errors import SwiftError
 from proxy.swift.settings import SwiftSettings
 from proxy.swift.times import iso_time
+from ring.text import BadJson, json_document
 
 INLINE_PER_SEGMENT_MAX = 5
 """A manifest can have this many times as many inline segments as it can have others."""
@@ -88,8 +89,10 @@ def _decoded(data: bytes, count_max: int) -> list[Any]:
         text = data.decode(json.detect_encoding(data), "surrogatepass")
         if next(islice(_TOKEN.finditer(text), _TOKENS_PER_SEGMENT_MAX * count_max, None), None):
             raise SwiftError(413, f"{too_many.message}, and of inline segments <= {inline_max}")
-        listed: Any = json.loads(text)
-    except (ValueError, RecursionError):
+        listed: Any = json_document(text)
+    except BadJson as error:
+        raise SwiftError(400, f"Manifest must be valid JSON.\n{error}\n") from None
+    except UnicodeDecodeError:
         raise SwiftError(400, "Manifest must be valid JSON.\n") from None
     if not isinstance(listed, list):
         raise SwiftError(400, "Manifest must be a list.\n")

@@ -143,7 +143,7 @@ async def _cover(store: ObjectStore, target: ObjectName, newest: ObjectInfo, ids
         elif newest.delete_marker:
             await _unlink(store, target, newest)
         else:
-            raise Overwritten("the current version is on too few devices yet")
+            raise Overwritten("the current version does not have enough replicas yet")
 
 
 async def _are_next(store: ObjectStore, target: ObjectName, newest: ObjectInfo, ids: set[str]) -> bool:

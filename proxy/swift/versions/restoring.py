@@ -111,7 +111,7 @@ async def keep_covered_null(store: ObjectStore, target: ObjectName) -> None:
         if await stored_version(store, target, id_of(position)) is None:
             raise Overwritten(str(error)) from error
         if not await is_on_a_majority(store.cluster, copy := version_name(target, position)):
-            raise Overwritten("the copy of the null version is on too few devices yet") from error
+            raise Overwritten("the copy of the null version does not have enough replicas yet") from error
         await store.late_rows.list_again(copy.key)  # its writer may have died before its row
     try:
         await store.writes.delete_object(*target, Conditions(if_state=state_of(null)), NULL)

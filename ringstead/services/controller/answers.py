@@ -128,7 +128,7 @@ def server_work(work: ServerWork) -> Answer:
     answer: Answer = {"server": server(work.server), "task": work.task_id}
     if work.deletes:
         name = work.server.record.name
-        answer["deletes"] = f"server {name} is being deleted: VM {work.deletes} is it, and the deletion goes on with it"
+        answer["deletes"] = f"server {name} is being deleted: VM {work.deletes} belongs to it and is deleted too"
     return answer
 
 
@@ -156,9 +156,7 @@ def volume_work(work: VolumeWork) -> Answer:
     answer: Answer = {"volume": volume(work.volume), "task": work.task_id}
     if work.deletes:
         name = work.volume.record.name
-        answer["deletes"] = (
-            f"volume {name} is being deleted: disk {work.deletes} is it, and the deletion goes on with it"
-        )
+        answer["deletes"] = f"volume {name} is being deleted: disk {work.deletes} belongs to it and is deleted too"
     return answer
 
 

@@ -60,7 +60,7 @@ async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str
                 failing = False
             except (OSError, DBAPIError, ServiceError) as error:
                 if not failing:
-                    log.warning("the figures of hosts and servers can't be left for the proxies", reason=str(error))
+                    log.warning("the metrics file of hosts and servers can't be written", reason=str(error))
                 failing = True
             await trio.sleep(WRITE_S)
     finally:
@@ -137,8 +137,8 @@ def _load_families(noun: str, loads: Iterable[tuple[Mapping[str, str], Load | No
 def storage_families(storage: Sequence[StorageUsage], hosts: Sequence[HostStats], controller: str) -> list[Family]:
     """Local SRs often share one name, so they have their host as a label."""
     size = Family("ringstead_storage_size_bytes", "Size of a storage repository.", GAUGE)
-    used = Family("ringstead_storage_used_bytes", "What is physically taken of it.", GAUGE)
-    promised = Family("ringstead_storage_promised_bytes", "The sizes of all its disks.", GAUGE)
+    used = Family("ringstead_storage_used_bytes", "Physical space used in a storage repository.", GAUGE)
+    promised = Family("ringstead_storage_promised_bytes", "Total size of the disks in a storage repository.", GAUGE)
     names = {each.host.id: each.host.name for each in hosts}
     for each in storage:
         sr = each.storage

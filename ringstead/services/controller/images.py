@@ -191,7 +191,7 @@ def inspect_file(path: Path, image_format: str) -> tuple[ImageFormat, int, int]:
         tail = file.read(VHD_FOOTER_BYTES)
     footer = tail if tail.startswith(VHD_COOKIE) else head if head.startswith(VHD_COOKIE) else None
     if image_format == "vhd" and footer is None:
-        raise ValueError(f"{path} is no VHD: it has no footer that begins with {VHD_COOKIE.decode()}")
+        raise ValueError(f"{path} is not a VHD file: it has no footer that begins with {VHD_COOKIE.decode()}")
     if footer is None or image_format == "raw":
         if size_bytes and footer is None:
             try:

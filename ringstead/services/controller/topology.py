@@ -25,7 +25,7 @@ from ringstead.one_machine.builder import TOPOLOGY_NAME, builder_files, ensure_b
 from ringstead.one_machine.layout import DataDirectory
 from scheduler.errors import SchedulerError
 
-COMMAND: Final = "controller enters hosts and SRs"
+COMMAND: Final = "the controller adds hosts and SRs to the topology"
 _TURN: Final = threading.Lock()
 """The builder's lock refuses instead of waiting, so the controller's own threads take turns before it."""
 

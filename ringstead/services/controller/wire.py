@@ -76,7 +76,7 @@ def decode_request(message: Mapping[str, Any]) -> Request[Any]:
     if isinstance(error, _WrongType):
         raise BadMessage(f"{path} must be {error}")
     if isinstance(error, TypeError | ValueError | AttributeError | OverflowError):
-        raise BadMessage(f"{path} has a value that it cannot take")
+        raise BadMessage(f"{path} has an invalid value")
     raise error
 
 

@@ -61,7 +61,7 @@ class DaemonControl:
                 self.failures[daemon.name] += 1
                 self.last_failure[daemon.name] = f"{type(error).__name__}: {error}"
                 self._failed_at_s[daemon.name] = trio.current_time()
-                log.exception("a daemon failed and will be begun again", daemon=daemon.name)
+                log.exception("a daemon failed and will be restarted", daemon=daemon.name)
             await trio.sleep(policy.delay_s(trio.current_time() - began_s))
 
     # --------------------------------------------------------------------------------------------------------- operations
@@ -126,7 +126,7 @@ class DaemonControl:
         try:
             self._state.keep(name, wish)
         except OSError as error:
-            raise Refused(f"this could not be kept, so nothing was changed: {error}") from error
+            raise Refused(f"the setting could not be saved, so nothing was changed: {error}") from error
         self._apply(daemon, wish)
         log.info("told by an operator", daemon=name, paused=wish.paused, rates=wish.rates)
         return self.describe(name)

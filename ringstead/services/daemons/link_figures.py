@@ -46,7 +46,7 @@ async def leave_link_figures(folder: Path, service: str, sites: Sites) -> None:
                 failing = False
             except OSError as error:
                 if not failing:
-                    log.warning("the figures of replication can't be left for the proxies", reason=str(error))
+                    log.warning("the metrics file of replication can't be written", reason=str(error))
                 failing = True
             await next_poll(WRITE_S)
     finally:

@@ -33,7 +33,7 @@ _DEVICE: Final = (
     ("total_bytes", GAUGE, "Size of its file system."),
     ("free_bytes", GAUGE, "Free space on its file system."),
     ("log_bytes", GAUGE, "Size of its log."),
-    ("log_live_bytes", GAUGE, "Of the log, what is not dead."),
+    ("log_live_bytes", GAUGE, "Live data in the device's log."),
     ("blob_bytes", GAUGE, "Size of its large objects."),
     ("object_count", GAUGE, "Objects."),
     ("tombstone_count", GAUGE, "Notes of deleted objects."),
@@ -43,7 +43,7 @@ _DEVICE: Final = (
     ("writes", COUNTER, "Writes that it answered."),
     ("syncs", COUNTER, "Syncs of its log."),
     ("sync_seconds", COUNTER, "Time that these took."),
-    ("corrupt", COUNTER, "Reads by its own process that found wrong bytes."),
+    ("corrupt", COUNTER, "Reads by the storage process that found corrupt data."),
 )
 
 log = structlog.get_logger("ringstead.figures")
@@ -62,7 +62,7 @@ async def leave_figures(
                 failing = False
             except OSError as error:
                 if not failing:
-                    log.warning("the figures can't be left for the proxies", folder=str(folder), reason=str(error))
+                    log.warning("the node's metrics file can't be written", folder=str(folder), reason=str(error))
                 failing = True
             await next_poll(WRITE_S)
     finally:
@@ -75,11 +75,11 @@ async def leave_figures(
 
 def daemon_families(desk: DaemonControl) -> list[Family]:
     """What all daemons tell."""
-    backlog = Family("ringstead_daemon_backlog", "What is known to wait for the daemon.", GAUGE)
-    oldest = Family("ringstead_daemon_oldest_seconds", "How long the oldest of it has waited.", GAUGE)
-    paused = Family("ringstead_daemon_paused", "1 while an operator holds it.", GAUGE)
-    rate = Family("ringstead_daemon_rate", "How fast it may go, in the unit that the label says.", GAUGE)
-    failures = Family("ringstead_daemon_failures", "How often it failed and was begun again.", COUNTER)
+    backlog = Family("ringstead_daemon_backlog", "Known items in the daemon's backlog.", GAUGE)
+    oldest = Family("ringstead_daemon_oldest_seconds", "Age of the oldest item in the backlog.", GAUGE)
+    paused = Family("ringstead_daemon_paused", "1 while an operator has paused the daemon.", GAUGE)
+    rate = Family("ringstead_daemon_rate", "The daemon's rate limit, in the unit that the label names.", GAUGE)
+    failures = Family("ringstead_daemon_failures", "How often the daemon failed and was restarted.", COUNTER)
     families = [backlog, oldest, paused, rate, failures]
     for name, daemon in desk.daemons.items():
         statistics = daemon.statistics()
@@ -137,10 +137,10 @@ async def device_families(peers: Peers) -> list[Family]:
 
 def families_of(devices: Sequence[tuple[Peer, Statistics | None]]) -> list[Family]:
     """Figures of devices; None for one that does not answer."""
-    up = Family("ringstead_device_up", "1 if its process answers for it, fenced or not.", GAUGE)
-    fenced = Family("ringstead_device_fenced", "1 while it takes no writes, until it is released.", GAUGE)
-    full = Family("ringstead_device_full", "1 while it takes no data for want of room.", GAUGE)
-    filling = Family("ringstead_device_filling", "1 while it may lack what it once acknowledged.", GAUGE)
+    up = Family("ringstead_device_up", "1 if the storage process serves the device, even if fenced.", GAUGE)
+    fenced = Family("ringstead_device_fenced", "1 while the device is fenced and refuses writes.", GAUGE)
+    full = Family("ringstead_device_full", "1 while the device is too full for new data.", GAUGE)
+    filling = Family("ringstead_device_filling", "1 while the device may lack writes that it acknowledged.", GAUGE)
     others = [Family(f"ringstead_device_{field}", text, kind) for field, kind, text in _DEVICE]
     for peer, statistics in devices:
         device = peer.device

@@ -256,7 +256,7 @@ def _end_move(generations: Generations, epoch: int) -> None:
     try:
         finish(generations.path, epoch)
     except OSError as error:
-        log.error("the rings of before can't be let go of", reason=str(error))
+        log.error("the previous rings can't be retired", reason=str(error))
 
 
 async def serve_metrics(nursery: trio.Nursery, config: DaemonsConfig) -> None:

@@ -48,7 +48,7 @@ class DaemonState:
             pass
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise ConfigError(
-                f"{path}: {error}; this is where pauses and rates of daemons are kept: mend it, or remove it to have "
+                f"{path}: {error}; this file stores the daemons' pauses and rates: repair it, or remove it to have "
                 "all daemons run as their settings say"
             ) from error
 
@@ -82,5 +82,5 @@ def _parse_wish(name: str, told: dict[str, Any]) -> Wish:
     paused, rates = told["paused"], told["rates"]
     sensible = all(isinstance(rate, (int, float)) and isfinite(rate) and rate > 0 for rate in rates.values())
     if not isinstance(paused, bool) or not sensible:
-        raise ValueError(f"what it says of {name!r} makes no sense")
+        raise ValueError(f"the entry for {name!r} is invalid")
     return Wish(paused, {rate: float(value) for rate, value in rates.items()})

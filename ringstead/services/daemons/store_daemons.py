@@ -229,7 +229,7 @@ async def mend_row(
         store.late_rows.add(early.key)
         return False
     except _NOT_NOW as error:
-        log.warning("a listing can't be mended now", key=key.decode("utf-8", "replace"), reason=str(error))
+        log.warning("a listing can't be repaired now", key=key.decode("utf-8", "replace"), reason=str(error))
         return False
 
 

@@ -199,7 +199,7 @@ class DeviceControl:
         async with self.turn:
             device = self._device(name)
             if device.fenced:
-                raise Refused(f"{name} takes no writes already: {device.fenced}")
+                raise Refused(f"{name} is already fenced: {device.fenced}")
             device.fence(reason or "taken out of service by an operator")
             self._say(name, device)
             return self.describe(name)
@@ -244,7 +244,7 @@ class DeviceControl:
     def _device(self, name: str) -> Device:
         device = self._devices.get(name)
         if device is None and name in self._closed:
-            raise Refused(f"{name} is not open: {self._closed[name]}; it is tried again by itself")
+            raise Refused(f"{name} is not open: {self._closed[name]}; the service keeps retrying")
         if device is None:
             raise Refused(f"this process serves no device {name!r}; it serves {', '.join(self._devices) or 'none'}")
         return device
@@ -257,7 +257,7 @@ class DeviceControl:
     async def _close(self, name: str) -> None:
         device = await self._server.remove_device(name)
         del self._devices[name]
-        self._closed[name] = "it is being opened anew"
+        self._closed[name] = "it is being reopened"
         await trio.to_thread.run_sync(device.close)
 
     async def _replace(self, name: str, gone: Device) -> None:
@@ -291,7 +291,7 @@ class DeviceControl:
         self._closed.pop(name, None)
         self._devices[name] = device
         self._server.add_device(name, device)
-        log.info("a device was opened anew", device=name, notes=device.notes)
+        log.info("a device was reopened", device=name, notes=device.notes)
         return device
 
     async def _try_again(self, name: str) -> None:
@@ -304,7 +304,7 @@ class DeviceControl:
 
     def _could_not_open(self, name: str, error: RingsteadError) -> None:
         if self._closed.get(name) != str(error):
-            log.error("a device can't be opened; it is tried again", device=name, reason=str(error))
+            log.error("a device can't be opened; retrying", device=name, reason=str(error))
         self._closed[name] = str(error)
 
 

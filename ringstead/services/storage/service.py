@@ -124,7 +124,7 @@ def _named_devices(config: StorageConfig) -> dict[str, Address]:
     if not node or not port.isdecimal() or not 1 <= int(port) <= 65535:
         raise ConfigError(f"listen {config.listen!r}: expected IP:PORT")
     if not config.devices:
-        raise ConfigError("listen without devices: name the devices, or leave both to the ring")
+        raise ConfigError("listen is set without devices: set both, or neither to use the ring's")
     return dict.fromkeys(config.devices, (node.strip("[]"), int(port)))
 
 
@@ -242,7 +242,7 @@ class _Following:
             device = await trio.to_thread.run_sync(open_device, self._config, name)
         except RingsteadError as error:
             if name not in self._failed:
-                log.error("a new device cannot be opened; it is tried again", device=name, reason=str(error))
+                log.error("a new device cannot be opened; retrying", device=name, reason=str(error))
             self._failed.add(name)
             return
         devices[name] = device
@@ -325,5 +325,5 @@ def open_device(config: StorageConfig, name: str) -> Device:
     except (DeviceError, OSError, ValueError) as error:
         raise RingsteadError(f"device {path}: {error}") from error
     except Exception as error:  # whatever is wrong with one device's files costs the others nothing
-        log.exception("a device can't be opened, for a reason that was not foreseen", device=name)
+        log.exception("a device can't be opened because of an unexpected error", device=name)
         raise RingsteadError(f"device {path}: {error!r}") from error

@@ -95,7 +95,7 @@ def test_parameters_decide_for_commands_that_also_show(commands, name, words, ch
             "a:b@c.org --admin --secret-key *** --password ***",
         ),
         ("user set", "bob --disable", "bob --disable"),
-        ("node join", f"S a rs1{'s' * 60} --address ::1 --zone z1", "*** a *** --address ::1 --zone z1"),
+        ("node join", f"S /a rs1{'s' * 60} --address ::1 --zone z1", "*** /a *** --address ::1 --zone z1"),
         ("notify add", "chat https://example.org/hooks/S?key=S", "chat https://example.org/***"),
         ("notify add", "chat example.org/S", "chat example.org/***"),
         ("notify add", "queue amqp://bob:S@S@example.org:5672", "queue amqp://example.org:5672"),

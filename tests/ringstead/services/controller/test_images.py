@@ -107,7 +107,7 @@ def test_files_are_what_they_look_like(tmp_path: Path) -> None:
         path.write_bytes(content)
         assert inspect_file(path, wanted) == found
     path.write_bytes(b"x" * 1000)
-    with pytest.raises(ValueError, match="no VHD"):
+    with pytest.raises(ValueError, match="not a VHD"):
         inspect_file(path, "vhd")
     path.write_bytes(b"x" * 1000 + footer)
     for wanted in ("auto", "vhd"):

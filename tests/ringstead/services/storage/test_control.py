@@ -177,7 +177,7 @@ async def test_an_operator_fences_and_releases_without_opening_anew(process: Pro
     before = process.device
     assert (await process.control.fence("d", "the disk sounds odd"))["fenced"] == "the disk sounds odd"
     assert process.put(1) == Status.FENCED
-    with pytest.raises(Refused, match="takes no writes already: the disk sounds odd"):
+    with pytest.raises(Refused, match="is already fenced: the disk sounds odd"):
         await process.control.fence("d", "")
     await process.control.release("d")
     assert process.device is before
@@ -268,7 +268,7 @@ async def test_a_directory_that_went_away_fences_its_device(process: Process) ->
     with pytest.raises(Refused, match="not mounted"):
         await process.control.release("d")
     assert (process.devices, process.served) == ({}, set())
-    with pytest.raises(Refused, match=r"d is not open: .*tried again by itself"):
+    with pytest.raises(Refused, match=r"d is not open: .*keeps retrying"):
         await process.control.fence("d", "")
     Device.create(process.folder / "d", "d")
     async with trio.open_nursery() as nursery:
