@@ -302,6 +302,14 @@ class AttachData(TaskData):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
+class DetachData(TaskData):
+    """`detach`."""
+
+    from_server: str = ""
+    """The server's id, for its history. Earlier releases do not record it."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
 class ExtendData(TaskData):
     """`extend`. `server` is the id of the server that the volume is attached to, if any."""
 

@@ -35,6 +35,7 @@ from scheduler.lifecycle.operations import (
 )
 from scheduler.lifecycle.task_data import (
     AttachData,
+    DetachData,
     ExtendData,
     ImageData,
     NewSnapshotData,
@@ -290,7 +291,7 @@ def detach_volume(desk: TransactionContext, name: str, project: str) -> tuple[Vo
     if holder := store.find(desk.connection, ServerRecord, volume.server_id):
         desk.not_locked(holder)
     desk.not_busy("server", volume.server_id, volume.server_id)
-    return volume, desk.submit("detach", volume.id, volume.project)
+    return volume, desk.submit("detach", volume.id, volume.project, **DetachData(from_server=volume.server_id))
 
 
 def extend_volume(

@@ -260,5 +260,7 @@ TASK_ACTION = TASKS.c.data["action"].as_string()
 """The name of a `power` task's action, for queries that do not read whole tasks."""
 TASK_BACKUP = TASKS.c.data["backup"].as_string()
 """The id of the backup that a task reads or writes."""
+TASK_SERVERS = (TASKS.c.data["server"].as_string(), TASKS.c.data["from_server"].as_string())
+"""Where the task of a volume has the id of its server."""
 TASK_SNAPSHOT = TASKS.c.data["snapshot"].as_string()
 """The id of the snapshot that a task makes or uses."""

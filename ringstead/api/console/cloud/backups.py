@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.things import key_of, select, target
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import (
@@ -28,6 +29,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from scheduler.lifecycle.task_data import Uses
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.service import backups
 from scheduler.service.tasks import ListTasks
@@ -68,12 +70,13 @@ async def coverage(visit: Visit) -> Page:
         key=lambda one: {**key_of(one), "kind": one.kind.value},
         actions=["/backups/create"],
     )
-    return Page("Backups", [table], buttons=things.list_buttons(visit, "/backups/schedules/create"), tabs=TABS)
+    blocks = await with_hint(visit, table, backups.ShowProtection, "servers or volumes")
+    return Page("Backups", blocks, buttons=things.list_buttons(visit, "/backups/schedules/create"), tabs=TABS)
 
 
 async def _table(visit: Visit, project: str, source: str = "") -> Table[BackupRecord]:
     found, now_s = await visit.ask(backups.ListBackups(project, source)), visit.backend.clock()
-    tasks = {task.subject: task for task in await visit.ask(ListTasks(project=project))}
+    tasks = {Uses.of(task.data).backup: task for task in reversed(await visit.ask(ListTasks(project=project)))}
 
     def offers(backup: BackupRecord, path: str) -> bool:
         if path.endswith("delete"):
@@ -108,7 +111,8 @@ async def backups_of(visit: Visit, source: things.Owned, path: str) -> Block:
 @routes.page("/backups/all", "All backups", cloud("backup.list"))
 async def all_backups(visit: Visit) -> Page:
     buttons = things.list_buttons(visit, "/backups/schedules/create", "/backups/scan")
-    return Page("Backups", [await _table(visit, things.scope(visit))], buttons=buttons, tabs=TABS)
+    blocks = await with_hint(visit, await _table(visit, things.scope(visit)), backups.ListBackups, "backups")
+    return Page("Backups", blocks, buttons=buttons, tabs=TABS)
 
 
 _CREATE: Final = Form(

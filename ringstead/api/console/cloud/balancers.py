@@ -7,6 +7,7 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.networks import TABS
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.things import key_of
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.tables import natural
@@ -114,7 +115,8 @@ async def all_balancers(visit: Visit) -> Page:
         offers=_offers,
     )
     buttons = things.list_buttons(visit, f"{PATH}/create") if things.has_libvirt(visit) else []
-    return Page("Networks", [table], buttons=buttons, tabs=TABS)
+    blocks = await with_hint(visit, table, ListBalancers, "load balancers")
+    return Page("Networks", blocks, buttons=buttons, tabs=TABS)
 
 
 @routes.page(f"{PATH}/show", "Load balancer", cloud("load-balancer.show"))

@@ -9,6 +9,7 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.networks import TABS
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Cell, Code, Done, Field, Form, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
@@ -52,7 +53,8 @@ async def all_certificates(visit: Visit) -> Page:
         actions=[f"{_PATH}/delete"],
         offers=lambda one, _: not one.balancers,
     )
-    return Page("Networks", [table], buttons=things.list_buttons(visit, f"{_PATH}/create"), tabs=TABS)
+    blocks = await with_hint(visit, table, ListCertificates, "certificates")
+    return Page("Networks", blocks, buttons=things.list_buttons(visit, f"{_PATH}/create"), tabs=TABS)
 
 
 @routes.action(f"{_PATH}/create", "Add certificate", cloud("certificate.create"), form=_NEW)

@@ -17,6 +17,7 @@ from ringstead.api.console.buckets.bucket import client_of
 from ringstead.api.console.buckets.previews import disposition
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.image_downloads import ImageDownloads
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes, cloud
 from ringstead.api.console.frame.view import Badge, Done, Field, Form, Meter, Page, Refused, Size, Table, Time
 from ringstead.api.console.frame.visit import Visit
@@ -81,7 +82,8 @@ async def images(visit: Visit) -> Page:
         name="download-",
     )
     buttons = things.list_buttons(visit, "/images/upload", "/images/import", "/images/fetch", "/images/pull")
-    return Page("Images", [downloads, table] if downloads.items else [table], buttons=buttons)
+    blocks = await with_hint(visit, table, ListImages, "images")
+    return Page("Images", [downloads, *blocks] if downloads.items else blocks, buttons=buttons)
 
 
 def _option_fields(visit: Visit, firmware: str = "", public: bool = False) -> list[Field]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import Code, Custom, Done, Facts, Field, Form, Link, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
@@ -30,7 +31,8 @@ async def key_pairs(visit: Visit) -> Page:
         key=things.key_of,
         actions=["/key-pairs/delete"],
     )
-    return Page("SSH keys", [table], buttons=things.list_buttons(visit, "/key-pairs/create"))
+    blocks = await with_hint(visit, table, ListKeyPairs, "SSH keys")
+    return Page("SSH keys", blocks, buttons=things.list_buttons(visit, "/key-pairs/create"))
 
 
 @routes.page("/key-pairs/show", "SSH key", cloud("keypair.show"))

@@ -6,6 +6,7 @@ from ipaddress import ip_network
 from typing import Final, Literal
 
 from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.things import key_of, select, target
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import (
@@ -91,7 +92,8 @@ async def all_networks(visit: Visit) -> Page:
         actions=_ACTIONS,
         offers=lambda one, path: _offers(visit, one.record, path),
     )
-    return Page("Networks", [table], buttons=things.list_buttons(visit, "/networks/create"), tabs=TABS)
+    blocks = await with_hint(visit, table, networks.ListNetworks, "networks")
+    return Page("Networks", blocks, buttons=things.list_buttons(visit, "/networks/create"), tabs=TABS)
 
 
 def _use(subnet: networks.SubnetDetails) -> Cell:

@@ -7,6 +7,7 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.networks import TABS
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.things import key_of, select, target
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import (
@@ -69,7 +70,8 @@ async def all_routers(visit: Visit) -> Page:
         actions=_ACTIONS,
         offers=_offers,
     )
-    return Page("Networks", [table], buttons=things.list_buttons(visit, f"{_ROUTERS}/create"), tabs=TABS)
+    blocks = await with_hint(visit, table, routers.ListRouters, "routers")
+    return Page("Networks", blocks, buttons=things.list_buttons(visit, f"{_ROUTERS}/create"), tabs=TABS)
 
 
 @routes.page(f"{_ROUTERS}/show", "Router", cloud("router.show"))
@@ -300,9 +302,10 @@ async def floating_ips(visit: Visit) -> Page:
         offers=offers,
     )
     forwardings = _forwardings(found)
+    blocks = await with_hint(visit, table, routers.ListFloatingIps, "floating IPs")
     return Page(
         "Networks",
-        [table, forwardings] if forwardings.items else [table],
+        [*blocks, forwardings] if forwardings.items else blocks,
         buttons=things.list_buttons(visit, f"{_FLOATING}/create"),
         tabs=TABS,
     )

@@ -7,6 +7,7 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.backups import DAY_S, TABS
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Done, Field, Form, Page, Refused, Table, Time, url
 from ringstead.api.console.frame.visit import Visit
@@ -51,7 +52,8 @@ async def schedules(visit: Visit) -> Page:
         actions=[f"{_PATH}/{verb}" for verb in ("edit", "pause", "resume", "delete")],
         offers=lambda one, path: not path.endswith("pause" if one.record.paused else "resume"),
     )
-    return Page("Backups", [table], buttons=things.list_buttons(visit, f"{_PATH}/create"), tabs=TABS)
+    blocks = await with_hint(visit, table, ListSchedules, "schedules")
+    return Page("Backups", blocks, buttons=things.list_buttons(visit, f"{_PATH}/create"), tabs=TABS)
 
 
 async def _form(visit: Visit) -> Form:

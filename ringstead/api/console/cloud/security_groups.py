@@ -6,6 +6,7 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.networks import TABS
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.things import key_of, select, target
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Button, Done, Field, Form, Link, Page, Table, url
@@ -53,7 +54,8 @@ async def all_groups(visit: Visit) -> Page:
         key=lambda one: key_of(one.record),
         actions=_ACTIONS,
     )
-    return Page("Networks", [table], buttons=things.list_buttons(visit, f"{_PATH}/create"), tabs=TABS)
+    blocks = await with_hint(visit, table, groups.ListSecurityGroups, "security groups")
+    return Page("Networks", blocks, buttons=things.list_buttons(visit, f"{_PATH}/create"), tabs=TABS)
 
 
 @routes.page(f"{_PATH}/show", "Security group", cloud("security-group.show"))

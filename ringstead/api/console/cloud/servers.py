@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.backups import backups_of
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.recovery import recovery_notice
 from ringstead.api.console.cloud.server_actions import ACTIONS, RESTARTS, offers
 from ringstead.api.console.cloud.things import key_of, link, state_badge
@@ -97,7 +99,6 @@ async def servers(visit: Visit) -> Page:
         )
 
     found = await visit.ask(SummarizeServers(things.scope(visit)))
-    elsewhere = admin and not found and bool(await visit.ask(SummarizeServers()))
     table = Table(
         found,
         {
@@ -109,12 +110,13 @@ async def servers(visit: Visit) -> Page:
             "Place": lambda one: f"{one.zone} · {one.host}" if admin and one.host else one.zone,
             "Tags": lambda one: ", ".join(one.record.tags),
         },
-        empty="This project has no servers yet." + " Others have: choose All projects." * elsewhere,
+        empty="No servers yet.",
         key=lambda one: key_of(one.record),
         actions=ACTIONS,
         offers=lambda one, path: offers(one.record, path, busy=bool(one.work), admin=admin),
     )
-    return list_page(table, things.list_buttons(visit, "/servers/create", "/servers/adopt"))
+    page = list_page(table, things.list_buttons(visit, "/servers/create", "/servers/adopt"))
+    return replace(page, blocks=await with_hint(visit, table, SummarizeServers, "servers", "/servers/show"))
 
 
 def server_page(visit: Visit, server: ServerDetails, blocks: Sequence[Block]) -> Page:
@@ -289,7 +291,8 @@ async def groups(visit: Visit) -> Page:
         key=lambda one: key_of(one.record),
         actions=["/servers/groups/delete"],
     )
-    return list_page(table, things.list_buttons(visit, "/servers/groups/create"))
+    page = list_page(table, things.list_buttons(visit, "/servers/groups/create"))
+    return replace(page, blocks=await with_hint(visit, table, ListGroups, "server groups"))
 
 
 _GROUP: Final = Form([things.name_field(), things.select("policy", "Its servers run", _POLICIES)])

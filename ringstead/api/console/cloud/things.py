@@ -15,15 +15,17 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.holds import is_held
+from scheduler.lifecycle.machine import MACHINES, verb_of
 from scheduler.lifecycle.networking.fabric import cluster_fabric
 from scheduler.lifecycle.pools import Pools
+from scheduler.lifecycle.stage_words import ONLY_STAGE, stage_text
 from scheduler.lifecycle.task_data import power_action
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
+from scheduler.service.history import ListHistory
 from scheduler.service.hosts import ListZones
 from scheduler.service.images import ListFlavors, ListImages
 from scheduler.service.networks import ListNetworks
 from scheduler.service.servers import SummarizeServers
-from scheduler.service.tasks import ListTasks
 from scheduler.service.volumes import ListVolumes
 
 E = TypeVar("E", bound=Enum)
@@ -42,6 +44,14 @@ _TONES: Final[Mapping[Tone, tuple[str, ...]]] = {
     "warn": ("paused", "suspended"),
     "bad": ("error", "failed", "damaged"),
 }
+_WORK: Final = {
+    "build": "create server",
+    "nic-add": "add NIC",
+    "nic-remove": "remove NIC",
+    "drain": "evacuate hosts",
+    "CUT": "force off",
+}
+"""Where the console's buttons have other words than a task's verb or power action."""
 
 
 class Owned(Protocol):
@@ -85,7 +95,7 @@ def the_named(visit: Visit, records: Iterable[R]) -> R:
     for record in records:
         if visit.exact("name") in (record.id, record.name):
             return record
-    raise Refused("It was deleted meanwhile.", 404)
+    raise Refused("This item no longer exists.", 404)
 
 
 def scope(visit: Visit) -> str:
@@ -124,7 +134,13 @@ def state_badge(state: Enum) -> Badge:
 
 def work_text(kind: str) -> str:
     """A task's kind or a power action, in words."""
-    return kind.lower().replace("_", " ").replace("-", " ")
+    return _WORK.get(kind) or (MACHINES[kind].verb if kind in MACHINES else kind.lower().replace("_", " "))
+
+
+def task_text(task: TaskRecord) -> str:
+    """What a task does, such as "attach volume"."""
+    action = power_action(task)
+    return work_text(action.name) if action else _WORK.get(task.kind) or verb_of(task)
 
 
 def state_cell(state: Enum, task: TaskRecord | None) -> Cell:
@@ -132,20 +148,20 @@ def state_cell(state: Enum, task: TaskRecord | None) -> Cell:
     if task is None:
         return state_badge(state)
     if is_held(task):
-        return Badge(f"{work_text(task.kind)}: held", "warn")
-    return Meter(task.progress, f"{work_text(task.kind)}: {task.stage}", progress=True)
+        return Badge(f"{task_text(task)}: held", "warn")
+    stage = "" if task.stage == ONLY_STAGE else f": {stage_text(task.kind, task.stage)}"
+    return Meter(task.progress, task_text(task) + stage, progress=True)
 
 
 async def history(visit: Visit, record: Owned) -> Block:
-    """Its latest tasks."""
-    tasks = await visit.ask(ListTasks(ended=True, project=record.project, subject=record.id))
+    """Its latest tasks, with those of its backups and volumes."""
     return Table(
-        sorted(tasks, key=lambda task: -task.id),
+        await visit.ask(ListHistory(record.id, record.project)),
         {
-            "Task": lambda task: work_text(action.name if (action := power_action(task)) else task.kind),
-            "State": lambda task: state_cell(task.state, task if task.state is TaskState.OPEN else None),
-            "Begun": lambda task: Time(task.created_s),
-            "Error": lambda task: task.error,
+            "Task": lambda one: task_text(one.task) + f": {one.about}" * bool(one.about),
+            "State": lambda one: state_cell(one.task.state, one.task if one.task.state is TaskState.OPEN else None),
+            "Started": lambda one: Time(one.task.created_s),
+            "Error": lambda one: one.task.error,
         },
         title="History",
         name="task-",

@@ -8,6 +8,7 @@ from typing import Final
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.backups import backups_of
 from ringstead.api.console.cloud.new_server import STORAGES
+from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.placement import placement
 from ringstead.api.console.cloud.server_actions import snapshot_form
 from ringstead.api.console.cloud.things import key_of, link, select, target
@@ -81,7 +82,8 @@ async def all_volumes(visit: Visit) -> Page:
         actions=_ACTIONS,
         offers=_offers,
     )
-    return Page("Volumes", [table], buttons=things.list_buttons(visit, "/volumes/create"), tabs=_TABS)
+    blocks = await with_hint(visit, table, volumes.ListVolumes, "volumes", "/volumes/show")
+    return Page("Volumes", blocks, buttons=things.list_buttons(visit, "/volumes/create"), tabs=_TABS)
 
 
 @routes.page("/volumes/show", "Volume", cloud("volume.show"))
