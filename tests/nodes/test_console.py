@@ -59,7 +59,7 @@ def pool_url() -> Iterator[str]:
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
 def test_uploads_and_screens_work_over_https(node: FirstNode, admin: Console, pool_url: str) -> None:
     """The cookie is for HTTPS only, and no request is blocked as mixed content or by the content security policy."""
-    admin.press("/pools", "Add pool", name="pool", address=pool_url, password="root")
+    admin.press("/pools", "Add pool", name="pool", address=pool_url, password="root", verify="off")
     admin.press("/buckets", "Create bucket", name="notes")
     admin.press("/servers/flavors", "Create flavor", new_name="nano", vcpus="1", memory="128 MiB", disk="4 MiB")
     with chromium() as browser:

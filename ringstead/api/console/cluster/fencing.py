@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ringstead.api.console.cloud.recovery import recovery_notice
+from ringstead.api.console.cluster.host_certificates import CONFIRM, chosen_trust, trust_fields
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Routes
-from ringstead.api.console.frame.view import Button, Done, Field, Form, Notice
+from ringstead.api.console.frame.view import Button, Done, Field, Form, Notice, Refused
 from ringstead.api.console.frame.visit import Visit
+from scheduler.bmc.login import BmcAddress
+from scheduler.errors import RequestError
 from scheduler.service.fencing import FenceHost, SetHostBmc, ShowHostFencing
 from scheduler.service.hosts import HostDetails
 
@@ -39,12 +42,7 @@ async def _bmc_form(visit: Visit) -> Form:
         Field("url", "Address", value=bmc.url if bmc else "", help="redfish://HOST or ipmi://HOST. Empty removes it."),
         Field("user", "User", value=bmc.user if bmc else ""),
         Field("password", "Password", "password", autocomplete="new-password", help="Needed when the login changes."),
-        Field(
-            "verify",
-            "Certificate check",
-            value=bmc.verify if bmc else "system",
-            help="For Redfish: system, pin:FINGERPRINT, ca:FILE or off.",
-        ),
+        *trust_fields(bmc.verify if bmc else CONFIRM),
         Field("after", "Fence after this many minutes of silence", value=after, help="0: only when you ask."),
     ]
     return Form(fields, "Fencing cuts the host's power through its BMC. The login is tested now.", submit="Save")
@@ -53,13 +51,23 @@ async def _bmc_form(visit: Visit) -> Form:
 @routes.action("/hosts/bmc", "Set BMC", CLOUD_ADMIN, form=_bmc_form)
 async def set_bmc(visit: Visit) -> Done:
     name, url, password = visit.exact("name"), visit.text("url", ""), visit.exact("password", "")
-    user, verify, after_s = visit.text("user", ""), visit.text("verify", "system"), visit.number("after") * 60
+    user, after_s = visit.text("user", ""), visit.number("after") * 60
     old = (await visit.ask(ShowHostFencing(name))).bmc
+    verify = await chosen_trust(visit, "url") if url and _has_certificate(url) else "system"
+    if isinstance(verify, Done):
+        return verify
     if old and not password and (url, user, verify) == (old.url, old.user, old.verify):
         found = await visit.ask(SetHostBmc(name, fence_after_s=after_s))
     else:
         found = await visit.ask(SetHostBmc(name, url, user, password, verify, after_s))
     return Done(f"{'Set' if found.bmc else 'Removed'} the BMC of {found.host}")
+
+
+def _has_certificate(url: str) -> bool:
+    try:
+        return BmcAddress.parse(url).protocol == "redfish"
+    except RequestError as error:
+        raise Refused(str(error), field="url") from None
 
 
 async def _fence_form(visit: Visit) -> Form:

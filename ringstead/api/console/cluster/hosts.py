@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from ring.topology import tier_name
 from ringstead.api.console.cluster.fencing import FENCEABLE, failure_notices
+from ringstead.api.console.cluster.host_certificates import chosen_trust, trust_fields
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -22,6 +24,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.drivers.access import OPENSSL_COMMAND
 from scheduler.drivers.table import LIBVIRT
 from scheduler.service.hosts import DisableHost, EnableHost, EvacuateHost, HostDetails, ListHosts, Rebalance, SetHost
 from scheduler.service.pools import AddPool, ListPools, Reconcile, Reconciled, RemovePool
@@ -157,23 +160,28 @@ async def pools(visit: Visit) -> Page:
     return Page("Pools", [table], subtitle="Groups of hosts that are managed together.", buttons=buttons)
 
 
-_ADD_FORM: Final = Form(
-    [
+async def _add_form(visit: Visit) -> Form:
+    zones = {tier_name(one.device.tiers[1]) for one in visit.backend.cluster.replicas.values()}
+    zones |= {zone for pool in await visit.ask(ListPools()) for zone in pool.zones}
+    choices = {zone: zone for zone in sorted(zones)}
+    fields = [
         Field("name", "Name", required=True),
-        Field("address", "Address of its master", required=True, help="Such as https://xcp1.example.com."),
+        Field("address", "Address of the pool's master", required=True, help="Such as https://xcp1.example.com."),
         Field("user", "User", value="root", required=True),
         Field("password", "Password", "password", required=True, autocomplete="new-password"),
-        Field("zone", "Zone", value="z1", required=True),
-        Field("verify", "Certificate check", value="system", help="system, pin:FINGERPRINT, ca:FILE or off."),
-    ],
-    "What runs in the pool is left alone.",
-)
+        Field("zone", "Zone", value=min(zones, default=""), choices=choices, required=True),
+        *trust_fields(),
+    ]
+    return Form(fields, "The pool's existing VMs are not changed.")
 
 
-@routes.action("/pools/add", "Add pool", CLOUD_ADMIN, form=_ADD_FORM)
+@routes.action("/pools/add", "Add pool", CLOUD_ADMIN, form=_add_form)
 async def add_pool(visit: Visit) -> Done:
     name, address, user, zone = map(visit.text, ("name", "address", "user", "zone"))
-    await visit.ask(AddPool(name, address, user, visit.exact("password"), zone, visit.text("verify", "system")))
+    verify = await chosen_trust(visit, "address", OPENSSL_COMMAND)
+    if isinstance(verify, Done):
+        return verify
+    await visit.ask(AddPool(name, address, user, visit.exact("password"), zone, verify))
     return Done(f"Added the pool {name}")
 
 

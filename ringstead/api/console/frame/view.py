@@ -247,7 +247,8 @@ class Done:
     go         the address (see `url`) to open next; else the page is refreshed
     task_id    a task of the cloud, whose progress and outcome are shown
     show       stays in the dialog until it is closed: a new secret, a share link
-    data       for a script that posted the action. With `again`, the browser posts it once more with those values
+    data       for a script that posted the action. With `again`, the browser posts it once more with those values.
+               With `asks`, nothing has changed yet: the form stays open, and `show` adds a question to it
     """
 
     message: str

@@ -176,7 +176,7 @@ async function follow(report) {
     for (const [index, { id, subject }] of tasks.entries()) {
       const task = await awaitTask(id, (open) => {
         bar.value = index + open.progress;
-        stage.textContent = open.stage;
+        stage.textContent = open.stage_text ?? open.stage;
       });
       if (task.state === "failed") failed = toast(`${subject ?? message} – failed: ${task.error}`, "bad");
     }
@@ -219,8 +219,17 @@ function showResult(title, ...content) {
   return new Promise((resolve) => dialog.addEventListener("close", resolve, { once: true }));
 }
 
+/** Add a question to the open form, which the visitor then sends again. */
+function askInForm(html) {
+  const place = dialog.querySelector(".preview");
+  place?.replaceChildren(fragment(html));
+  place?.querySelector("input").focus();
+  place?.scrollIntoView();
+}
+
 /** Do what the answer of an action asks for. */
 export async function finish(done) {
+  if (done.asks) return askInForm(done.html);
   if (done.html) await showResult(done.message, fragment(done.html));
   dialog.close();
   await conclude(done.message, done.task_id === null ? [] : [{ id: done.task_id }], done.go);
