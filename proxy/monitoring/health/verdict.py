@@ -69,6 +69,8 @@ class Verdict:
     """All data can be read, even if writes fail."""
     layouts: tuple[LayoutHealth, ...] = ()
     """The objects of storage policies."""
+    caveat: str = ""
+    """Why one failing disk loses data even when no copy is missing. It does not raise the level: it may be intended."""
 
     @property
     def lost(self) -> bool:
@@ -119,7 +121,18 @@ def judge(
         text = f"all data has {_copies(service)}{coded}" + (f", but {reason}" if reason else "")
     readable = not (service.silent or service.unsure) and all(one.readable for one in layouts)
     room = room_of(rings[0], states)
-    return Verdict(level, text, remedy, case.detail(level), copies, wanted, room, readable, layouts)
+    return Verdict(
+        level, text, remedy, case.detail(level), copies, wanted, room, readable, layouts, _caveat(service, states)
+    )
+
+
+def _caveat(service: Service, states: Mapping[int, DeviceState]) -> str:
+    if service.wanted.min() == 1:
+        return "with only one copy, a failing disk loses data"
+    file_systems = {state.disk for state in states.values()}
+    if len(file_systems) == 1 and all(file_systems):
+        return "all devices share one file system; if it fails, every copy is lost"
+    return ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -138,14 +138,9 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
     from proxy.store.store import ObjectStore
-    from ringstead.commands.cluster.status_findings import (
-        of_held_tasks,
-        of_pending,
-        of_pools_down,
-        of_silent,
-        with_findings,
-    )
+    from ringstead.commands.cluster.status_findings import of_held_tasks, of_pending, of_pools_down
     from ringstead.commands.cluster.status_replication import link_findings, read_links
+    from ringstead.processes.findings import of_all_silent, with_findings
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
@@ -178,7 +173,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     verdict = with_clocks(judge(rings, states, unsettled=unsettled, problem=problem, census=census), clocks)
     devices_failing = EXIT_CODES[verdict.level] == EXIT_FAILING
     silent = [*here, *elsewhere]
-    findings = [of_silent(one, is_proxy=one.name == settings.title or one.name.startswith("proxy")) for one in silent]
+    findings = of_all_silent(silent, settings.title)
     controller = _controller_figures(ask_process)
     if pending is not None:
         findings.append(of_pending(pending, verdict))
@@ -295,7 +290,7 @@ def _print(found: ClusterStatus) -> None:
         """Wrapped at words on a terminal; one line for programs that read it."""
         console.print(sentence, style=style, markup=False, emoji=False, soft_wrap=not console.is_terminal)
 
-    say(str(verdict), _COLOURS[verdict.level])
+    say(str(verdict), "yellow" if verdict.caveat and not verdict.level else _COLOURS[verdict.level])
     if verdict.detail:
         say(verdict.detail)
     for finding in found.findings:
@@ -305,6 +300,8 @@ def _print(found: ClusterStatus) -> None:
         say(_forecast_line(found.forecast), "yellow" if found.forecast.soon else "")
     for line, style in _policy_lines(found):
         say(line, style)
+    if verdict.caveat:
+        say(verdict.caveat, "yellow")
     console.print()
     console.print(device_table(found.devices))
     for device in found.devices:

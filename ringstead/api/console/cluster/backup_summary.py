@@ -17,7 +17,9 @@ import trio
 
 from proxy.store.cache import remember
 from ringstead.api.console.frame.site import explained
+from ringstead.api.console.frame.view import Badge, Cell, Link, Tile
 from ringstead.api.core.backend import Backend
+from ringstead.settings.figures import age_text
 from scheduler.service.backups import Protection
 
 FRESH_S: Final = 30.0
@@ -35,6 +37,15 @@ class BackupSummary:
     count: int | None
     ages_s: Sequence[float]
     problems: Sequence[str]
+
+
+def backup_tile(count: int, ages_s: Sequence[float]) -> Tile:
+    """An age is shown only if it holds for all `count` servers and volumes."""
+    if not count:
+        return Tile("Backed up", Link("None", "/backups"), "Nothing to back up")
+    missing = count - len(ages_s)
+    note: Cell = Badge(f"{missing:,} without a backup", "warn") if missing else f"All within {age_text(max(ages_s))}"
+    return Tile("Backed up", Link(f"{len(ages_s):,} of {count:,}", "/backups"), note)
 
 
 class BackupSummaries:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from proxy.monitoring.health.bodies import LayoutHealth
+from proxy.monitoring.health.stored import estimated_total
+from ring.layout_plan import home_ids
+from ring.layouts import Layout
 from ringstead.api.console.cluster.survey import Survey, sentence
 from ringstead.api.console.frame.view import Badge, Block, Size, Table
 
@@ -14,7 +17,7 @@ def layout_tables(found: Survey) -> list[Block]:
         {
             "Policy": lambda one: one.title,
             "State": lambda one: (_state(one), sentence(one.text)),
-            "Stored": lambda one: Size(found.census.stored_bytes(one.layout)),
+            "Stored": lambda one: Size(_stored_in(found, one.layout)),
             "Room left": lambda one: Size(one.room.size_bytes) if one.room else "",
         },
         title="Large objects by storage policy",
@@ -26,8 +29,18 @@ def layout_tables(found: Survey) -> list[Block]:
 
 def stored_bytes(found: Survey) -> float:
     """What clients have stored, about: each kind of data on the devices, without its own kind of redundancy."""
-    replicated = sum(max(0, disk.used_bytes - disk.fragments.size_bytes) for disk in found.disks)
-    return replicated / found.rings[0].replica_count + sum(map(found.census.stored_bytes, found.census.layouts))
+    ring = found.rings[-1]  # during a move, the devices of the oldest ring have all data
+    held = {disk.device.id: max(0, disk.used_bytes - disk.fragments.size_bytes) for disk in found.disks}
+    replicated = estimated_total(ring, ring.table, held, found.unmeasured) / ring.replica_count
+    return replicated + sum(_stored_in(found, layout) for layout in found.census.layouts)
+
+
+def _stored_in(found: Survey, layout: Layout) -> float:
+    if not found.unmeasured:
+        return found.census.stored_bytes(layout)
+    ring = found.rings[-1]
+    held = {number: one.size_bytes for (number, of), one in found.census.held.items() if of == layout}
+    return estimated_total(ring, home_ids(ring, layout), held, found.unmeasured) * layout.data_count / layout.width
 
 
 def _state(health: LayoutHealth) -> Badge:
@@ -35,4 +48,4 @@ def _state(health: LayoutHealth) -> Badge:
         return Badge("lost objects" if health.lost else "unreadable", "bad")
     if health.degraded or health.diverted:
         return Badge("degraded" if health.degraded else "diverted", "warn")
-    return Badge("well", "good")
+    return Badge("healthy", "good")

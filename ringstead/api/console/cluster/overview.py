@@ -20,8 +20,8 @@ from proxy.monitoring.health.verdict import Level
 from proxy.sites.watch import trouble_text
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
-from ringstead.api.console.cloud.things import link
-from ringstead.api.console.cluster.backup_summary import BackupSummaries
+from ringstead.api.console.cloud.things import link, task_text
+from ringstead.api.console.cluster.backup_summary import BackupSummaries, backup_tile
 from ringstead.api.console.cluster.charts import chart
 from ringstead.api.console.cluster.layouts import layout_tables, stored_bytes
 from ringstead.api.console.cluster.survey import TONES, Survey, sentence, survey
@@ -47,6 +47,7 @@ from ringstead.api.console.site_links import visible_links
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.holds import is_held
+from scheduler.lifecycle.stage_words import stage_text
 from scheduler.records.types import ServerRecord
 from scheduler.service.backups import ShowProtection
 from scheduler.service.errors import ErrorKind, ServiceError
@@ -104,7 +105,14 @@ async def overview(visit: Visit) -> Page:
 @routes.query("/task", cloud("task.show"))
 async def task_progress(visit: Visit) -> dict[str, object]:
     task = await visit.ask(WaitForTask(visit.integer("id"), project="" if visit.admin else visit.project))
-    return {"state": task.state.value, "stage": task.stage, "progress": task.progress, "error": task.error}
+    words = stage_text(task.kind, task.stage)
+    return {
+        "state": task.state.value,
+        "stage": task.stage,
+        "stage_text": words,
+        "progress": task.progress,
+        "error": task.error,
+    }
 
 
 async def _add(what: str, part: Callable[[Visit, _Parts], Awaitable[None]], visit: Visit, parts: _Parts) -> None:
@@ -117,14 +125,13 @@ async def _add(what: str, part: Callable[[Visit, _Parts], Awaitable[None]], visi
 
 def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
     verdict, concerns = parts.survey.verdict, parts.concerns
-    details = [sentence(str(verdict)), sentence(verdict.detail)] if visit.admin else []
-    file_systems = {state.disk for state in parts.survey.states.values()}
-    if details and len(file_systems) == 1 and all(file_systems):
-        details[0] += " All devices share one file system, so the copies don't protect against its loss."
+    details = [*map(sentence, (str(verdict), verdict.detail, verdict.caveat))] if visit.admin else []
     if verdict.lost and verdict.level != Level.FAILING:
         yield Notice("Some objects are lost", "bad", details, [Button("/services")])
-    elif verdict.level == Level.WELL and verdict.copies == 1:
-        yield Notice("All data has only one copy", "warn", ["A failing disk loses data."], [Button("/devices")])
+    elif verdict.level == Level.WELL and verdict.caveat:
+        yield Notice("One disk failure can lose data", "warn", details, [Button("/devices")])
+    elif verdict.level == Level.WELL and concerns:
+        yield Notice("No object is missing a copy", "plain", details, [Button("/topology")])
     else:
         yield Notice(HEADLINES[verdict.level], TONES[verdict.level], details, [Button("/topology")])
     if concerns:
@@ -137,19 +144,19 @@ def _concerns(found: Survey) -> Iterator[Link]:
         if disk.state.tone in ("warn", "bad"):
             yield Link(f"Device {disk.title} is {disk.state.text}.", "/devices")
         elif disk.figures and disk.figures.corrupt:
-            yield Link(f"Device {disk.title} has returned damaged data. Check its disk.", "/devices")
+            yield Link(f"Device {disk.title} has returned corrupt data. Check its disk.", "/devices")
     if counted := found.census.counts.text:
         yield Link(f"This machine's daemons report: {counted}.", "/services")
     if len(found.rings) > 1:
         yield Link("Data is moving to a new ring.", "/ring")
     if not found.daemons:
-        yield Link("The background services of this machine don't answer, so it repairs nothing.", "/services")
+        yield Link("The background services of this machine don't answer. Its repairs have stopped.", "/services")
     for name, daemon in found.daemons.items():
         if daemon["failing"] or daemon["statistics"]["paused"]:
             yield Link(f"The {name} is {'failing' if daemon['failing'] else 'paused'}.", "/services")
     for process in found.processes:
-        if process["state"] != "ready":
-            yield Link(f"Process {process['name']} is {process['state']}.", "/services")
+        if (state := found.process_state(process)) != "ready":
+            yield Link(f"Process {process['name']} is {state}.", "/services")
 
 
 def _traffic(visit: Visit) -> Iterator[Block]:
@@ -160,14 +167,22 @@ def _traffic(visit: Visit) -> Iterator[Block]:
         yield chart("Traffic", times_s, {"In": received, "Out": sent}, lambda rate: f"{size_text(rate)}/s", note)
 
 
+def _stored(found: Survey) -> Tile:
+    if not any(disk.figures for disk in found.disks):
+        return Tile("Stored", "Unknown", "No device answers")
+    used = size_text(sum(disk.used_bytes for disk in found.disks))
+    note = f"{used} with {'redundancy' if found.census.held else 'copies'}"
+    return Tile(
+        "Stored", Size(stored_bytes(found)), "Estimated: a device is down or filling" if found.unmeasured else note
+    )
+
+
 async def _capacity(visit: Visit, parts: _Parts) -> None:
     disks, room, now_s = parts.survey.disks, parts.survey.verdict.room, visit.backend.clock()
-    used_bytes = sum(disk.used_bytes for disk in disks)
     up = Link(f"{sum(disk.figures is not None for disk in disks):,} of {len(disks):,}", "/devices")
-    redundancy = "redundancy" if parts.survey.census.held else "copies"
     parts.tiles += [
         Tile("Devices up", up, f"Zones: {len({disk.zone for disk in disks})}"),
-        Tile("Stored", Size(stored_bytes(parts.survey)), f"{size_text(used_bytes)} with {redundancy}"),
+        _stored(parts.survey),
     ]
     if room is None:
         return
@@ -251,13 +266,11 @@ async def _failures(visit: Visit, parts: _Parts) -> None:
 async def _backups(visit: Visit, parts: _Parts) -> None:
     found = await visit.shared(BackupSummaries).get(parts.project, lambda: visit.ask(ShowProtection(parts.project)))
     if found is None:
-        parts.tiles.append(Tile("Backup age", "…", "Counting backups"))
+        parts.tiles.append(Tile("Backed up", "…", "Counting backups"))
         return
     parts.concerns += [Link(problem, "/backups") for problem in found.problems]
     if found.count is not None:
-        note = f"{len(found.ages_s):,} of {found.count:,} backed up" if found.count else "Nothing to back up"
-        age = f"≤ {age_text(max(found.ages_s))}" if found.ages_s else "None"
-        parts.tiles.append(Tile("Backup age", Link(age, "/backups"), note))
+        parts.tiles.append(backup_tile(found.count, found.ages_s))
 
 
 async def _replication(visit: Visit, parts: _Parts) -> None:
@@ -278,15 +291,19 @@ async def _replication(visit: Visit, parts: _Parts) -> None:
 
 async def _tasks(visit: Visit, parts: _Parts) -> None:
     tasks = await visit.ask(ListTasks(project=parts.project))
-    parts.concerns += [Link(f"Task {task.id} ({task.kind}) is {task.error}.", "/") for task in tasks if is_held(task)]
+    parts.concerns += [
+        Link(f"Task {task.id} ({task_text(task)}) is {task.error}.", "/") for task in tasks if is_held(task)
+    ]
     parts.rest.append(
         Table(
             tasks,
             {
-                "Task": lambda task: task.kind,
+                "Task": task_text,
                 "Project": lambda task: task.project,
-                "Progress": lambda task: Meter(task.progress, task.error or task.stage, progress=True),
-                "Begun": lambda task: Time(task.created_s),
+                "Progress": lambda task: Meter(
+                    task.progress, task.error or stage_text(task.kind, task.stage), progress=True
+                ),
+                "Started": lambda task: Time(task.created_s),
             },
             title="Running tasks",
             empty="No task is running.",

@@ -29,7 +29,7 @@ async def services(visit: Visit) -> Page:
             "Limits": lambda name: tuple(Badge(_limit(*rate)) for rate in _rates(daemons[name]).items()),
         },
         title="Background services",
-        empty="Their process does not answer.",
+        empty="The process of the background services does not answer.",
         key=lambda name: {"name": name},
         actions=["/services/pause", "/services/resume", "/services/limit"],
         offers=lambda name, path: (
@@ -40,12 +40,12 @@ async def services(visit: Visit) -> Page:
         found.processes,
         {
             "Process": lambda one: one["name"],
-            "State": lambda one: Badge(one["state"], "good" if one["state"] == "ready" else "bad"),
+            "State": lambda one: Badge(state := found.process_state(one), "good" if state == "ready" else "bad"),
             "Restarts": lambda one: one["deaths"],
-            "Last ended with": lambda one: one.get("last_words", "") if one["deaths"] else "",
+            "Last error": lambda one: one.get("last_words", "") if one["deaths"] else "",
         },
         title="Processes",
-        empty="No supervisor of Ringstead runs them.",
+        empty="Ringstead's supervisor is not running, or does not answer.",
         name="process_",
     )
     return Page("Services", [background, processes], subtitle=f"On this machine, {visit.backend.proxy.node}.")

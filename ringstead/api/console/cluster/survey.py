@@ -25,6 +25,8 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
+from ringstead.processes.findings import of_all_silent, with_findings
+from ringstead.processes.liveness import SilentService, silent_services
 from ringstead.settings.sizes import size_text
 from storage_node.wire.operations import Statistics
 
@@ -90,6 +92,19 @@ class Survey:
     processes: Sequence[Mapping[str, Any]]
     census: Census = NO_CENSUS
     """Its counts are those of this machine's daemons."""
+    silent: Sequence[SilentService] = ()
+    """The processes of this machine that exist and don't answer."""
+
+    @property
+    def unmeasured(self) -> set[int]:
+        """The ids of the devices that don't answer, or may lack some of their data."""
+        return {disk.device.id for disk in self.disks if disk.figures is None or disk.figures.filling}
+
+    def process_state(self, process: Mapping[str, Any]) -> str:
+        """Of one of `processes`. The supervisor calls a process ready as long as it exists."""
+        if process.get("suspended"):
+            return "paused"
+        return "not answering" if any(one.name == process["name"] for one in self.silent) else str(process["state"])
 
 
 async def survey(visit: Visit) -> Survey:
@@ -129,6 +144,20 @@ def _taker(backend: Backend) -> CensusTaker:
 
 
 async def _take(backend: Backend, taker: CensusTaker) -> Survey:
+    """The processes are probed meanwhile, so that the waits for a hanging one don't add up."""
+    silent: list[SilentService] = []
+
+    async def probe() -> None:
+        silent.extend(await silent_services(backend.proxy.socket_dir))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(probe)
+        found = await _ask_all(backend, taker)
+    verdict, _ = with_findings(found.verdict, of_all_silent(silent, backend.proxy.title))
+    return replace(found, verdict=verdict, silent=silent)
+
+
+async def _ask_all(backend: Backend, taker: CensusTaker) -> Survey:
     daemons = (await inquire(backend, "daemons")).get("daemons", {})
     processes = (await inquire(backend, "supervisor")).get("services", [])
     problem = (await inquire(backend, backend.proxy.title, "statistics")).get("ring_problem", "")

@@ -169,7 +169,9 @@ def _servers_without(zone: ZoneDetails) -> Notice:
 def _tiles(zone: Zone, compute: ZoneDetails | None) -> Iterator[Tile]:
     fragment_bytes = sum(disk.fragments.size_bytes for disk in zone.disks)
     note = f"{zone.share:.0%} of all replicas" + f", {size_text(fragment_bytes)} of fragments" * bool(fragment_bytes)
-    yield Tile("Data", Size(sum(disk.used_bytes for disk in zone.disks)), note)
+    down = sum(disk.figures is None for disk in zone.disks)
+    size = Size(sum(disk.used_bytes for disk in zone.disks))
+    yield Tile("Data on devices that are up" if down else "Data", size, note)
     if compute:
         yield Tile("Servers", len(compute.servers), f"{size_text(compute.room.needed_memory_mib << 20)} of memory")
         yield Tile("Volumes", len(compute.volumes), Size(sum(one.record.size_bytes for one in compute.volumes)))

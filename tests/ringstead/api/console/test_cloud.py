@@ -280,6 +280,6 @@ def test_a_server_whose_pool_is_down_does_not_look_active(own_console_cluster):
     """The list says so, as the command line does."""
     admin = prepared_admin(own_console_cluster)
     admin.press("/servers", "Create server", new_name="unseen", network="")
-    wait_until(lambda: " backed up" in admin.page("/", {}), "the overview's count of backups")
+    wait_until(lambda: "1 without a backup" in admin.page("/", {}), "the overview's count of backups")
     own_console_cluster.kill("xensim", hold=True)
     wait_until(lambda: ">pool down<" in admin.page("/servers", {"q": "unseen"}), "the pool's state")

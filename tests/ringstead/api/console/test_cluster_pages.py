@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
 import re
+import signal
+import ssl
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from urllib.parse import urlsplit
 
 import pytest
 from playwright.sync_api import Route, expect
@@ -13,6 +18,7 @@ from playwright.sync_api import Route, expect
 from ringstead.api.console.security import codes
 from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN, Tab
 from tests.ringstead.api.support import PASSWORD
+from tests.support.xensim import running_xensim
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -135,7 +141,8 @@ def test_a_failure_shows_without_reloading(own_tab: Tab):
     """The overview reports a dead device, and the simulated loss of another zone takes it into account."""
     tab = own_tab
     tab.sign_in()
-    tab.sees("All data is safe")
+    tab.sees("One disk failure can lose data")
+    assert "all devices share one file system" in tab.cluster.ringstead("status").stdout
     tab.cluster.kill("storage", 0, hold=True)
     try:
         tab.sees("Device z1d1 is down.")
@@ -192,3 +199,47 @@ def test_adding_a_device(own_tab: Tab):
     expect(tab.page.get_by_role("main")).to_contain_text(re.compile("Data is moving|No data is moving"))
     tab.open("/devices")
     expect(tab.page.get_by_role("row", name="z4d1").locator(".badge")).to_have_text(re.compile("^(up|filling)$"))
+
+
+def test_a_paused_process_is_not_ready(tab: Tab):
+    """The overview has the verdict of `ringstead status`, and Services names the state."""
+    tab.sign_in()
+    paused = tab.cluster.processes("xensim")[0]
+    os.kill(paused.pid, signal.SIGSTOP)
+    try:
+        tab.sees(f"Process {paused.name} is paused.")
+        tab.sees("No copy is missing, but the cluster needs attention")
+        tab.open("/services")
+        expect(tab.page.get_by_role("row", name=paused.name).locator(".badge")).to_have_text("paused")
+    finally:
+        os.kill(paused.pid, signal.SIGCONT)
+
+
+def test_a_pool_gets_the_password_after_its_certificate_is_confirmed(tab: Tab):
+    """A wrong password goes unnoticed until the right fingerprint is confirmed, because no login is tried."""
+    tab.sign_in()
+    tab.open("/pools")
+    tab.click("Add pool")
+    with running_xensim("--tls", "--hosts", "1") as pool:
+        at = urlsplit(pool.urls[0])
+        certificate = ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate((at.hostname, at.port)))
+        fingerprint = hashlib.sha256(certificate).digest().hex(":").upper()
+        for address, refusal in (
+            (f"http://{at.netloc}", "sends the password unencrypted"),
+            ("https://[", "Enter an address such as"),
+            (urlsplit(tab.cluster.api_url).netloc, "the TLS handshake failed"),
+        ):
+            tab.submit(name="extra", address=address, password="wrong")
+            tab.sees(refusal)
+        tab.submit(address=pool.urls[0])
+        tab.sees(fingerprint)
+        tab.check()
+        box = tab.dialog.get_by_label("This fingerprint matches")
+        box.evaluate("box => { box.value = 'that of an earlier certificate' }")
+        tab.submit(fingerprint=True)
+        expect(box).not_to_be_checked()
+        tab.submit(fingerprint=True)
+        expect(tab.dialog.get_by_role("alert")).to_contain_text("password")
+        tab.submit(password="root")
+        expect(tab.page.get_by_role("row", name="extra")).to_contain_text("connected")
+        tab.cluster.ringstead("pool", "remove", "extra")

@@ -137,7 +137,7 @@ async def test_a_change_needs_the_rights_that_s3_asks_for(scene):
 
 
 async def test_trouble_is_shown_to_those_who_may_see_it(scene):
-    """Failed keys and a blocked link reach the project and the administrators, and leave the headline alone."""
+    """Failed keys and a blocked link reach the project and the administrators, and the headline is about the data here."""
     alice, admin, name = scene.alice, scene.admin, scene.there.name
     await scene.add_target()
     await scene.there.put_bucket_policy(Policy=denial("PutObject", f"{name}/*"))
@@ -148,7 +148,7 @@ async def test_trouble_is_shown_to_those_who_may_see_it(scene):
         assert "<b>plan the remote answers AccessDenied" in await visitor.read(page)
         first_page = await visitor.read("/")
         assert f"Replication of demo/photos to b/{name} fails for 1 key." in first_page
-        assert "All data is safe" in first_page
+        assert "No object is missing a copy" in first_page
     assert "photos" not in await (await new_visitor(scene.api, "other", "eve")).read("/")
     await scene.deny("ListBucket", "photos")
     assert "plan" not in await alice.read(PAGE)
