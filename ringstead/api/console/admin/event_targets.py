@@ -37,12 +37,19 @@ _FORM: Final = Form(
         Field("projects", "Projects that may use it", help="Separated by commas. Empty means all."),
         Field("exchange", "AMQP exchange", advanced=True),
         Field("routing_key", "AMQP routing key", help="Empty means the target's name.", advanced=True),
-        Field("ca", "CA certificates", "textarea", help="PEM. Empty means those of the system.", advanced=True),
+        Field(
+            "ca",
+            "CA certificates",
+            "textarea",
+            help="PEM. Empty means the system's certificate authorities.",
+            advanced=True,
+        ),
     ]
 )
 _REPLACE_FORM: Final = replace(_FORM, fields=_FORM.fields[1:], intro="Enter all settings again. Waiting events stay.")
 _REMOVE_FORM: Final = Form(
-    [Field("discard", "Discard the events that wait for it", "checkbox")], "Rules that name it send nothing any more."
+    [Field("discard", "Discard the events that wait for it", "checkbox")],
+    "Rules that use this target stop sending events.",
 )
 
 

@@ -41,7 +41,7 @@ from ringstead.api.core.rights import is_member
 
 routes = Routes()
 
-OWNER: Final = Rule("member who is no IAM user", lambda visit: is_member(visit.user))
+OWNER: Final = Rule("member who is not an IAM user", lambda visit: is_member(visit.user))
 _TABS: Final = (Link("Policies", "/policies"), Link("IAM users", "/policies/holders"))
 _EXAMPLE: Final = """{
   "Version": "2012-10-17",

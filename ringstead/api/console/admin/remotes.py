@@ -105,7 +105,7 @@ async def show_link(visit: Visit) -> Page:
 async def _add_form(visit: Visit) -> Form:
     projects = Field("projects", "Open to projects", help=f"Separated by commas. {_REACH}")
     fields = [Field("name", "Name", required=True), *_server_fields(SourceBucket("", "", "", "")), projects]
-    return Form(fields, "The keys are tried, stored encrypted, and never shown again.")
+    return Form(fields, "The keys are tested, stored encrypted, and never shown again.")
 
 
 async def _replace_form(visit: Visit) -> Form:
@@ -129,10 +129,21 @@ def _server_fields(server: SourceBucket) -> list[Field]:
         Field("url", "Address", value=server.url, required=True, help="https://HOST or https://HOST:PORT."),
         Field("access_key", "Access key", required=True),
         Field("secret_key", "Secret key", "password", required=True, autocomplete="new-password"),
-        Field("region", "Region", value=region, help="Empty means that in AWS's address, or us-east-1.", advanced=True),
+        Field(
+            "region",
+            "Region",
+            value=region,
+            help="Empty means the region in an AWS address, or us-east-1.",
+            advanced=True,
+        ),
         Field("host_style", "Put the bucket into the host name", "checkbox", value=server.host_style, advanced=True),
         Field(
-            "ca", "CA certificates", "textarea", value=server.ca, help="PEM. Empty means the system's.", advanced=True
+            "ca",
+            "CA certificates",
+            "textarea",
+            value=server.ca,
+            help="PEM. Empty means the system's certificate authorities.",
+            advanced=True,
         ),
     ]
 

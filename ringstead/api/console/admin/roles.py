@@ -21,10 +21,10 @@ ROLE: Final = Field(
     "select",
     value="member",
     choices={
-        "guest": "Guest: may do only what ACLs and bucket policies give",
-        "reader": "Reader: looks at the project",
+        "guest": "Guest: may do only what ACLs and bucket policies allow",
+        "reader": "Reader: has read-only access to the project",
         "member": "Member: changes the project",
-        "service": "Service: a member whose token is good as Swift's service token",
+        "service": "Service: a member whose token is accepted as Swift's service token",
         "ResellerAdmin": "Reseller admin: runs all accounts of the object store",
         "admin": "Admin: runs the whole cluster",
     },

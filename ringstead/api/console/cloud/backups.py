@@ -117,7 +117,7 @@ async def all_backups(visit: Visit) -> Page:
 
 _CREATE: Final = Form(
     [
-        Field("lock_days", "Days in which nobody can delete it", "number", advanced=True),
+        Field("lock_days", "Days to lock it against deletion", "number", advanced=True),
         Field("full", "Read whole disks, not only changed blocks", "checkbox", advanced=True),
     ],
     "The backup goes into the object store. A server keeps running, and its volumes are included.",
@@ -150,7 +150,7 @@ async def delete(visit: Visit) -> Done:
     return Done(f"Delete {work.backup.name}", task_id=work.task_id)
 
 
-_SCAN: Final = Form(intro="This finds backups that the object store has and the database lacks.")
+_SCAN: Final = Form(intro="Finds backups in the object store that are missing from the database.")
 
 
 @routes.action("/backups/scan", "Scan the store", cloud("backup.scan", in_project=False), form=_SCAN)
@@ -176,7 +176,7 @@ async def _restore_form(visit: Visit) -> Form:
         into = Field(
             "into", label, "select", choices={"": "Choose one"} | choices, value=backup.source_id, required=True
         )
-        return Form([into, which], "Its present data is replaced and lost.")
+        return Form([into, which], "The current data is overwritten.")
     fields = [things.new_id_field(), things.name_field(f"{backup.source_name}-restored"), which]
     fields.append(select("zone", "Zone", await things.zone_choices(visit)))
     if verb == "new-server":

@@ -36,7 +36,7 @@ C = TypeVar("C", bound=Common)
 
 _PROTOCOLS: Final = {
     "HTTP": "HTTP",
-    "TERMINATED_HTTPS": "HTTPS, with a certificate here",
+    "TERMINATED_HTTPS": "HTTPS, terminated at the load balancer",
     "HTTPS": "TLS, passed on to the members",
     "TCP": "TCP",
     "UDP": "UDP",
@@ -68,7 +68,7 @@ def _part(visit: Visit, noun: str, parts: Iterable[C]) -> C:
     for part in parts:
         if part.id == visit.exact(noun):
             return part
-    raise Refused(f"The {noun} was removed meanwhile.", 404)
+    raise Refused(f"The {noun} no longer exists.", 404)
 
 
 def _enabled_field(part: Common) -> Field:
@@ -112,7 +112,7 @@ async def _listener_fields(visit: Visit) -> list[Field]:
         *[select("certificate", "Certificate, for HTTPS", certificates)] * bool(found),
         *await _member_fields(visit, "Empty means the same port, or 80 behind a certificate."),
         Field("check", "Send connections only to members that answer", "checkbox", value=True),
-        Field("path", "Path of the health check", help="Such as /health. Empty only tries the port."),
+        Field("path", "Path of the health check", help="Such as /health. Empty checks only that the port is open."),
         select("algorithm", "Algorithm", ALGORITHMS, advanced=True),
         _clients_field(advanced=True),
     ]
@@ -133,7 +133,7 @@ async def _floating_choices(visit: Visit) -> things.Choices:
     found = [one.record for one in await visit.ask(ListFloatingIps(project_of(visit)))]
     external = await things.network_choices(visit, external=True)
     free = {one.id: one.name for one in found if not one.router_id}
-    return free | {_NEW_ON + key: f"A new one of {name}" for key, name in external.items()}
+    return free | {_NEW_ON + key: f"A new address from {name}" for key, name in external.items()}
 
 
 async def _attach_floating(visit: Visit, balancer: BalancerRecord) -> str:
@@ -199,7 +199,10 @@ async def attach_floating(visit: Visit) -> Done:
 async def _edit_form(visit: Visit) -> Form:
     balancer = await visit.ask(balancers.ShowBalancer(*target(visit)))
     found = await visit.ask(ListSecurityGroups(project_of(visit), with_servers=False))
-    groups, advice = {one.record.id: one.record.name for one in found}, "Without any, its own port is not filtered."
+    groups, advice = (
+        {one.record.id: one.record.name for one in found},
+        "Without a group, the load balancer's port is not filtered.",
+    )
     fields = [
         things.name_field(displayed(balancer.record)),
         _enabled_field(balancer.record),
@@ -357,7 +360,7 @@ async def set_check(visit: Visit) -> Done:
 
 async def _members_form(visit: Visit) -> Form:
     pool = select("pool", "Pool", pool_names(await _configuration(visit)))
-    return Form([pool, *await _member_fields(visit, "Empty means that of the pool's other members.")])
+    return Form([pool, *await _member_fields(visit, "Empty means the port of the pool's other members.")])
 
 
 @routes.action(f"{PATH}/member/add", "Add members", cloud("load-balancer.member-add"), form=_members_form)

@@ -97,7 +97,9 @@ def _offers(balancer: BalancerDetails, path: str) -> bool:
 @routes.page(PATH, "Load balancers", cloud("load-balancer.list"))
 async def all_balancers(visit: Visit) -> Page:
     advice = (
-        "One spreads connections over several servers." if things.has_libvirt(visit) else "They need libvirt hosts."
+        "A load balancer spreads connections over several servers."
+        if things.has_libvirt(visit)
+        else "They need libvirt hosts."
     )
     table = Table(
         await visit.ask(ListBalancers(things.scope(visit))),
@@ -170,7 +172,7 @@ async def _listeners(visit: Visit, balancer: BalancerDetails) -> Block:
             "Connections": traffic,
         },
         title="Listeners",
-        empty="It listens on no port.",
+        empty="No listeners.",
         key=lambda one: {**key, "listener": one.id},
         actions=[f"{PATH}/listener/edit", f"{PATH}/listener/remove"],
         buttons=[Button(f"{PATH}/listener/add", key)],

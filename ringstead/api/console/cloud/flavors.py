@@ -24,7 +24,7 @@ _CREATE: Final = Form(
         Field("forbidden", "Traits that hosts must not have", advanced=True),
     ]
 )
-_DELETE: Final = Form(intro="Servers keep the size that they have.")
+_DELETE: Final = Form(intro="Existing servers keep their size.")
 
 
 @routes.page("/servers/flavors", "Flavors", cloud("flavor.list"))

@@ -61,7 +61,7 @@ class ImageDownloads:
     def discard(self, name: str) -> None:
         """End and forget one. Raises Refused."""
         if name not in self.listed:
-            raise Refused("This download has ended meanwhile.", 404)
+            raise Refused("This download has already ended.", 404)
         self.listed.pop(name).scope.cancel()
 
     async def _run(self, job: ImageDownload, url: str, checksum: Expected, store: Store) -> None:

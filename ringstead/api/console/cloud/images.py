@@ -106,7 +106,7 @@ async def _new_form(visit: Visit) -> Form:
         source = [Field("url", "URL", required=True), checksum]
     else:
         source = [Field("object", "Object", required=True, help="Such as s3://isos/debian.qcow2.")]
-    name = Field("new_name", "Name", help="Empty means that of the file.")
+    name = Field("new_name", "Name", help="Empty means the file's name.")
     return Form([*source, name, *_option_fields(visit)], "A disk image or an ISO. The format is detected.")
 
 
@@ -169,7 +169,7 @@ async def _pull_form(visit: Visit) -> Form:
         things.select("entry", "Image", {each.name: each.title for each in CATALOGUE.values()}),
         Field("new_name", "Name", help="Empty means a name such as debian-13."),
         Field("public", "Every project can use it", "checkbox", value=True),
-        Field("mirror", "Mirror", help="A URL that stands in for the publisher's site.", advanced=True),
+        Field("mirror", "Mirror", help="A URL to use instead of the publisher's site.", advanced=True),
     ]
     return Form(
         fields, "The newest official cloud image is downloaded and verified against its checksum.", submit="Download"

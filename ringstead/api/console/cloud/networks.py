@@ -296,7 +296,7 @@ async def _subnet_edit_form(visit: Visit) -> Form:
         *[Field("dhcp", "DHCP", "checkbox", value=has_dhcp)] * things.has_libvirt(visit),
     ]
     until = "until they renew their DHCP lease" if has_dhcp else "at their first boot"
-    return Form(fields, f"Existing guests keep what they were told {until}.", submit="Save")
+    return Form(fields, f"Existing guests keep their current settings {until}.", submit="Save")
 
 
 @routes.action("/networks/subnet/edit", "Edit subnet", cloud("subnet.update"), form=_subnet_edit_form)

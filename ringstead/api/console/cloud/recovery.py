@@ -10,8 +10,8 @@ def recovery_notice(title: str, project: str, recovery: Recovery) -> Notice:
     """For the pages of the server and of the hosts."""
     if not recovery.backup_id:
         return Notice(
-            title, "bad", ["A disk of it is on the dead host, and it has no backup. It returns with that host."]
+            title, "bad", ["The server has a disk on the dead host, and it has no backup. It returns with that host."]
         )
-    said = ("A disk of it is on the dead host. Its newest backup is from", Time(recovery.created_s))
+    said = ("The server has a disk on the dead host. Its newest backup is from", Time(recovery.created_s))
     restore = Button("/backups/new-server", {"name": recovery.backup_id, "project": project}, primary=True)
     return Notice(title, "bad", [said, Code(recovery.command, copy=True)], [restore])

@@ -87,7 +87,7 @@ async def show(visit: Visit) -> Page:
             "The router's address": lambda one: Code(own[one.id]),
         },
         title="Subnets",
-        empty="It is connected to no subnet.",
+        empty="No subnets are connected.",
         name="subnet-",
     )
     blocks: list[Block] = [Notice("It is not ready", "warn", [router.problem])] if router.problem else []
@@ -296,7 +296,7 @@ async def floating_ips(visit: Visit) -> Page:
             "Fixed address": lambda one: Code(one.fixed_address),
             "Router": lambda one: (one.router, one.problem),
         },
-        empty="No floating IPs. One makes a server behind a router reachable from outside.",
+        empty="No floating IPs. A floating IP makes a server behind a router reachable from outside.",
         key=lambda one: key_of(one.record),
         actions=[f"{_FLOATING}/{verb}" for verb in ("attach", "forward", "detach", "delete")],
         offers=offers,
@@ -323,7 +323,7 @@ async def allocate(visit: Visit) -> Done:
 
 
 async def _attach_form(visit: Visit) -> Form:
-    fixed = Field("fixed", "Fixed address", help="If the server has several.", advanced=True)
+    fixed = Field("fixed", "Fixed address", help="Needed if the server has several addresses.", advanced=True)
     return Form([select("server", "Server", await things.server_choices(visit)), fixed])
 
 
@@ -338,7 +338,11 @@ async def _forward_form(visit: Visit) -> Form:
         select("protocol", "Protocol", {"tcp": "TCP", "udp": "UDP"}),
         Field("external", "Ports of the floating IP", required=True, help="Such as 2222, or 8000-8010."),
         *(await _attach_form(visit)).fields,
-        Field("internal", "Ports of the server", help="One, or as many. Empty means the same ports."),
+        Field(
+            "internal",
+            "Ports of the server",
+            help="One port, or a range of the same length. Empty means the same ports.",
+        ),
     ]
     return Form(fields, "The server's security groups must admit the connections.")
 

@@ -25,7 +25,7 @@ _DIRECTIONS: Final = {"ingress": "Incoming", "egress": "Outgoing"}
 _SERVICES: Final = {"22": "SSH", "80": "HTTP", "443": "HTTPS", "53": "DNS", "3389": "RDP"}
 _PROTOCOLS: Final = {"tcp": "TCP", "udp": "UDP", "icmp": "ICMP", "any": "Any"}
 _OTHER_PROTOCOLS: Final = {"sctp": "SCTP", "gre": "GRE", "esp": "IPsec ESP", "ipip": "IP in IP", "vrrp": "VRRP"}
-_VERSIONS: Final = {"": "That of the remote addresses, or else IPv4", "4": "IPv4", "6": "IPv6"}
+_VERSIONS: Final = {"": "Same as the remote addresses, or else IPv4", "4": "IPv4", "6": "IPv6"}
 _NAME: Final = Form([things.name_field()])
 
 

@@ -27,7 +27,7 @@ from scheduler.service.service import Request
 
 routes = Routes()
 
-_UNSAVED: Final = Form(intro="The guest is not asked, so it loses what it has not saved.")
+_UNSAVED: Final = Form(intro="The guest gets no warning, so unsaved data is lost.")
 _POWER: Final = {
     "start": ("Start", PowerAction.START, None),
     "resume": ("Resume", PowerAction.RESUME, None),
@@ -102,7 +102,7 @@ async def revert_resize(visit: Visit) -> Done:
 
 
 _DELETE: Final = Form(
-    intro="Its root disk and snapshots are deleted for good. Backups stay, and so do volumes not marked to go with it."
+    intro="The root disk, snapshots and volumes marked for deletion with the server are lost. Backups are kept."
 )
 
 
@@ -216,7 +216,9 @@ async def lock(visit: Visit) -> Done:
 async def snapshot_form(visit: Visit) -> Form:
     """Named by the time."""
     name = f"{datetime.fromtimestamp(visit.backend.clock(), UTC):%Y-%m-%d-%H%M%S}"
-    return Form([things.name_field(name)], "A snapshot is on the same storage as its disk, so it is no backup.")
+    return Form(
+        [things.name_field(name)], "A snapshot is on the same storage as its disk, so it does not replace a backup."
+    )
 
 
 @routes.action("/servers/snapshot", "Take snapshot", cloud("server.snapshot"), form=snapshot_form, bulk=True)
@@ -224,7 +226,7 @@ async def snapshot(visit: Visit) -> Done:
     return await _begin(visit, "Snapshot of", servers.SnapshotServer(*target(visit), visit.text("new_name")))
 
 
-_REVERT: Final = Form(intro="What the server has written since this snapshot is lost.")
+_REVERT: Final = Form(intro="All data written since this snapshot is lost.")
 
 
 @routes.action("/servers/snapshot/revert", "Revert", cloud("server.revert"), form=_REVERT, danger=True)
@@ -251,20 +253,20 @@ async def capture(visit: Visit) -> Done:
 async def _card_form(visit: Visit) -> Form:
     network = select("network", "Network", await things.network_choices(visit))
     address = Field("addresses", "Fixed address", help="Empty means any free one.")
-    return Form([network, address], "Configure the new card in the guest afterwards.")
+    return Form([network, address], "Configure the new NIC in the guest afterwards.")
 
 
-@routes.action("/servers/card/add", "Add network card", cloud("server.nic-add"), form=_card_form)
+@routes.action("/servers/card/add", "Add NIC", cloud("server.nic-add"), form=_card_form)
 async def add_card(visit: Visit) -> Done:
     card = NewCard(visit.text("network"), words(visit, "addresses"), default_group=True)
     work = await visit.ask(networks.AddCard(*target(visit), card))
-    return Done(f"Add card {work.mac}", task_id=work.task_id)
+    return Done(f"Add NIC {work.mac}", task_id=work.task_id)
 
 
-@routes.action("/servers/card/remove", "Remove card", cloud("server.nic-remove"), danger=True)
+@routes.action("/servers/card/remove", "Remove NIC", cloud("server.nic-remove"), danger=True)
 async def remove_card(visit: Visit) -> Done:
     work = await visit.ask(networks.RemoveCard(*target(visit), visit.exact("card")))
-    return Done(f"Remove card {work.mac}", task_id=work.task_id)
+    return Done(f"Remove NIC {work.mac}", task_id=work.task_id)
 
 
 async def _groups_of(visit: Visit) -> set[str]:
@@ -294,11 +296,11 @@ async def _adopt_form(visit: Visit) -> Form:
     fields = [
         select("pool", "Pool", {host.pool: host.pool for host in await visit.ask(ListHosts())}),
         Field("vm", "Name or UUID of the VM", required=True),
-        Field("new_name", "Name of the server", help="Empty means that of the VM."),
-        Field("addresses", "Its addresses", help="If the guest reports none.", advanced=True),
+        Field("new_name", "Name of the server", help="Empty means the VM's name."),
+        Field("addresses", "Its addresses", help="Needed if the guest reports no addresses.", advanced=True),
         Field("groups", "Security groups", help="Separated by commas.", advanced=True),
     ]
-    return Form(fields, "An existing VM becomes a server of this project, with its disks and network cards.")
+    return Form(fields, "An existing VM becomes a server of this project, with its disks and NICs.")
 
 
 @routes.action("/servers/adopt", "Adopt VM", cloud("server.adopt-vm", in_project=False), form=_adopt_form)

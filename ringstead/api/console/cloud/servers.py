@@ -64,7 +64,7 @@ _SILENCES: Final = {
     "fenced": "Its host is switched off",
     "unverified": "Its host's certificate cannot be verified",
     "pool down": "Its pool does not answer",
-    "VM missing": "No pool has its VM",
+    "VM missing": "Its VM was not found in any pool",
 }
 _POLICIES: Final = {
     "anti-affinity": "Always on different hosts",
@@ -152,7 +152,7 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
     if record.rescue_image:
         yield Notice(f"It runs the rescue system {record.rescue_image}", "warn")
     if record.locked_by:
-        yield Notice("It is locked: only administrators can change it.", details=[record.locked_reason])
+        yield Notice("The server is locked: only administrators can change it.", details=[record.locked_reason])
 
 
 @routes.page("/servers/show", "Server", cloud("server.show"))
@@ -173,8 +173,8 @@ async def show(visit: Visit) -> Page:
             "MAC": lambda card: Code(card.mac),
             **await _port_columns(visit, record),
         },
-        title="Network cards",
-        empty="No network cards.",
+        title="NICs",
+        empty="No NICs.",
         key=lambda card: {**key, "card": card.mac},
         actions=["/servers/card/remove"],
         buttons=[
@@ -206,7 +206,7 @@ async def show(visit: Visit) -> Page:
 
 
 async def _port_columns(visit: Visit, server: ServerRecord) -> dict[str, Callable[[CardStatus], Cell]]:
-    """Each card's protection, and its address pairs and bandwidth limits if any card has some."""
+    """Each NIC's protection, and its address pairs and bandwidth limits if any NIC has some."""
     ports = await visit.ask(ListPorts(server.project, server.id))
     unguarded = {port.record.id for port in ports if not port.record.port_security}
     pairs = {port.record.id: tuple(Code(address) for _, address in port.record.address_pairs) for port in ports}

@@ -17,7 +17,7 @@ routes = Routes()
 _PROTOCOLS: Final = {"": "TCP, or a ping", "udp": "UDP"}
 _OUTCOMES: Final = {
     Outcome.PASSES: (
-        "The connection passes, if the guests' own firewalls let it and a program listens",
+        "The connection passes, if the guests' firewalls allow it and a program is listening",
         Badge("passes", "good"),
     ),
     Outcome.BLOCKED: ("The connection is blocked", Badge("blocked", "bad")),

@@ -180,7 +180,9 @@ async def drain(visit: Visit) -> Done:
     return Done(await approve(visit, await _drain_plan(visit)), go=url("/ring"))
 
 
-_FENCE_FORM: Final = Form([Field("reason", "Reason")], "It takes no more writes until it is released. Reads go on.")
+_FENCE_FORM: Final = Form(
+    [Field("reason", "Reason")], "The device refuses writes until you release it. Reads continue."
+)
 
 
 @routes.action("/devices/fence", "Fence", ADMIN, form=_FENCE_FORM, danger=True)

@@ -72,7 +72,7 @@ async def hosts(visit: Visit) -> Page:
             "Memory": host_memory,
             "vCPUs": host_vcpus,
         },
-        empty="No hosts yet. They come with their pool.",
+        empty="No hosts yet. Add a pool to see its hosts.",
         key=lambda host: {"name": host.id},
         actions=ACTIONS,
         offers=offers,
@@ -96,7 +96,7 @@ async def disable(visit: Visit) -> Done:
 
 
 _RATIO_FORM: Final = Form(
-    [Field("ratio", "vCPUs per processor", "number", required=True, help="0: as the settings say.")]
+    [Field("ratio", "vCPUs per processor", "number", required=True, help="0 means the cluster's default.")]
 )
 
 
@@ -106,7 +106,7 @@ async def set_ratio(visit: Visit) -> Done:
     return Done(f"Set the vCPU ratio of {host.name} to {visit.number('ratio'):g}")
 
 
-_EVACUATE_FORM: Final = Form(intro="Its servers move to other hosts. Those of a dead host are started elsewhere.")
+_EVACUATE_FORM: Final = Form(intro="The servers move to other hosts. If the host is dead, they are restarted there.")
 
 
 @routes.action("/hosts/evacuate", "Evacuate", CLOUD_ADMIN, form=_EVACUATE_FORM, danger=True, bulk=True)
@@ -196,7 +196,7 @@ async def add_own_pool(visit: Visit) -> Done:
     return Done(f"Added the pool {(await visit.ask(AddPool(visit.text('name'), LIBVIRT.url))).name}")
 
 
-@routes.action("/pools/remove", "Remove", CLOUD_ADMIN, form=Form(intro="What runs there is left alone."), danger=True)
+@routes.action("/pools/remove", "Remove", CLOUD_ADMIN, form=Form(intro="The pool's VMs are not changed."), danger=True)
 async def remove_pool(visit: Visit) -> Done:
     return Done(f"Removed the pool {(await visit.ask(RemovePool(visit.exact('name')))).name}")
 
@@ -212,7 +212,7 @@ def _differences(found: Reconciled) -> list[Block]:
 
 async def _reconcile_form(visit: Visit) -> Form:
     blocks = _differences(await visit.ask(Reconcile()))
-    return Form(intro="Ringstead's records, compared with what the pools hold.", blocks=blocks, submit="Repair")
+    return Form(intro="Compares Ringstead's database with the pools.", blocks=blocks, submit="Repair")
 
 
 @routes.action("/pools/reconcile", "Reconcile", CLOUD_ADMIN, form=_reconcile_form)

@@ -161,7 +161,7 @@ def _orders(visit: Visit) -> MoveOrders:
 
 def _rate_field(visit: Visit) -> Field:
     rate = _orders(visit).bytes_per_s
-    help_ = "For the whole cluster, such as 50 MiB. Empty: as fast as the replicators are set to."
+    help_ = "For the whole cluster, such as 50 MiB. Empty means the replicators' own limits."
     return Field("rate", "Limit per second", value=size_text(rate) if rate else "", help=help_)
 
 

@@ -23,5 +23,7 @@ async def metrics(visit: Visit) -> Page:
     stats, series = await visit.ask(ShowServerStats(server.record.id, server.record.project, period))
     blocks = load_charts(period, series, stats.vcpus, stats.memory_bytes)
     if stats.load is None and not server.silence:
-        blocks.insert(0, Notice("No current measurements", details=["They begin within a minute of its start."]))
+        blocks.insert(
+            0, Notice("No current measurements", details=["Metrics appear within a minute after the server starts."])
+        )
     return replace(server_page(visit, server, blocks), styles=STYLES)

@@ -76,10 +76,10 @@ async def storage(visit: Visit) -> Page:
     tiles = [
         Tile("Size", Size(size_bytes), f"Repositories: {len(found)}"),
         Tile("Used", Size(used_bytes), f"{size_text(max(0, size_bytes - used_bytes))} free"),
-        Tile("Promised", Size(sum(one.promised_bytes for one in found)), "If all disks were written full"),
+        Tile("Promised", Size(sum(one.promised_bytes for one in found)), "If every disk were full"),
     ]
     columns = {"Pool": lambda one: one.storage.pool, "Hosts": hosts, "Volumes": lambda one: volumes[one.storage.id]}
-    table = Table(found, {**usage_columns(), **columns}, empty="No storage yet. It comes with its pool.")
+    table = Table(found, {**usage_columns(), **columns}, empty="No storage yet. Add a pool to see its storage.")
     subtitle = "Where the disks of servers and volumes are."
     return Page("Storage usage", [*_warnings(found), Beside(tiles), table], subtitle=subtitle)
 

@@ -149,7 +149,7 @@ async def _create_form(visit: Visit) -> Form:
         Field("layout", "Layout", "select", value=str(best.layout) if best else "", choices={x: x for x in layouts}),
         Field("storage_class", "S3 storage class", "select", choices=_CLASSES, help="Lets S3 clients choose it."),
         Field("default", "Use it for new buckets", "checkbox"),
-        Field("force", "Also if it would not survive the loss of a zone", "checkbox", advanced=True),
+        Field("force", "Even if it would not survive the loss of a zone", "checkbox", advanced=True),
     ]
     return Form(fields, "A policy can't be changed afterwards.")
 
