@@ -82,7 +82,7 @@ Sizes are written like `20G`, rates like `50MB/s`. A unit with `i` means the sam
 | --- | --- |
 | 0 | done |
 | 1 | it did not work; one line on standard error says why |
-| 2 | the command or a setting makes no sense; nothing was changed |
+| 2 | the command or a setting is invalid; nothing was changed |
 
 Other codes are named with their command.
 """
@@ -91,8 +91,8 @@ EXPLAINED_ABOVE: Final = {
     "--data": "Folder of the one-machine cluster.",
     "--config": "Settings of a ",
     "--json": "Print JSON.",
-    "--project": "Whose it is.",
-    "--wait": "Stay until it is done.",
+    "--project": "The project.  [default,",
+    "--wait": "Wait until the task is done.",
     "--help": "",
 }
 """Options of many commands, and how their explanation begins: a few commands have others of these names."""

@@ -31,44 +31,44 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "backup": ("ringstead.commands.cloud.backups", "Backups of servers, volumes and the cluster's control data."),
     "restore": ("ringstead.commands.control_backup", "Restore settings, keys, users and the scheduler's records."),
     "controller": ("ringstead.commands.cloud.failover", "The active controller and its standbys."),
-    "flavor": ("ringstead.commands.cloud.volumes", "Sizes that servers come in."),
+    "flavor": ("ringstead.commands.cloud.volumes", "Server sizes: vCPUs, memory and disk."),
     "host": ("ringstead.commands.cloud.hosts", "Hosts of the pools."),
-    "image": ("ringstead.commands.cloud.volumes", "What servers start from."),
+    "image": ("ringstead.commands.cloud.volumes", "Disk images and ISOs that servers boot from."),
     "template": ("ringstead.commands.cloud.templates", "Templates of the pools, and who may use them."),
     "keypair": ("ringstead.commands.cloud.first_boot", "SSH keys for logging in to servers."),
     "network": ("ringstead.commands.cloud.networks", "Networks that span pools."),
     "subnet": ("ringstead.commands.cloud.networks", "Blocks of addresses on networks."),
     "security-group": ("ringstead.commands.cloud.security_groups", "Packet filters that hosts enforce."),
-    "port": ("ringstead.commands.cloud.ports", "Places on networks: their protection and allowed addresses."),
+    "port": ("ringstead.commands.cloud.ports", "Network ports, their filters and allowed addresses."),
     "qos": ("ringstead.commands.cloud.qos", "Bandwidth limits for ports and networks."),
     "router": ("ringstead.commands.cloud.routers", "Routers between subnets and an external network."),
     "floating-ip": ("ringstead.commands.cloud.routers", "External addresses that routers forward to servers."),
     "load-balancer": ("ringstead.commands.cloud.balancers", "Load balancers for TCP, UDP, HTTP and TLS."),
     "certificate": ("ringstead.commands.cloud.certificates", "TLS certificates of load balancers."),
     "pool": ("ringstead.commands.cloud.pools", "Pools of hosts."),
-    "quota": ("ringstead.commands.cloud.quotas", "What a project may hold."),
-    "reconcile": ("ringstead.commands.cloud.pools", "Hold what is recorded against what the pools run."),
+    "quota": ("ringstead.commands.cloud.quotas", "Show and set a project's quotas."),
+    "reconcile": ("ringstead.commands.cloud.pools", "Compare the database with the pools."),
     "server": ("ringstead.commands.cloud.servers", "Virtual machines."),
-    "task": ("ringstead.commands.cloud.tasks", "Work on servers and volumes."),
+    "task": ("ringstead.commands.cloud.tasks", "Background tasks on servers and volumes."),
     "usage": ("ringstead.commands.cloud.usage", "Server hours, storage, requests and traffic by project."),
     "volume": ("ringstead.commands.cloud.volumes", "Disks that outlive servers."),
-    "zone": ("ringstead.commands.cloud.zones", "What a zone holds, and what would be lost with it."),
-    "bucket": ("ringstead.commands.cluster.buckets", "Usage, quotas and replication of buckets."),
+    "zone": ("ringstead.commands.cloud.zones", "Inspect and drain a zone, or preview its loss."),
+    "bucket": ("ringstead.commands.cluster.buckets", "Buckets, their quotas, policies and replication."),
     "storage-policy": ("ringstead.commands.cluster.storage_policies", "Erasure coding, replicas and device classes."),
     "remote": ("ringstead.commands.cluster.remotes", "Other S3 servers, to replicate buckets and backups to."),
     "notify": ("ringstead.commands.cluster.notify", "Webhooks and brokers for buckets' events."),
-    "daemon": ("ringstead.commands.cluster.daemons", "Show, pause, resume and slow a node's daemons."),
+    "daemon": ("ringstead.commands.cluster.daemons", "Show, pause, resume and throttle a node's daemons."),
     "device": ("ringstead.commands.cluster.devices", "Show devices; take them out of service and back."),
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
     "project": ("ringstead.commands.cloud.projects", "Add, list, disable and remove projects."),
     "role": ("ringstead.commands.cluster.roles", "Roles of users and groups in projects."),
     "key": ("ringstead.commands.cluster.keys", "Keys that encrypt objects."),
     "node": ("ringstead.commands.node.group", "Clusters of several machines: join, list, replace, remove."),
-    "upgrade": ("ringstead.commands.cluster.upgrade", "Finish an upgrade, or prepare going back."),
-    "ring": ("ringstead.commands.ring.group", "Make and change rings."),
-    "rebalance": ("ringstead.commands.cluster.rebalance", "Move data to where a changed ring wants it."),
+    "upgrade": ("ringstead.commands.cluster.upgrade", "Finish an upgrade, or prepare a rollback."),
+    "ring": ("ringstead.commands.ring.group", "Create and change rings."),
+    "rebalance": ("ringstead.commands.cluster.rebalance", "Move data after a change of the ring."),
     "import": ("ringstead.commands.imports.group", "Copy data from another S3 or Swift server."),
-    "bench": ("ringstead.commands.bench", "Measure, beside Swift and other peers that are installed."),
+    "bench": ("ringstead.commands.bench", "Run benchmarks against Swift and other installed stores."),
     "fsck": ("ringstead.commands.cluster.fsck", "Check a device that no process serves."),
     "xensim": ("ringstead.commands.xensim", "Simulate XenAPI pools."),
 }
@@ -220,20 +220,26 @@ def serve(service: str, config_path: Path) -> None:
 @click.option("--host", help="Address to serve at.  [127.0.0.1 at first]")
 @click.option("--port", type=int, help="Port to serve at.  [8080 at first]")
 @click.option("--zones", type=int, help="Failure domains.  [3; may grow]")
-@click.option("--devices-per-zone", type=int, help="Devices in each.  [2; may grow]")
-@click.option("--device-classes", metavar="LIST", help="Of each zone's devices in a new cluster, such as ssd,hdd,hdd.")
+@click.option("--devices-per-zone", type=int, help="Devices in each zone.  [2; may grow]")
+@click.option(
+    "--device-classes", metavar="LIST", help="Classes of each zone's devices in a new cluster, such as ssd,hdd,hdd."
+)
 @click.option("--workers", type=int, help="HTTP processes that share the port.  [2 at first]")
 @click.option(
     "--hypervisor",
     type=click.Choice(["simulator", "libvirt"]),
     help="libvirt runs real guests; the simulator runs none.  [simulator at first]",
 )
-@click.option("--xen/--no-xen", default=None, help="With a controller and hosts for servers.  [with, at first]")
+@click.option("--xen/--no-xen", default=None, help="Run a controller and hosts for servers.  [on at first]")
 @click.option("--xen-port", type=int, help="Port of the simulated hosts.  [a free one]")
-@click.option("--api/--no-api", default=None, help="With the web console and the OpenStack APIs.  [with, at first]")
-@click.option("--api-port", type=click.IntRange(1, 65535), help="Their port.  [the next free one after --port]")
+@click.option("--api/--no-api", default=None, help="Run the web console and the OpenStack APIs.  [on at first]")
+@click.option(
+    "--api-port",
+    type=click.IntRange(1, 65535),
+    help="Port of the console and the APIs.  [the next free one after --port]",
+)
 def up(data: Path, api: bool | None, api_port: int | None, **options: Any) -> None:
-    """Run a cluster on this machine; made on first use, carried on with afterwards."""
+    """Run a whole cluster on this machine. The first run creates it, and later runs start it again."""
     from ringstead.one_machine.layout import DataDirectory
     from ringstead.one_machine.next_steps import print_next_steps
     from ringstead.one_machine.up import run_up
@@ -261,9 +267,9 @@ def up(data: Path, api: bool | None, api_port: int | None, **options: Any) -> No
     help="Exit with 3 for missing copies, hung services, wrong clocks, held tasks, pools that are down.",
 )
 def status(data: Path, config: Path | None, as_json: bool, strict: bool) -> None:
-    """Show whether all is well, and the devices, processes and backlogs of a running cluster.
+    """Show the cluster's health, devices and processes.
 
-    Exit codes: 0 clients are served, 1 no device answers, 2 a setting makes no sense, 4 some requests fail.
+    Exit codes: 0 clients are served, 1 no device answers, 2 a setting is invalid, 4 some requests fail.
     """
     from ringstead.commands.cluster.status import show_status
 
@@ -277,9 +283,11 @@ def config_group() -> None:
 
 @config_group.command(name="show")
 @click.argument("service", type=_SERVICE)
-@click.option("--config", "config_path", type=click.Path(path_type=Path), metavar="FILE", help="With what FILE sets.")
+@click.option(
+    "--config", "config_path", type=click.Path(path_type=Path), metavar="FILE", help="Show the values from FILE."
+)
 def config_show(service: str, config_path: Path | None) -> None:
-    """Print all settings of a service, explained, as a file to begin with."""
+    """Print a service's settings as a commented file."""
     from ringstead.settings.config import config_class_of
     from ringstead.settings.config_file import load, render
 
@@ -290,7 +298,10 @@ def config_show(service: str, config_path: Path | None) -> None:
 @config_group.command(name="check")
 @click.argument("files", nargs=-1, required=True, type=click.Path(path_type=Path), metavar="FILE...")
 def config_check(files: tuple[Path, ...]) -> None:
-    """Check settings files (node.toml, or with a line `service = "…"`), and the certificates that they name."""
+    """Check settings files and the certificates that they name.
+
+    A FILE is a node.toml, or has a line `service = "…"`.
+    """
     from ringstead.settings.config import ProxyConfig
     from ringstead.settings.config_file import load_any, read_document
 

@@ -20,7 +20,7 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 @click.command(context_settings={"ignore_unknown_options": True, "help_option_names": []}, add_help_option=False)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def bench(arguments: tuple[str, ...]) -> None:
-    """Measure, beside Swift and other peers that are installed."""
+    """Run benchmarks against Swift and other installed stores."""
     if not (CHECKOUT / "bench" / "__main__.py").exists():
         raise UsageError("the benchmarks are part of the source: run `make bench` in a checkout of it")
     environment = {

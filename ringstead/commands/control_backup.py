@@ -28,7 +28,9 @@ EXIT_UNFINISHED: Final = 3
 @data_option
 @config_option
 def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
-    """Write settings, keys, topology, users, buckets' settings and the scheduler's records to a new FILE (- for a pipe).
+    """Back up the cluster's control data to a new FILE.
+
+    It holds settings, keys, topology, users, buckets' settings and the scheduler's records. Write - for a pipe.
 
     Objects are not in it. `ringstead restore` reads it.
     """

@@ -33,9 +33,9 @@ from ringstead.processes.life import one_failure, take_ready_pipe, tie_to_superv
               help="Local SRs: thin (ext) or thick (lvm).")  # fmt: skip
 @click.option("--brand", type=click.Choice(["XCP-ng", "XenServer"], case_sensitive=False), default="XCP-ng",
               show_default=True, help="What the hosts run; XenServer has no plug-in for rules of traffic.")  # fmt: skip
-@click.option("--user", default="root", show_default=True, help="Who may log in.")
+@click.option("--user", default="root", show_default=True, help="The user name for logins.")
 @click.option("--password", default="root", show_default=True, envvar="RINGSTEAD_XENSIM_PASSWORD",
-              help="With what; also from $RINGSTEAD_XENSIM_PASSWORD.")  # fmt: skip
+              help="The password; also from $RINGSTEAD_XENSIM_PASSWORD.")  # fmt: skip
 @click.option("--tls", is_flag=True, help="Serve HTTPS, with a certificate for each host unless --cert gives one.")
 @click.option(
     "--cert", type=click.Path(path_type=Path, exists=True, dir_okay=False), help="PEM certificate, for --tls."

@@ -187,7 +187,7 @@ def test_a_cluster_switches_from_the_simulator_and_remembers_it(tmp_path: Path) 
     """A simulated pool with a server stays, disabled, until it is empty. Then the simulator no longer runs."""
     cluster = TestCluster(tmp_path / "data", "--devices-per-zone", "1", "--workers", "1", xen=True).start()
     try:
-        until(lambda: "r1z3" in cluster.ringstead("host", "list").stdout, "the simulated hosts are there")
+        until(lambda: "z3" in cluster.ringstead("host", "list").stdout.split(), "the simulated hosts are there")
         (tmp_path / "disk.raw").write_bytes(idle_disk())
         cluster.ringstead("image", "create", "idle", str(tmp_path / "disk.raw"))
         made = cluster.ringstead(

@@ -19,7 +19,7 @@ from ringstead.commands.cloud.client import (
 @click.command()
 @click.argument("where", metavar="POOL")
 @click.argument("vm", metavar="VM")
-@click.option("--name", metavar="NAME", help="What the server is called.  [as the VM]")
+@click.option("--name", metavar="NAME", help="The server's name.  [as the VM]")
 @click.option(
     "--address", "addresses", multiple=True, metavar="IP", help="An address that the guest has.  [as it reports]"
 )
@@ -30,7 +30,9 @@ from ringstead.commands.cloud.client import (
 def adopt(
     where: str, vm: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool, **more: Any
 ) -> None:
-    """Take over VM, a UUID or name in POOL, with its disks and networks and without a restart.
+    """Manage an existing VM as a server.
+
+    VM is a UUID or name in POOL. It keeps its disks and networks, and is not restarted.
 
     With a server's name in the place of POOL, that server goes on with VM, such as a copy that another tool has restored.
     `ringstead reconcile` lists what is in the pools.

@@ -30,7 +30,7 @@ POLL_S: Final = 0.5
 @click.command()
 @click.option("--from", "place", required=True, metavar="[REMOTE/]BUCKET", help="The bucket that has the backups.")
 @click.option("--into-project", metavar="NAME", help="This project gets all of them.")
-@click.option("--same-projects", is_flag=True, help="Each goes to the project of the name that it had.")
+@click.option("--same-projects", is_flag=True, help="Put each backup into the project of its original name.")
 @click.option("--of", "sources", multiple=True, metavar="NAME", help="Only of this server or volume; can be repeated.")
 @click.option("--of-project", metavar="NAME", help="Only those that this project had.")
 @click.option("--backup", "names", multiple=True, metavar="NAME", help="Only this backup; can be repeated.")

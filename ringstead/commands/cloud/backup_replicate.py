@@ -33,8 +33,8 @@ T = TypeVar("T")
     "--deletions", type=click.Choice(["none", "all"]), help="Whether deleted backups are deleted there too.  [none]"
 )
 @click.option("--limit", metavar="RATE", help="The most bandwidth, such as 50MB/s or 100Mbit/s; -1 is no limit.")
-@click.option("--storage-class", metavar="CLASS", help="Of the copies.  [the target's default]")
-@click.option("--resume/--pause", "enabled", default=None, help="Go on, or copy nothing for now.")
+@click.option("--storage-class", metavar="CLASS", help="Storage class of the copies.  [the target's default]")
+@click.option("--resume/--pause", "enabled", default=None, help="Resume or pause copying.")
 @click.option("--stop", is_flag=True, help="Remove the rule. The copies stay.")
 @click.option("--wait", is_flag=True, help="Show the progress until nothing waits. Exits with 1 if copies have failed.")
 @cloud_command

@@ -112,8 +112,8 @@ backup.add_command(recover)
 
 @backup.command()
 @click.argument("server", required=False)
-@click.option("--volume", metavar="NAME", help="Of this volume, instead of a SERVER.")
-@click.option("--name", metavar="NAME", help="What the backup is called.  [its source and the time]")
+@click.option("--volume", metavar="NAME", help="Back up this volume instead of a SERVER.")
+@click.option("--name", metavar="NAME", help="The backup's name.  [its source and the time]")
 @click.option("--full", is_flag=True, help="Read whole disks, not only the changed blocks.")
 @_lock_option
 @owner_option
@@ -185,7 +185,9 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 
 
 @backup.command()
-@click.option("--max-age", "age_s_max", type=Duration(), help="It is a problem to have no verified backup this young.")
+@click.option(
+    "--max-age", "age_s_max", type=Duration(), help="Report a problem if the newest verified backup is older."
+)
 @project_option
 @cloud_command
 def status(age_s_max: int | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
@@ -236,11 +238,11 @@ def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @click.option(
     "--disk", "disks", multiple=True, metavar="NAME", help="Only this disk: root, or a volume's name; may be repeated."
 )
-@click.option("--zone", metavar="ZONE", help="Of the new server or volume.  [any]")
+@click.option("--zone", metavar="ZONE", help="Zone of the new server or volume.  [any]")
 @click.option("--network", metavar="NAME", help="Put the new server on this network alone.  [those that it was on]")
 @click.option("--stopped", is_flag=True, help="Do not start the new server.")
 @click.option("--near", metavar="SERVER", help="Put the new volume where this server's host can reach it.")
-@click.option("--type", metavar="TYPE", help="Of the new volume.")
+@click.option("--type", metavar="TYPE", help="Type of the new volume.")
 @owner_option
 @wait_option
 @cloud_command
@@ -296,7 +298,7 @@ def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: 
 @backup.command()
 @cloud_command
 def scan(data: Path, config: Path | None, as_json: bool) -> None:
-    """Find backups in the object store that the controller's database has lost."""
+    """Find backups that the controller's database has lost. It searches the object store."""
     from scheduler.service.backups import ScanBackups
 
     answer = Controller(data, config).send(ScanBackups())

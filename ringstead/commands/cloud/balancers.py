@@ -68,7 +68,7 @@ _listener_options = _options(
     ),
     click.option("--allow", multiple=True, metavar="CIDR", help="Admit only these clients; `any` admits all.  [any]"),
     click.option("--forwarded/--no-forwarded", default=None, help="Add the X-Forwarded-For, -Port and -Proto headers."),
-    click.option("--connections", type=int, metavar="COUNT", help="At most so many at once; -1 is no limit."),
+    click.option("--connections", type=int, metavar="COUNT", help="The most connections at once; -1 is no limit."),
     click.option(
         "--timeout", type=click.IntRange(0, 2_000_000), metavar="SECONDS", help="Close idle connections.  [50]"
     ),
@@ -104,7 +104,9 @@ _new_listener_options = _options(
         type=_choice("tcp", "udp", "http", "https"),
         help="https passes TLS through, unless there is a --certificate.  [tcp]",
     ),
-    click.option("--member", "members", multiple=True, metavar="SERVER[:PORT]", help="Or an address; may be repeated."),
+    click.option(
+        "--member", "members", multiple=True, metavar="SERVER[:PORT]", help="A server or an address; may be repeated."
+    ),
     click.option(
         "--proxy-protocol", type=_choice("1", "2"), help="Tell members the client's address with this version."
     ),
@@ -230,15 +232,15 @@ def load_balancer() -> None:
 
 
 @load_balancer.command()
-@click.option("--subnet", required=True, metavar="NAME", help="Where it has its address.")
-@click.option("--address", metavar="ADDRESS", help="This one.  [any]")
+@click.option("--subnet", required=True, metavar="NAME", help="The subnet for its address.")
+@click.option("--address", metavar="ADDRESS", help="The address to reserve.  [any]")
 @_new_listener_options
 @_floating_option
 @_groups_option
 @wait_option
 @_common
 def create(name: str, project: str, subnet: str, address: str | None, groups: tuple[str, ...], **options: Any) -> None:
-    """Create one with a listener, members and a health check.
+    """Create a load balancer. It gets a listener, members and a health check.
 
     \b
       ringstead load-balancer create web --subnet lan --port 80 \\
@@ -257,7 +259,7 @@ def create(name: str, project: str, subnet: str, address: str | None, groups: tu
 @project_option
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List load balancers, and how many of their members are up."""
+    """List load balancers and their health."""
     from scheduler.service.balancers import ListBalancers
 
     listed = Controller(data, config).call(ListBalancers(**given(project=project)))
@@ -272,7 +274,7 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @project_option
 @cloud_command
 def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """Show its listeners, and the state of each member."""
+    """Show a load balancer's listeners and members."""
     details = _show(Controller(data, config), name, project or "")
     if as_json:
         click.echo(json.dumps(_as_json(details)))
@@ -289,7 +291,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 def set_(
     name: str, project: str, new_name: str | None, enabled: bool | None, groups: tuple[str, ...], **options: Any
 ) -> None:
-    """Change its name, state, floating address or groups."""
+    """Change a load balancer. You can set its name, state, floating address and security groups."""
     from scheduler.networks.balancers.wanted import Settings
     from scheduler.service.balancers import UpdateBalancer
 
@@ -372,7 +374,7 @@ def set_check(name: str, project: str, listener: str | None, **options: Any) -> 
 @_common
 @click.argument("members", nargs=-1, required=True, metavar="SERVER[:PORT]...")
 def add_member(name: str, project: str, members: tuple[str, ...], listener: str | None, **options: Any) -> None:
-    """Add servers or addresses. Without a port, they get the other members'."""
+    """Add servers or addresses as members. Without a port, they use the port of the other members."""
     from scheduler.networks.balancers.wanted import MemberSettings, NewMember
     from scheduler.service.balancers import AddMembers
 

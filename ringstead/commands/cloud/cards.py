@@ -20,7 +20,7 @@ network_option = click.option(
     "--network",
     multiple=True,
     metavar="NAME[=ADDRESS]",
-    help="A card on this network, with a fixed address if given; may be repeated.  [the pool's first network]",
+    help="A NIC on this network, with a fixed address if given; may be repeated.  [the pool's first network]",
 )
 security_group_option = click.option(
     "--security-group", "security_groups", multiple=True, metavar="NAME", help="Security group; may be repeated."
@@ -102,7 +102,7 @@ def _uptime_text(uptime_s: int) -> str:
 
 @click.group(cls=Group)
 def nic() -> None:
-    """Network cards of a server, running or stopped."""
+    """Add and remove NICs of a running or stopped server."""
 
 
 @nic.command()
@@ -113,7 +113,7 @@ def nic() -> None:
 @wait_option
 @cloud_command
 def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
-    """Add a network card. Configure its address in the guest afterwards."""
+    """Add a NIC. Configure its address in the guest afterwards."""
     from scheduler.service.networks import AddCard
     from scheduler.service.servers import ShowServer
 
@@ -132,7 +132,7 @@ def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool
 @wait_option
 @cloud_command
 def remove(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
-    """Remove a network card and free its addresses. CARD is its network, address or MAC."""
+    """Remove a NIC and free its addresses. CARD is its network, address or MAC."""
     from scheduler.service.networks import RemoveCard
 
     controller = Controller(data, config)

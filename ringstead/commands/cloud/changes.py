@@ -100,7 +100,7 @@ def rebuild(name: str, project: str, image: str | None, firmware: str | None, **
 @first_boot_options
 @_of_server
 def rescue(name: str, project: str, image: str | None, **options: Any) -> None:
-    """Boot a server from a fresh system, with its own disks attached for repair."""
+    """Boot a server from a rescue system. Its own disks are attached for repair."""
     from scheduler.service.changes import RescueServer
 
     first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)

@@ -4,7 +4,7 @@ A command builds a request of `scheduler.service` and sends it to the controller
 when it runs, because the service's modules take longer to import than all the rest and `--help` doesn't need them.
 Lists, `server create` and `--wait` send only the class's name, because that import takes longer than their work.
 
-What takes long comes back as a task; with `--wait` the command stays and shows how far it is: a line that is rewritten on
+What takes long comes back as a task; with `--wait` the command stays and shows the progress: a line that is rewritten on
 a terminal, a line a stage elsewhere. Whoever does not wait gets the task's number.
 
 A controller that is just starting is given a moment: `ringstead up` has the object store ready before it.
@@ -183,7 +183,7 @@ class Controller:
             raise RingsteadError(f"task {task}, {state['verb']}, is {state['error']}")
         if state["state"] == "open":
             raise RingsteadError(
-                f"task {task}, {state['verb']}, is not done: {state['error']}. It goes on by itself once that has changed"
+                f"task {task}, {state['verb']}, is not done: {state['error']}. It resumes automatically once that is fixed"
             )
         if state["state"] == "failed":
             raise RingsteadError(f"task {task}, {state['verb']}, failed: {state['error'] or 'it does not say why'}")
@@ -244,13 +244,13 @@ def cloud_command(function: F) -> F:
 
 def wait_option(function: F) -> F:
     """`--wait`: until it is done."""
-    return click.option("--wait/--no-wait", default=False, help="Stay until it is done.")(function)
+    return click.option("--wait/--no-wait", default=False, help="Wait until the task is done.")(function)
 
 
 def project_option(function: F) -> F:
     """`--project NAME`."""
     return click.option(
-        "--project", envvar="RINGSTEAD_PROJECT", metavar="NAME", help="Whose it is.  [default, or $RINGSTEAD_PROJECT]"
+        "--project", envvar="RINGSTEAD_PROJECT", metavar="NAME", help="The project.  [default, or $RINGSTEAD_PROJECT]"
     )(function)
 
 
@@ -261,7 +261,7 @@ def owner_option(function: F) -> F:
         envvar="RINGSTEAD_PROJECT",
         metavar="NAME",
         callback=_owner,
-        help="Whose it is.  [default, or $RINGSTEAD_PROJECT]",
+        help="The project.  [default, or $RINGSTEAD_PROJECT]",
     )(function)
 
 
@@ -327,7 +327,7 @@ def finish(
     if wait or task is None:
         click.echo(f"{noun} {name}: {thing.get('state', 'done')}" if thing else "done")
     else:
-        click.echo(f"{noun} {name}: task {task} is at work; --wait waits, `ringstead task wait {task}`, too")
+        click.echo(f"{noun} {name}: task {task} is running; follow it with `ringstead task wait {task}`")
 
 
 def say(answer: dict[str, Any], text: str, *, as_json: bool) -> None:

@@ -36,7 +36,7 @@ def console(
     config: Path | None,
     as_json: bool,
 ) -> None:
-    """Serve a server's console at a local port for a VNC viewer, until Ctrl-C.
+    """Open a server's VNC or serial console. It serves a local port for a VNC viewer, until Ctrl-C.
 
     The pool's password is not needed. With --json or in a pipe, and without --port and --url, it only prints the
     console's address in the pool.
@@ -101,7 +101,7 @@ def _attach(name: str, url: str) -> None:
 @owner_option
 @cloud_command
 def log(name: str, lines: int | None, project: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Print what a server wrote to its serial port: the last 256 KiB, as plain text."""
+    """Print a server's serial console output. It shows the last 256 KiB, as plain text."""
     from scheduler.service.consoles import ShowConsoleLog
 
     text = Controller(data, config).call(ShowConsoleLog(name, project, lines))

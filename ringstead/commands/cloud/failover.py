@@ -24,7 +24,7 @@ def controller() -> None:
 @controller.command()
 @cloud_command
 def status(data: Path, config: Path | None, as_json: bool) -> None:
-    """Show whether this machine's controller is active, and how old the stored copy of its database is."""
+    """Show whether this machine's controller is active. It also shows the age of the stored copy of its database."""
     _show(_ask(Controller(data, config), "controller.role"), as_json)
 
 

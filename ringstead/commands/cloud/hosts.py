@@ -46,7 +46,7 @@ host.add_command(host_stats)
 
 @host.command(name="set")
 @click.argument("name")
-@click.option("--vcpu-ratio", type=float, help="vCPUs given out per processor; 0: as controller.toml has it.")
+@click.option("--vcpu-ratio", type=float, help="vCPUs per processor; 0 uses the value in controller.toml.")
 @click.option("--bmc", metavar="URL", help="Its BMC: redfish://HOST[/redfish/v1/Systems/ID] or ipmi://HOST.")
 @click.option("--bmc-user", metavar="NAME", help="A user of the BMC who may cut the power.")
 @click.option("--bmc-password", is_flag=True, help=f"Ask for a new password, or take ${BMC_PASSWORD_VARIABLE}.")
@@ -61,7 +61,7 @@ host.add_command(host_stats)
 @click.option("--fence-after", type=Duration(), help="Fence it after this silence, such as 5m, or never.  [never]")
 @cloud_command
 def host_set(name: str, vcpu_ratio: float | None, data: Path, config: Path | None, as_json: bool, **bmc: Any) -> None:
-    """Say how many vCPUs a host gives out, and how it is fenced. A BMC's login is tested before it is stored."""
+    """Set a host's vCPU ratio and fencing. A BMC's login is tested before it is stored."""
     from scheduler.service.hosts import SetHost
 
     request = _bmc_request(name, **bmc)
@@ -97,7 +97,7 @@ def _bmc_request(
     new_login = bmc_password or (bmc, bmc_user, bmc_password_file, verify) != (None,) * 4
     if no_bmc:
         if new_login or fence_after:
-            raise UsageError("--no-bmc goes with no other option of the BMC")
+            raise UsageError("--no-bmc cannot be combined with other BMC options")
         return SetHostBmc(name, url="")
     if not new_login and fence_after is None:
         return None
@@ -122,7 +122,7 @@ def _fencing_text(bmc: BmcRecord | None) -> str:
 @click.argument("name")
 @cloud_command
 def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Show a host, how it is fenced, and what can be done for servers with a disk on it if it is dead."""
+    """Show a host and its fencing. For a dead host, it shows how to recover servers that have a disk there."""
     from scheduler.service.fencing import ShowHostFencing
 
     controller = Controller(data, config)
@@ -156,7 +156,7 @@ def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
 @wait_option
 @cloud_command
 def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
-    """Cut the power of a host that does not answer, and restart its servers elsewhere if their disks are shared.
+    """Power off a host that does not answer. Its servers restart elsewhere if their disks are shared.
 
     Never give --is-off for a host that may still run: two hosts would write to one disk.
     """
@@ -175,7 +175,7 @@ def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: boo
 @click.option("--zone", metavar="ZONE", help="Only those in this zone, such as z2.")
 @cloud_command
 def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List hosts with what is claimed of them."""
+    """List hosts with their allocated resources."""
 
     controller = Controller(data, config)
     hosts = controller.send_fields("ListHosts", **filled(zone=zone))["hosts"]
@@ -219,8 +219,8 @@ def _host_switch(verb: str, help_text: str, done: str) -> None:
     host.command(name=verb)(click.argument("name")(command))
 
 
-_host_switch("disable", "Let no new server come to a host.", "takes no new servers")
-_host_switch("enable", "Let a host take servers (again).", "takes servers")
+_host_switch("disable", "Stop placing new servers on a host.", "takes no new servers")
+_host_switch("enable", "Allow new servers on a host.", "takes servers")
 
 
 @host.command()
@@ -228,7 +228,7 @@ _host_switch("enable", "Let a host take servers (again).", "takes servers")
 @wait_option
 @cloud_command
 def evacuate(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
-    """Empty a host. Servers of a live one move while they run; those of a dead one are started elsewhere."""
+    """Move all servers off a host. If the host is up, they migrate live. If it is dead, they restart elsewhere."""
     from scheduler.service.hosts import EvacuateHost
 
     controller = Controller(data, config)
@@ -236,12 +236,12 @@ def evacuate(name: str, data: Path, config: Path | None, as_json: bool, wait: bo
 
 
 @host.command()
-@click.option("--zone", metavar="ZONE", help="The hosts of this zone among themselves.  [all hosts]")
+@click.option("--zone", metavar="ZONE", help="Only the hosts of this zone.  [all hosts]")
 @click.option("--dry-run", is_flag=True, help="Show the plan; move nothing.")
 @wait_option
 @cloud_command
 def rebalance(zone: str | None, dry_run: bool, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
-    """Level the load of hosts in few moves, until none is more than a tenth above the mean.
+    """Even out the load of hosts with few migrations. It stops when no host is more than a tenth above the mean.
 
     Servers that asked for a zone stay in it; those with snapshots or in an affinity group stay where they are.
     """
@@ -259,7 +259,7 @@ def rebalance(zone: str | None, dry_run: bool, data: Path, config: Path | None, 
     elif task is not None and wait:
         click.echo(f"load is level: {count_text(answer['task']['moved'], 'server')} moved")
     elif task is not None:
-        click.echo(f"task {task} carries it out; `ringstead task wait {task}` waits")
+        click.echo(f"task {task} is running; follow it with `ringstead task wait {task}`")
 
 
 def _show_plan(plan: dict[str, Any]) -> None:
@@ -294,7 +294,7 @@ def az() -> None:
 @az.command(name="list")
 @cloud_command
 def az_list(data: Path, config: Path | None, as_json: bool) -> None:
-    """List availability zones with their room."""
+    """List availability zones with their capacity."""
 
     show_list(
         Controller(data, config).send_fields("ListZones")["zones"],

@@ -74,7 +74,7 @@ def image_pull(
     config: Path | None,
     as_json: bool,
 ) -> None:
-    """Download an official cloud image, such as debian-13, and verify its checksum."""
+    """Download an official cloud image, such as debian-13. Its checksum is verified."""
     from ringstead.commands.cloud.image_upload import Upload, scratch_folder, upload
     from scheduler.images.download import Checksum
     from scheduler.images.formats import BadImage

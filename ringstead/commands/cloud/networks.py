@@ -58,7 +58,12 @@ def _free(block: Mapping[str, Any]) -> str:
 
 _dns_option = click.option("--dns", multiple=True, metavar="ADDRESS", help="DNS server; may be repeated.")
 _route_option = click.option(
-    "--route", "routes", multiple=True, callback=_routes, metavar="CIDR=NEXT_HOP", help="For guests; may be repeated."
+    "--route",
+    "routes",
+    multiple=True,
+    callback=_routes,
+    metavar="CIDR=NEXT_HOP",
+    help="A static route for guests; may be repeated.",
 )
 
 
@@ -74,7 +79,12 @@ def _subnet_options(function: Any) -> Any:
         _route_option,
         _dns_option,
         click.option("--range", callback=_range, metavar="FIRST-LAST", help="Allocate only these addresses.  [all]"),
-        click.option("--gateway", callback=_gateway, metavar="ADDRESS", help="Or `none`.  [the first address]"),
+        click.option(
+            "--gateway",
+            callback=_gateway,
+            metavar="ADDRESS",
+            help="The gateway's address, or `none`.  [the first address]",
+        ),
     ):
         function = option(function)
     return function
@@ -100,7 +110,7 @@ def _new_subnet(cidr: str, options: Mapping[str, Any]) -> NewSubnet:
     )
 
 
-_wait_option = click.option("--wait/--no-wait", default=True, help="Stay until it is done.  [wait]")
+_wait_option = click.option("--wait/--no-wait", default=True, help="Wait until the task is done.  [wait]")
 
 
 @click.group(cls=Group)
@@ -110,11 +120,11 @@ def network() -> None:
 
 @network.command()
 @click.argument("name")
-@click.option("--overlay", is_flag=True, help="Tunnel it between libvirt hosts. The default if all hosts are such.")
+@click.option("--overlay", is_flag=True, help="Tunnel it between libvirt hosts. The default if all hosts use libvirt.")
 @click.option("--pool-network", metavar="NAME", help="Use this existing network or bridge of the hosts.  [else NAME]")
 @click.option("--vlan", type=int, metavar="TAG", help="Create this VLAN in all pools instead.")
 @click.option("--device", metavar="NAME", help="The hosts' interface for the VLAN.  [eth0]")
-@click.option("--mtu", type=int, metavar="BYTES", help="On libvirt hosts.  [the largest that all of them carry]")
+@click.option("--mtu", type=int, metavar="BYTES", help="The MTU on libvirt hosts.  [the largest that all support]")
 @click.option("--subnet", "cidr", metavar="CIDR", help="Also create a subnet called NAME.")
 @_subnet_options
 @click.option(
@@ -207,7 +217,7 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @project_option
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
-    """Show a network, the addresses in use, and the hosts that cannot use it."""
+    """Show a network and the addresses in use. It also lists the hosts that cannot use the network."""
 
     found = Controller(data, config).send_fields("ShowNetwork", **given(**which))["network"]
     if as_json:
@@ -242,7 +252,7 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 @_wait_option
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
-    """Delete an unused network with its subnets, and its VLAN if Ringstead created it."""
+    """Delete an unused network with its subnets. Its VLAN is deleted too, if Ringstead created it."""
     from scheduler.service.networks import DeleteNetwork
 
     controller = Controller(data, config)

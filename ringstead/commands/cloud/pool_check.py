@@ -56,7 +56,9 @@ _SLOW_S: Final = 2.0
 def pool_check(
     name: str, exercise: bool, image: str, sr: str, report: Path | None, data: Path, config: Path | None, as_json: bool
 ) -> None:
-    """Check a pool's versions, roles, certificates, plugins, storage and networks. Only --exercise changes anything.
+    """Check that a pool is set up correctly.
+
+    It covers versions, roles, certificates, plugins, storage and networks. Only --exercise changes anything.
 
     Exit codes: 0 nothing failed, 3 something failed, 1 the check could not run.
     """

@@ -160,7 +160,7 @@ def pool_set(
     config: Path | None,
     as_json: bool,
 ) -> None:
-    """Change a pool's address, login or trusted certificates, or say what its networks are called.
+    """Change a pool's address, login, certificates or network names.
 
     A new login is tried first, and stored only if the same pool accepts it. What is not given stays as it is.
     """
@@ -189,7 +189,7 @@ def pool_set(
 @click.argument("name")
 @cloud_command
 def pool_remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Forget a pool that holds nothing of ours. What runs in it is not touched."""
+    """Remove a pool that holds nothing of this cluster. Its other VMs are not touched."""
     from scheduler.service.pools import RemovePool
 
     answer = Controller(data, config).send(RemovePool(name))
@@ -197,10 +197,10 @@ def pool_remove(name: str, data: Path, config: Path | None, as_json: bool) -> No
 
 
 @click.command()
-@click.option("--fix", is_flag=True, help="Mend what can be mended.")
+@click.option("--fix", is_flag=True, help="Repair the differences where possible.")
 @cloud_command
 def reconcile(fix: bool, data: Path, config: Path | None, as_json: bool) -> None:
-    """Hold what is recorded and claimed against what the pools really run.
+    """Compare the database with the pools.
 
     Each difference is seen twice, a moment apart, before it is reported. What is not this cluster's is listed as
     foreign and never touched, copies of its servers included. Exit code 1 if differences are left.
@@ -214,9 +214,9 @@ def reconcile(fix: bool, data: Path, config: Path | None, as_json: bool) -> None
         click.echo(json.dumps(answer))
     else:
         for name in answer["silent_pools"]:
-            click.echo(f"pool {name} does not answer; nothing is said about what is in it")
+            click.echo(f"pool {name} does not answer; its contents were not compared")
         if not found:
-            click.echo("all is as it is recorded")
+            click.echo("the database matches the pools")
         for each in found:
             end = "mended" if each["mended"] else each["obstacle"] or _prospect(each["remedy"])
             click.echo(f"{each['kind']}: {each['text']} [{end}]")

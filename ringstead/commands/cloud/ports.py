@@ -40,7 +40,7 @@ def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
 
 @click.group(cls=Group)
 def port() -> None:
-    """Places on networks: their protection and allowed addresses."""
+    """Network ports, their filters and allowed addresses."""
 
 
 @port.command(name="list")

@@ -49,9 +49,9 @@ def _policy_options(function: Any) -> Any:
     for option in (
         click.option("--default/--no-default", "is_default", default=None, help="The project's new networks get it."),
         click.option("--shared/--no-shared", default=None, help="All projects may use it."),
-        click.option("--ingress", callback=_limit, metavar="RATE[:BURST]", help="The same for what it receives."),
+        click.option("--ingress", callback=_limit, metavar="RATE[:BURST]", help="Incoming limit of each port."),
         click.option(
-            "--egress", callback=_limit, metavar="RATE[:BURST]", help="What each port may send: 100Mbit, or none."
+            "--egress", callback=_limit, metavar="RATE[:BURST]", help="Outgoing limit of each port: 100Mbit, or none."
         ),
     ):
         function = option(function)

@@ -29,7 +29,7 @@ from ringstead.settings.sizes import short_size_text
 @click.option("--disk", type=LIMIT, metavar="SIZE", help="Disks and volumes together, such as 2T.")
 @click.option("--networks", type=int, help="Number of networks.")
 @click.option("--subnets", type=int, help="Number of subnets.")
-@click.option("--ports", type=int, help="Number of ports (network cards).")
+@click.option("--ports", type=int, help="Number of ports (NICs).")
 @click.option("--routers", type=int, help="Number of routers.")
 @click.option("--floating-ips", type=int, help="Number of floating IPs.")
 @click.option("--security-groups", type=int, help="Number of security groups.")
@@ -49,7 +49,7 @@ def quota(
     as_json: bool,
     **networking: int | None,
 ) -> None:
-    """Show what a project may hold and holds; with options, set it."""
+    """Show a project's quotas and usage. With options, set the quotas."""
     from scheduler.service.network_quotas import SetNetworkQuota, ShowNetworkQuota
     from scheduler.service.quotas import SetQuota, ShowQuota
 

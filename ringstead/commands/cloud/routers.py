@@ -83,7 +83,7 @@ def router() -> None:
 @click.option("--external", metavar="NETWORK", help="The external network.  [none]")
 @click.option("--subnet", "subnets", multiple=True, metavar="NAME", help="Be this subnet's gateway; may be repeated.")
 @click.option("--address", metavar="ADDRESS", help="Its external address.  [any]")
-@click.option("--snat/--no-snat", default=True, help="Translate what leaves to its own address.  [yes]")
+@click.option("--snat/--no-snat", default=True, help="Apply source NAT to outgoing traffic.  [yes]")
 @click.option(
     "--on-hosts/--vm", default=None, help="Run it on the libvirt hosts, or as a VM.  [a VM where one can work]"
 )
@@ -156,7 +156,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 @click.option(
     "--address", "addresses", multiple=True, metavar="ADDRESS", help="With --external; one of each IP version."
 )
-@click.option("--snat/--no-snat", default=None, help="Translate what leaves to its own address, or only route it.")
+@click.option("--snat/--no-snat", default=None, help="Apply source NAT to outgoing traffic, or only route it.")
 @owner_option
 @cloud_command
 def set_(
@@ -245,7 +245,7 @@ def remove_port(**arguments: Any) -> None:
 @owner_option
 @cloud_command
 def add_route(destination: str, next_hop: str, **arguments: Any) -> None:
-    """Send the packets for a CIDR to a machine on one of the router's subnets."""
+    """Add a static route. Packets for the CIDR DESTINATION go to NEXT_HOP, a machine on one of the router's subnets."""
     from scheduler.service.host_routers import ChangeRoutes
 
     _work(ChangeRoutes, wait=False, added=((destination, next_hop),), **arguments)
@@ -276,7 +276,7 @@ def remove_route(destination: str, **arguments: Any) -> None:
 @wait_option
 @cloud_command
 def delete(**arguments: Any) -> None:
-    """Delete a router with its ports, and with its server if it is a VM."""
+    """Delete a router with its ports. A router VM's server is deleted too."""
     from scheduler.service.routers import DeleteRouter
 
     _work(DeleteRouter, **arguments)
@@ -289,7 +289,7 @@ def floating_ip() -> None:
 
 @floating_ip.command(name="create")
 @click.argument("network")
-@click.option("--address", metavar="ADDRESS", help="This one.  [any]")
+@click.option("--address", metavar="ADDRESS", help="The address to reserve.  [any]")
 @owner_option
 @cloud_command
 def floating_create(
@@ -367,12 +367,18 @@ def floating_show(address: str, project: str | None, data: Path, config: Path | 
 @click.argument("external", metavar="PORTS", callback=_port_range)
 @click.argument("server", required=False)
 @click.option("--port", metavar="PORT", help="To this network port, instead of a server.")
-@click.option("--to", "internal", metavar="PORTS", callback=_port_range, help="One port, or as many.  [the same]")
+@click.option(
+    "--to",
+    "internal",
+    metavar="PORTS",
+    callback=_port_range,
+    help="The server's port, or a range of equal length.  [the same]",
+)
 @click.option("--fixed-address", metavar="ADDRESS", help="To this address of the server.  [the first behind a router]")
 @owner_option
 @cloud_command
 def forward(address: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
-    """Forward a port of an address, or a range like 8000-8010, to a server."""
+    """Forward ports of an address to a server. PORTS is one port, or a range like 8000-8010."""
     from scheduler.lifecycle.networking.port_forwarding import Forwarding
     from scheduler.service.host_routers import AddPortForwarding
 
@@ -442,7 +448,7 @@ def detach(address: str, project: str, data: Path, config: Path | None, as_json:
 @owner_option
 @cloud_command
 def floating_delete(address: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Give back an address."""
+    """Release an address."""
     from scheduler.service.routers import DeleteFloatingIp
 
     say(Controller(data, config).send(DeleteFloatingIp(address, project)), f"{address} is released", as_json=as_json)

@@ -53,14 +53,14 @@ from scheduler.lifecycle.stage_words import stage_text
 
 _SPEC_OPTIONS = (
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
-    click.option("--image", metavar="NAME", help="What it starts from; `ringstead image list`."),
+    click.option("--image", metavar="NAME", help="The image to boot from; `ringstead image list`."),
     click.option("--template", metavar="NAME", help="An imported template or one of the pool, instead of an image."),
     click.option(
         "--boot-volume", metavar="NAME", help="Boot from this volume, instead of an image. It outlives the server."
     ),
     click.option("--zone", metavar="ZONE", help="Availability zone, z2.  [any]"),
     click.option("--group", metavar="NAME", help="Server group."),
-    click.option("--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Its disk.  [the flavor's]"),
+    click.option("--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Size of its root disk.  [the flavor's]"),
     storage_option,
     click.option("--volume", "volumes", multiple=True, metavar="NAME", help="Attach this volume; may be repeated."),
     network_option,
@@ -72,8 +72,12 @@ _SPEC_OPTIONS = (
         metavar="SERVER",
         help="Not on the host of this server.",
     ),
-    click.option("--require", "required_traits", multiple=True, metavar="TRAIT", help="The host must have it."),
-    click.option("--forbid", "forbidden_traits", multiple=True, metavar="TRAIT", help="The host must not have it."),
+    click.option(
+        "--require", "required_traits", multiple=True, metavar="TRAIT", help="A trait that the host must have."
+    ),
+    click.option(
+        "--forbid", "forbidden_traits", multiple=True, metavar="TRAIT", help="A trait that the host must not have."
+    ),
 )
 
 
@@ -123,7 +127,9 @@ server.add_command(server_stats)
 @click.argument("name")
 @spec_options
 @security_group_option
-@click.option("--no-security-group", is_flag=True, help="Not even the project's group `default`, so no traffic passes.")
+@click.option(
+    "--no-security-group", is_flag=True, help="Use no security group, not even `default`, so no traffic passes."
+)
 @first_boot_options
 @firmware_option
 @label_options
@@ -285,11 +291,11 @@ def _power_command(verb: str, action: str, help_text: str, hard: str = "") -> No
 
 
 _power_command("start", "START", "Start a server.")
-_power_command("stop", "SHUT_DOWN", "Stop a server: its guest is asked to shut down.", hard="CUT")
-_power_command("reboot", "REBOOT", "Reboot a server: its guest is asked to.", hard="RESET")
+_power_command("stop", "SHUT_DOWN", "Stop a server. Its guest is asked to shut down.", hard="CUT")
+_power_command("reboot", "REBOOT", "Reboot a server. Its guest is asked to restart.", hard="RESET")
 _power_command("pause", "PAUSE", "Pause a server; it keeps its memory.")
 _power_command("suspend", "SUSPEND", "Suspend a server to disk.")
-_power_command("resume", "RESUME", "Let a paused or suspended server run on.")
+_power_command("resume", "RESUME", "Resume a paused or suspended server.")
 
 
 @server.command(name="set")
@@ -297,12 +303,14 @@ _power_command("resume", "RESUME", "Let a paused or suspended server run on.")
 @click.option(
     "--restart",
     type=ImportedChoice("scheduler.records.types", "Restart"),
-    help="Start it again by itself after its host lost power, or also after its guest shut down.",
+    help="Restart it automatically after its host lost power, or also after its guest shut down.",
 )
-@click.option("--start-order", type=int, metavar="N", help="Of several that return, lower numbers start first.")
+@click.option("--start-order", type=int, metavar="N", help="In automatic restarts, lower numbers start first.")
 @label_options
-@click.option("--remove-tag", "remove_tags", multiple=True, metavar="TAG", help="May be repeated.")
-@click.option("--remove-property", "remove_keys", multiple=True, metavar="KEY", help="May be repeated.")
+@click.option("--remove-tag", "remove_tags", multiple=True, metavar="TAG", help="Remove this tag; may be repeated.")
+@click.option(
+    "--remove-property", "remove_keys", multiple=True, metavar="KEY", help="Remove this metadata; may be repeated."
+)
 @owner_option
 @cloud_command
 def set_(
@@ -315,7 +323,7 @@ def set_(
     as_json: bool,
     **labels: Any,
 ) -> None:
-    """Set a server's tags and metadata, and whether and when it returns by itself."""
+    """Set a server's tags, metadata and restart policy."""
     from scheduler.lifecycle.labels import Labels
     from scheduler.service.servers import SetServer
 
@@ -342,7 +350,7 @@ def migrate(
     as_json: bool,
     wait: bool,
 ) -> None:
-    """Move a server while it runs, with its disks where the new host does not reach them."""
+    """Move a running server to another host. Disks that the new host cannot reach move too."""
     from scheduler.service.servers import MigrateServer
 
     controller = Controller(data, config)
@@ -367,7 +375,7 @@ def snapshot(
     as_json: bool,
     wait: bool,
 ) -> None:
-    """Keep a server's disks as they are now, as SNAPSHOT."""
+    """Create or delete a snapshot of a server's disks."""
     from scheduler.service.servers import DeleteServerSnapshot, SnapshotServer
 
     controller = Controller(data, config)
@@ -383,7 +391,7 @@ def snapshot(
 @wait_option
 @cloud_command
 def revert(name: str, snapshot: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
-    """Bring a server's disks back to SNAPSHOT. What was written since is lost."""
+    """Revert a server's disks to SNAPSHOT. Everything written since is lost."""
     from scheduler.service.servers import RevertServer
 
     controller = Controller(data, config)
@@ -395,10 +403,10 @@ def revert(name: str, snapshot: str, project: str, data: Path, config: Path | No
 @click.option("--name", default="what-if", hidden=True)
 @spec_options
 @owner_option
-@click.option("--explain", is_flag=True, help="For each host that was not chosen, the reason.")
+@click.option("--explain", is_flag=True, help="Show why each other host was not chosen.")
 @cloud_command
 def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wanted: Any) -> None:
-    """Say where a server would go. Nothing is created or claimed."""
+    """Show which host a new server would get. Nothing is created or reserved."""
     answer = Controller(data, config).send_fields("ExplainPlacement", wanted=_new_server(wanted))
     if as_json:
         click.echo(json.dumps(answer))
@@ -429,7 +437,7 @@ def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wante
 
 @server.group()
 def group() -> None:
-    """Server groups: together on a host, or apart."""
+    """Server groups, for affinity and anti-affinity."""
 
 
 @group.command(name="create")

@@ -48,7 +48,7 @@ def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: A
 @click.group(invoke_without_command=True, commands=storage_changes.COMMANDS, cls=Group)
 @cloud_command
 def storage(data: Path, config: Path | None, as_json: bool) -> None:
-    """List the storage repositories (SRs) of all pools, or add storage to libvirt hosts."""
+    """List storage repositories (SRs), or add storage to libvirt hosts."""
     context = click.get_current_context()
     if context.invoked_subcommand is None:
         _list_storage(data, config, as_json)

@@ -62,7 +62,7 @@ def directory(host: str, **wanted: Any) -> None:
 @_tags
 @cloud_command
 def shared(**wanted: Any) -> None:
-    """A folder that you have mounted at PATH on the hosts, such as an NFS export."""
+    """A shared folder, such as an NFS export. Mount it at PATH on the hosts first."""
     _add("shared", **wanted)
 
 

@@ -24,14 +24,14 @@ TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
 @click.group(cls=Group)
 def task() -> None:
-    """Work on servers and volumes."""
+    """Background tasks on servers and volumes."""
 
 
 @task.command(name="list")
-@click.option("--all", "ended", is_flag=True, help="What has ended, too.")
+@click.option("--all", "ended", is_flag=True, help="Include finished tasks.")
 @cloud_command
 def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> None:
-    """List open work."""
+    """List unfinished tasks."""
 
     show_list(
         Controller(data, config).send_fields("ListTasks", **filled(ended=ended))["tasks"],
@@ -53,7 +53,7 @@ def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> No
 @click.argument("number", type=int)
 @cloud_command
 def task_wait(number: int, data: Path, config: Path | None, as_json: bool) -> None:
-    """Wait for a task; exit code 1 if it failed, or cannot go on before you do something."""
+    """Wait for a task. Exit code 1 if it failed, or needs an operator to continue."""
     state = Controller(data, config).follow(number, quiet=as_json)
     say(state, f"task {number}, {state['verb']}: {state['state']}", as_json=as_json)
 

@@ -51,7 +51,7 @@ def list_(project: str, data: Path, config: Path | None, as_json: bool) -> None:
 @click.option("--remove-project", "remove", multiple=True, metavar="NAME", help="Withdraw that offer; may be repeated.")
 @cloud_command
 def set_(name: str, public: bool | None, data: Path, config: Path | None, as_json: bool, **projects: Any) -> None:
-    """Say who may create servers from the templates of this name, in all pools."""
+    """Set who may create servers from a template. This applies to the templates of that name in all pools."""
     from scheduler.records.types import Visibility
     from scheduler.service.templates import SetTemplate
 

@@ -25,12 +25,14 @@ _VERDICTS: Final = {
 @click.argument("server")
 @click.argument("target", metavar="ADDRESS[:PORT]")
 @click.option(
-    "--protocol", type=click.Choice(["tcp", "udp", "icmp"], case_sensitive=False), help="Of the connection.  [tcp]"
+    "--protocol",
+    type=click.Choice(["tcp", "udp", "icmp"], case_sensitive=False),
+    help="The connection's protocol.  [tcp]",
 )
 @project_option
 @cloud_command
 def trace(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
-    """Say whether a connection from a server would pass, and what stops it.
+    """Check whether a connection from a server would pass. If not, it shows what blocks it.
 
     Without a port it follows a ping. Write IPv6 as [fd00::5]:22. No packet is sent. The exit code is 1 if the connection
     is blocked.

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 @click.command()
 @click.option("--project", default="", metavar="NAME", help="Only this project.")
 @click.option("--start", default="", metavar="TIME", help="Such as 2026-12 or 2026-12-24, in UTC.  [the month's start]")
-@click.option("--end", default="", metavar="TIME", help="The first moment that does not count.  [now]")
+@click.option("--end", default="", metavar="TIME", help="The end of the period, exclusive.  [now]")
 @click.option("--objects-only", is_flag=True, help="Leave out servers and volumes, so that no controller is needed.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV, for a spreadsheet.")
 @data_option

@@ -169,7 +169,7 @@ def detach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @wait_option
 @cloud_command
 def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
-    """Make a volume SIZE large. In a XenAPI pool it must be detached."""
+    """Grow a volume to SIZE. In a XenAPI pool it must be detached."""
     from scheduler.service.volumes import ExtendVolume
 
     controller = Controller(data, config)
@@ -184,7 +184,7 @@ def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @wait_option
 @cloud_command
 def volume_snapshot(remove: bool, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
-    """Keep a volume as it is now, as SNAPSHOT, or delete that snapshot."""
+    """Create or delete a snapshot of a volume."""
     from scheduler.service.volumes import DeleteVolumeSnapshot, SnapshotVolume
 
     controller = Controller(data, config)
@@ -199,7 +199,10 @@ def volume_snapshot(remove: bool, data: Path, config: Path | None, as_json: bool
 @wait_option
 @cloud_command
 def volume_adopt(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
-    """Take over DISK, a UUID or name in a pool, as volume NAME: one whose own disk is gone, or a new one."""
+    """Manage an existing DISK as the volume NAME.
+
+    DISK is a UUID or name in a pool. The volume is new, or has lost its own disk.
+    """
     from scheduler.service.volumes import AdoptVolume
 
     controller = Controller(data, config)
@@ -230,7 +233,7 @@ def volume_delete(data: Path, config: Path | None, as_json: bool, wait: bool, **
 
 @click.group(cls=Group)
 def image() -> None:
-    """What servers start from: objects in the store."""
+    """Disk images and ISOs that servers boot from."""
 
 
 @image.command(name="create")
@@ -243,9 +246,9 @@ def image() -> None:
     type=click.Choice(["auto", "raw", "vhd", "qcow2", "vmdk", "vhdx", "iso", "xva"], case_sensitive=False),
     default="auto",
     show_default=True,
-    help="Of FILE; `raw` skips the checks of what is on the disk.",
+    help="Format of FILE; `raw` skips the checks of what is on the disk.",
 )
-@click.option("--checksum", metavar="sha256:HEX", help="Of FILE as it is published; required with a URL.")
+@click.option("--checksum", metavar="sha256:HEX", help="Published checksum of FILE; required with a URL.")
 @firmware_option
 @owner_option
 @wait_option
@@ -294,7 +297,7 @@ image.add_command(image_sources.image_pull)
 @click.argument("name")
 @cloud_command
 def image_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Show an image, and the storage that has a copy to clone from."""
+    """Show an image, and the storage that caches it."""
 
     found = Controller(data, config).send_fields("ShowImage", name=name)["image"]
     if as_json:
@@ -353,7 +356,7 @@ def image_delete(name: str, data: Path, config: Path | None, as_json: bool) -> N
 
 @click.group(cls=Group)
 def flavor() -> None:
-    """Sizes that servers come in."""
+    """Server sizes: vCPUs, memory and disk."""
 
 
 @flavor.command(name="create")
@@ -361,8 +364,10 @@ def flavor() -> None:
 @click.option("--memory", "memory_bytes", type=SIZE, required=True, metavar="SIZE", help="Such as 2G.")
 @click.option("--vcpus", type=int, required=True, help="Virtual processors.")
 @click.option("--disk", "disk_bytes", type=SIZE, required=True, metavar="SIZE", help="Such as 20G.")
-@click.option("--require", "required_traits", multiple=True, metavar="TRAIT", help="The host must have it.")
-@click.option("--forbid", "forbidden_traits", multiple=True, metavar="TRAIT", help="The host must not have it.")
+@click.option("--require", "required_traits", multiple=True, metavar="TRAIT", help="A trait that the host must have.")
+@click.option(
+    "--forbid", "forbidden_traits", multiple=True, metavar="TRAIT", help="A trait that the host must not have."
+)
 @cloud_command
 def flavor_create(name: str, memory_bytes: int, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a flavor."""

@@ -20,7 +20,7 @@ from ringstead.commands.cloud.client import Controller, cloud_command, say, tabl
 from ringstead.commands.cloud.hosts import report_drain
 from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
-from ringstead.commands.output import zone_text
+from ringstead.commands.output import count_text, zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 
@@ -31,14 +31,14 @@ if TYPE_CHECKING:
 
 @click.group(cls=Group)
 def zone() -> None:
-    """What a zone holds, and what would be lost with it."""
+    """Inspect and drain a zone, or preview its loss."""
 
 
 @zone.command(name="show")
 @click.argument("name", metavar="ZONE")
 @cloud_command
 def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """What the zone holds of data, servers and volumes."""
+    """Show a zone's data, servers and volumes."""
     answer = _gather(name, data, config)
     if as_json:
         click.echo(json.dumps(answer))
@@ -46,8 +46,8 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
     data_part, compute = answer["data"], answer["compute"]
     click.echo(f"zone {zone_text(answer['zone'])}")
     click.echo(
-        f"data     {len(data_part['devices'])} devices, {data_part['replicas']:,} of {data_part['replicas_all']:,} "
-        f"replicas of partitions"
+        f"data     {count_text(len(data_part['devices']), 'device')}, "
+        f"{data_part['replicas']:,} of {data_part['replicas_all']:,} replicas of partitions"
         + (f", about {short_size_text(size)} of fragments" if (size := data_part["fragment_bytes"]) else "")
     )
     if compute is None:
@@ -77,7 +77,10 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
 @click.argument("name", metavar="ZONE")
 @cloud_command
 def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """What would stop, and what would fall under a majority, without the zone."""
+    """Show the effect of losing a zone.
+
+    It lists the servers that would stop and the data that would lose its majority. Nothing is changed.
+    """
     answer = _gather(name, data, config)
     if as_json:
         click.echo(json.dumps(answer))
@@ -90,7 +93,7 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
         click.echo("  no device answers: this is from the ring alone, as if all other devices were up")
         click.echo("  what would become of the objects of storage policies is unknown")
     elif lost["down"]:
-        click.echo(f"  counted in, since they are down already: {', '.join(lost['down'])}")
+        click.echo(f"  including devices that are already down: {', '.join(lost['down'])}")
     if lost["gone"]:
         click.echo(f"  {lost['gone']:,} of {lost['partitions']:,} partitions would have no copy that answers")
     if lost["below_majority"]:
@@ -100,9 +103,9 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
             f"  {lost['one_fewer']:,} of {lost['partitions']:,} partitions would keep a majority with fewer replicas"
         )
     if lost["repairs"]:
-        click.echo(f"  {lost['repairs']:,} replicas would be made again on the other devices")
+        click.echo(f"  {lost['repairs']:,} replicas would be rebuilt on the other devices")
     if lost["obstacle"]:
-        click.echo(f"  the lost replicas could not all be made again: {lost['obstacle']}")
+        click.echo(f"  some lost replicas could not be rebuilt: {lost['obstacle']}")
     for line in lost["storage_policies"]:
         click.echo(f"  {line}")
     compute = answer["compute"]
@@ -118,8 +121,8 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
     room = compute["room"]
     enough = "have room" if room["enough"] else "DO NOT HAVE ROOM"
     click.echo(
-        f"  the other zones {enough} for them: {room['needed_memory_mib']}M and {room['needed_vcpus']} vCPUs needed, "
-        f"{room['free_memory_mib']}M and {room['free_vcpus']} free"
+        f"  the other zones {enough} for them: {room['needed_memory_mib']}M and "
+        f"{count_text(room['needed_vcpus'], 'vCPU')} needed, {room['free_memory_mib']}M and {room['free_vcpus']} free"
     )
     click.echo("volumes")
     size_bytes = sum(each["size_bytes"] for each in compute["volumes"])

@@ -58,7 +58,7 @@ def daemon_lines(name: str, described: Described) -> list[str]:
     waits = f"{backlog:,} {described['waits']}" + (f", the oldest for {age_text(oldest_s)}" if backlog else "")
     lines = [f"{name} is {state}. {described['text']}", f"waits    {waits}"]
     if described["failures"]:
-        lines.append(f"failed   {described['failures']} times and was begun again; last: {described['last_failure']}")
+        lines.append(f"failed   {described['failures']} times and was restarted; last: {described['last_failure']}")
     for rate_name, rate in described["rates"].items():
         setting = f" (set by hand; {rate_text(rate_name, rate['setting'])} in the settings)" if rate["kept"] else ""
         lines.append(f"rate     {rate_name} {rate_text(rate_name, rate['value'])}{setting}: {rate['text']}")
@@ -71,7 +71,7 @@ def change_lines(name: str, action: str, described: Described) -> list[str]:
     """What a daemon is after a change, and how to undo that."""
     state, _ = state_of(described)
     paused = described["statistics"]["paused"]
-    lasts = ", also when its process begins anew" if action == "pause" else ""
+    lasts = ", even after a restart" if action == "pause" else ""
     rates = ", ".join(f"{rate} {rate_text(rate, found['value'])}" for rate, found in described["rates"].items())
     if action != "rate":
         undo = (
@@ -79,7 +79,7 @@ def change_lines(name: str, action: str, described: Described) -> list[str]:
         )
         return [f"{name} is {state}{lasts}", undo]
     by_hand = any(found["kept"] for found in described["rates"].values())
-    undo = f"`ringstead daemon {name} rate default` is back to the settings" if by_hand else "as the settings say"
+    undo = f"`ringstead daemon {name} rate default` restores the settings" if by_hand else "as the settings say"
     return [f"{name} is {state}; at most {rates}", undo]
 
 

@@ -37,10 +37,10 @@ _ACTIONS: Final = ("show", "pause", "resume", "rate")
 @service_option
 @json_option
 def daemon(name: str, action: str, values: tuple[str, ...], data: Path, config: Path | None, as_json: bool) -> None:
-    """Show the daemons of this node; pause, resume and slow them.
+    """Show, pause, resume and throttle this node's daemons.
 
     NAME is a daemon such as replicator, rebuilder or auditor; `list` shows all. `rate 16MiB` sets a daemon's first rate,
-    `rate entries_per_s 500` another, `rate default` lets all of them be what the settings say.
+    `rate entries_per_s 500` another, `rate default` resets all rates to the settings.
     """
     from ringstead.commands.cluster.daemon_output import change_lines, daemon_lines, daemon_table
 

@@ -36,7 +36,7 @@ def device() -> None:
 @service_option
 @json_option
 def list_devices(data: Path, config: Path | None, as_json: bool) -> None:
-    """Show all devices of the ring, and what is wrong with them."""
+    """List all devices of the ring and their problems."""
     from ringstead.commands.access import cluster_settings, open_cluster, run_command
     from ringstead.commands.cluster.device_status import (
         DeviceStatus,
@@ -71,23 +71,23 @@ def list_devices(data: Path, config: Path | None, as_json: bool) -> None:
 @service_option
 @json_option
 def show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Show all figures of a device of this machine."""
+    """Show the statistics of a device of this machine."""
     answer = _ask(name, data, config, "status")
     if name not in answer["devices"]:
         if name in answer["closed"]:
-            raise RingsteadError(f"{name} is not open: {answer['closed'][name]}; it is tried again by itself")
+            raise RingsteadError(f"{name} is not open: {answer['closed'][name]}; it is retried automatically")
         raise UsageError(f"the process serves no device {name!r}; it serves {', '.join(answer['devices'])}")
     _print(name, answer["devices"][name], as_json)
 
 
 @device.command()
 @click.argument("name")
-@click.option("--reason", default="", help="Shown wherever the fence is.")
+@click.option("--reason", default="", help="A note that is shown with the device's state.")
 @data_option
 @service_option
 @json_option
 def fence(name: str, reason: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Let a device of this machine take no more writes; reads go on."""
+    """Stop writes to a device of this machine. Reads continue."""
     _print(name, _ask(name, data, config, "fence", name=name, reason=reason), as_json)
 
 
@@ -97,7 +97,7 @@ def fence(name: str, reason: str, data: Path, config: Path | None, as_json: bool
 @service_option
 @json_option
 def release(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Let a fenced device take writes again; what it missed comes by itself."""
+    """Allow writes to a fenced device again. Replication copies the writes that it missed."""
     _print(name, _ask(name, data, config, "release", name=name), as_json)
 
 

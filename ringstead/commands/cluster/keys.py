@@ -173,7 +173,7 @@ def add_master(data: Path, config: Path | None) -> None:
 @data_option
 @config_option
 def rotate_master(again: bool, data: Path, config: Path | None) -> None:
-    """Switch to the newest key in the master key file, and rotate all keys."""
+    """Switch to the newest master key, and rotate all keys. The master key comes from the master key file."""
     file = _master_key_file(data, config)
 
     async def work(store: ObjectStore) -> str:

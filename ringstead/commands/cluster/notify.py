@@ -134,7 +134,7 @@ def try_(name: str, data: Path, config: Path | None) -> None:
 @data_option
 @config_option
 def skip(name: str, data: Path, config: Path | None) -> None:
-    """Print and discard the oldest event of the target NAME, if that keeps refusing it."""
+    """Print and discard the oldest event of the target NAME. Use it when the target keeps refusing that event."""
 
     async def run(notifier: Notifier) -> bytes:
         queue = notifier.targets.queue((await _find(notifier, name)).name)

@@ -61,9 +61,9 @@ def file_option(function: F) -> F:
 @json_option
 @click.pass_context
 def rebalance(ctx: click.Context, data: Path, config: Path | None, file: Path | None, as_json: bool) -> None:
-    """Move data to where a changed ring wants it: plan, start, watch, throttle, pause, resume.
+    """Move data after a change of the ring.
 
-    Without a command: how far the present move is.
+    Without a command, it shows the progress of the current move.
     """
     ctx.obj = (data, config, file, as_json)
     if ctx.invoked_subcommand is None:
@@ -121,14 +121,14 @@ def _explained(work: Callable[[], Any]) -> Any:
 
 def rate_options(function: F) -> F:
     """`--rate` and `--device-rate`."""
-    function = click.option("--device-rate", metavar="RATE", help="To one device.")(function)
-    return click.option("--rate", metavar="RATE", help="By the whole cluster together, as 50MB/s.")(function)
+    function = click.option("--device-rate", metavar="RATE", help="Limit for each receiving device.")(function)
+    return click.option("--rate", metavar="RATE", help="Limit for the whole cluster, such as 50MB/s.")(function)
 
 
 @command("plan")
 @rate_options
 def plan(home: RingHome, as_json: bool, rate: str | None, device_rate: str | None) -> None:
-    """Show what the next start would copy, with the data that there is; nothing changes."""
+    """Show what `rebalance start` would copy. Sizes come from the stored data. Nothing changes."""
     planned, waiting = _planned(home)
     _say_plan(planned, waiting, _rates(home, rate, device_rate), as_json)
     _warn_of_policies(home)
@@ -138,11 +138,11 @@ def plan(home: RingHome, as_json: bool, rate: str | None, device_rate: str | Non
 @rate_options
 @click.option("-y", "--yes", is_flag=True, help="Don't ask.")
 def start(home: RingHome, as_json: bool, rate: str | None, device_rate: str | None, yes: bool) -> None:
-    """Begin to move: the next ring goes into force, here and then everywhere."""
+    """Activate the next ring on all nodes, and start moving data."""
     from ringstead.rings.change import MoveUnderWay
 
     if home.generations().moving:
-        raise MoveUnderWay("data still moves to the present ring; `ringstead rebalance` shows how far it is")
+        raise MoveUnderWay("data still moves to the present ring; `ringstead rebalance` shows the progress")
     planned, waiting = _planned(home)
     if not as_json:
         _say_plan(planned, waiting, _rates(home, rate, device_rate), as_json=False)
@@ -153,7 +153,7 @@ def start(home: RingHome, as_json: bool, rate: str | None, device_rate: str | No
     if as_json:
         click.echo(json.dumps({"epoch": epoch, **_plan_json(planned, waiting, _rates(home, rate, device_rate))}))
     else:
-        click.echo(f"The ring with epoch {epoch} is in force; `ringstead rebalance watch` shows how far it is.")
+        click.echo(f"The ring with epoch {epoch} is in force; `ringstead rebalance watch` shows the progress.")
 
 
 def _planned(home: RingHome) -> tuple[MovePreview, int]:
@@ -269,7 +269,7 @@ def _say_plan(planned: MovePreview, waiting: int, rates: tuple[float, float], as
             f"in all and {size_text(rates[1])}/s to a device"
         )
     else:
-        click.echo("No data moves: every replica lies where the next ring wants it already; only the ring changes")
+        click.echo("No data moves: every replica is already in place; only the ring changes")
     rows = [
         [zone_text(tier_name(one)), zone_text(tier_name(other)), f"{count:,}", size_text(size)]
         for (one, other), (count, size) in sorted(planned.zones.items(), key=lambda item: -item[1][1])
@@ -312,21 +312,24 @@ def _limits_text(whole: float, device: float) -> str:
 
 @command("pause")
 def pause(home: RingHome, as_json: bool) -> None:
-    """Hold what moves (partitions in the middle are finished); repairs go on."""
+    """Pause the move. Partitions in progress are finished, and repairs continue."""
     _order(home, lambda orders: replace(orders, paused=True), as_json)
 
 
 @command("resume")
 def resume(home: RingHome, as_json: bool) -> None:
-    """Let it go on."""
+    """Resume a paused move."""
     _order(home, lambda orders: replace(orders, paused=False), as_json)
 
 
 @command("throttle", RateCommand)
 @click.argument("rate", required=False)
-@click.option("--device", "device_rate", metavar="RATE", help="To one device; `none` for no limit.")
+@click.option("--device", "device_rate", metavar="RATE", help="Limit for each receiving device; `none` for no limit.")
 def throttle(home: RingHome, as_json: bool, rate: str | None, device_rate: str | None) -> None:
-    """Limit moves: `throttle 50MB/s`, `throttle --device 20MB/s`, `throttle none`. Takes effect at once, everywhere."""
+    """Limit the bandwidth of moves.
+
+    Examples: `throttle 50MB/s`, `throttle --device 20MB/s`, `throttle none`. The limit applies at once, on all nodes.
+    """
     if rate is None and device_rate is None:
         raise UsageError("say how much: `throttle 50MB/s`, `--device 20MB/s`, or `none`")
 
@@ -366,14 +369,14 @@ def _require_cluster(home: RingHome) -> None:
 
 @command("status")
 def status(home: RingHome, as_json: bool) -> None:
-    """How far the present move is."""
+    """Show the progress of the current move."""
     _show(home, as_json=as_json)
 
 
 @command("watch")
 @click.option("--timeout", "timeout_s", type=float, help="Give up after this many seconds (exit code 3).")
 def watch(home: RingHome, as_json: bool, timeout_s: float | None) -> None:
-    """Show a progress bar until the move is done (lines where no terminal watches)."""
+    """Show a progress bar until the move is done. Without a terminal, it prints lines."""
     import threading
 
     from ringstead.rings.change import progress
@@ -444,7 +447,7 @@ def grow(
     rate: str | None,
     device_rate: str | None,
 ) -> None:
-    """Give a cluster on one machine more zones, or more devices in each, and begin to move data there.
+    """Add zones or devices to a one-machine cluster. Data starts moving to them.
 
     Exit code 3: all that was asked for is there.
     """
@@ -457,7 +460,7 @@ def grow(
             "`grow` is for a cluster on one machine; elsewhere: `ringstead ring add`, then `rebalance start`"
         )
     if zones is None and devices_per_zone is None:
-        raise UsageError("say how many there shall be: `--zones N`, `--devices-per-zone N`")
+        raise UsageError("give the new size: `--zones N`, `--devices-per-zone N`")
     generations = home.generations()
     if generations.moving:
         raise MoveUnderWay("data still moves to the present ring; grow when that is done (`ringstead rebalance watch`)")
@@ -465,11 +468,11 @@ def grow(
     added = not_in_force(home, generations.newest)
     if not added:
         if not as_json:
-            click.echo("All that was asked for is there.")
+            click.echo("The cluster already has that size.")
         click.get_current_context().exit(NOTHING_EXIT)
     epoch = _begin(home, rate, device_rate)
     names = ", ".join(added)
     if as_json:
         click.echo(json.dumps({"added": added, "epoch": epoch}))
     else:
-        click.echo(f"{names} joined; data moves there (`ringstead rebalance watch` shows how far it is).")
+        click.echo(f"{names} joined; data moves there (`ringstead rebalance watch` shows the progress).")

@@ -31,7 +31,7 @@ def _assignment_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option("--ldap-group", help="A group of the LDAP server: its DN, or its cn."),
         click.option("--group", help="A group's name in the default domain, or its ID."),
         click.option("--user", help="NAME or PROJECT:NAME."),
-        click.option("--project", required=True, help="Where the role holds."),
+        click.option("--project", required=True, help="The project in which the role applies."),
         click.argument("name", type=click.Choice(ROLES, case_sensitive=False)),
     ):
         command = option(command)

@@ -39,7 +39,7 @@ def storage_policy() -> None:
 @storage_policy.command()
 @click.argument("name")
 @click.option("--ec", metavar="K+M", help="Erasure coding with K data and M parity fragments, such as 4+2.")
-@click.option("--replicas", type=click.IntRange(1, 16), help="So many whole copies.")
+@click.option("--replicas", type=click.IntRange(1, 16), help="Number of full copies.")
 @_class_option
 @click.option("--storage-class", default="", metavar="CLASS", help="S3 clients choose it by this, such as STANDARD_IA.")
 @click.option("--default", is_flag=True, help="New buckets get it.")
@@ -117,7 +117,7 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
 @config_option
 @json_option
 def show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Show a policy, with its capacity and the failures that it survives on the present devices."""
+    """Show a policy's capacity and the failures that it survives. Both are for the current devices."""
 
     async def work(store: ObjectStore) -> dict[str, Any]:
         table = await store.policies.stored()
@@ -182,7 +182,10 @@ def delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
 @config_option
 @json_option
 def plan(codes: tuple[str, ...], device_class: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """Show the capacity of each layout on these devices and the failures that it survives, and recommend one."""
+    """Compare layouts for these devices, and recommend one.
+
+    It shows each layout's capacity and the failures that it survives.
+    """
     from ring.layout_checks import check_layout
     from ring.layouts import LayoutError
     from ringstead.rings.policy_advice import create_command, recommendation

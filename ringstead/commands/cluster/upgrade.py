@@ -30,7 +30,7 @@ _FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2}
 
 @click.group(cls=Group)
 def upgrade() -> None:
-    """Finish an upgrade, or prepare going back."""
+    """Finish an upgrade, or prepare a rollback."""
 
 
 @upgrade.command()

@@ -52,7 +52,10 @@ def openrc(
     data: Path,
     config: Path | None,
 ) -> None:
-    """Print the OS_* variables of the user NAME (admin unless given) for a shell, or a clouds.yaml."""
+    """Print a user's settings for OpenStack clients.
+
+    These are OS_* variables for a shell, or a clouds.yaml. NAME is admin by default.
+    """
 
     async def collect(identity: Identity) -> dict[str, str]:
         address, region, more = _service(data, config, url)

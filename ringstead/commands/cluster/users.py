@@ -41,15 +41,15 @@ user.add_command(openrc)
 
 @user.command()
 @click.argument("name")
-@click.option("--project", help="The project whose account they use; the user's own name unless given.")
-@click.option("--admin", is_flag=True, help="They may act on every account.")
+@click.option("--project", help="The user's project.  [one with the user's name]")
+@click.option("--admin", is_flag=True, help="Make them an administrator of all projects.")
 @click.option("--role", type=click.Choice(ROLES, case_sensitive=False), help="Their role in the project.  [member]")
-@click.option("--display-name", default="", help="What S3 calls them.")
+@click.option("--display-name", default="", help="The display name in S3.")
 @click.option("--email", default="", help="Stored with the user.")
-@click.option("--access-key", help="An S3 access key; made up unless given.")
+@click.option("--access-key", help="An S3 access key; generated unless given.")
 @click.option("--secret-key", envvar="RINGSTEAD_SECRET_KEY", help="Its secret key.")
 @click.option(
-    "--password", envvar="RINGSTEAD_PASSWORD", help="For Swift, OpenStack and the console; made up unless given."
+    "--password", envvar="RINGSTEAD_PASSWORD", help="For Swift, OpenStack and the console; generated unless given."
 )
 @click.option("--renew", is_flag=True, hidden=True, help="If the user exists, set their password and access key.")
 @data_option
@@ -63,7 +63,7 @@ def add(
     as_json: bool,
     **details: Any,
 ) -> None:
-    """Make a user NAME (or PROJECT:NAME) and print the keys."""
+    """Create a user, and print their keys and password. NAME may be PROJECT:NAME."""
     from proxy.identity.profiles import ProjectRole
     from ringstead.commands.access import Target, open_identity, run_command
 
@@ -153,7 +153,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 @data_option
 @config_option
 def remove(name: str, project: str | None, data: Path, config: Path | None) -> None:
-    """Remove a user; what the project's account holds stays."""
+    """Remove a user. The project's data stays."""
     from proxy.identity.members import Members
 
     full_name = ":".join(split_name(name, project))
@@ -193,7 +193,7 @@ def set_(name: str, new_password: bool, data: Path, config: Path | None, **given
 @data_option
 @config_option
 def reset_second_factor(name: str, project: str | None, data: Path, config: Path | None) -> None:
-    """Let a user sign in to the web console with the password alone again."""
+    """Remove a user's second factor. They can then sign in to the web console with the password alone."""
     from proxy.identity.console_profiles import ConsoleProfile, ConsoleProfiles
     from ringstead.commands.access import Target, open_identity, run_command
     from ringstead.settings.cluster_key import load_cluster_key

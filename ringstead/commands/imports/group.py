@@ -97,9 +97,7 @@ import_.add_command(iam)
     metavar="FILE",
     help="Keys to copy even if they are not listed: one BUCKET/KEY on each line.",
 )
-@click.option(
-    "--accept", multiple=True, metavar="NAME", help=f"A warning that you have seen to: {', '.join(Topic)}; repeatable."
-)
+@click.option("--accept", multiple=True, metavar="NAME", help=f"Accept this warning: {', '.join(Topic)}; repeatable.")
 @latest_only_option
 @click.option("--without-settings", is_flag=True, help="Copy no settings of buckets but their tags, and no locks.")
 @click.option(
@@ -134,7 +132,7 @@ import_.add_command(iam)
 @state_option
 @json_option
 def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
-    """Copy buckets from an S3 server; run again, it goes on, or copies what has changed.
+    """Copy buckets from an S3 server. Run it again to resume, or to copy what has changed.
 
     Exit codes: 0 everything is copied, 1 some objects are not, 2 something cannot be taken over and no option accepts that.
     """
@@ -240,7 +238,7 @@ def status(data: Path, config: Path | None, as_json: bool) -> None:
 @data_option
 @config_option
 def finish(buckets: Sequence[str], force: bool, data: Path, config: Path | None) -> None:
-    """End read-through of BUCKETS for good, if nothing is missing, and forget the old server's keys."""
+    """End read-through of BUCKETS permanently. It checks that nothing is missing, and forgets the old server's keys."""
     from proxy.store.model import SourceUnavailable
     from ringstead.commands.access import Target, run_command
     from ringstead.commands.imports.read_through import open_migrations

@@ -17,7 +17,7 @@ overwrite_option = click.option(
 parallel_option = click.option(
     "--parallel", type=click.IntRange(1, 256), default=16, show_default=True, help="Transfers at a time."
 )
-limit_option = click.option("--limit", metavar="RATE", help="At most so many bytes a second, such as 50MB/s.")
+limit_option = click.option("--limit", metavar="RATE", help="Bandwidth limit, such as 50MB/s.")
 ca_option = click.option(
     "--ca",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),

@@ -60,7 +60,7 @@ def plan(as_json: bool) -> None:
 @click.command(cls=RateCommand)
 @_approval_options
 def apply(yes: bool, rate: str | None, wait: bool) -> None:
-    """Show the plan for new and replaced nodes and disks, and start moving data."""
+    """Approve changes of nodes and disks, and move data. It shows the plan first."""
     node = this_node()
     found = survey(node, removing=True)
     for _ in range(_STARTING_LOOKS):
@@ -153,7 +153,7 @@ def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool
     if change is not None:
         found.begin(record, change, node.directory.ring_file, bytes_per_s)
         when = "after the move that is under way" if change.now is change.before else "in the background"
-        click.echo(f"Approved. It is carried out {when}; `ringstead rebalance` shows how far it is.")
+        click.echo(f"Approved. Data moves {when}; `ringstead rebalance` shows the progress.")
     return change
 
 

@@ -37,7 +37,7 @@ EXIT_NO: Final = 3
 @click.command("list")
 @json_option
 def list_(as_json: bool) -> None:
-    """Show all nodes with their versions and disks, and the hypervisors of hosts."""
+    """List nodes with their versions, disks and hypervisors."""
     found = survey(this_node())
     placed = holders(found.rings)
     nodes = [_describe(found, member, placed) for member in found.record.members]
@@ -65,7 +65,7 @@ def list_(as_json: bool) -> None:
     left = (*own, "controller", *host, "disk", "disk state")
     print_table((*left, "used", "size", *classes), rows, left=(*left, *classes))
     if moving:
-        click.echo("Data is moving; `ringstead rebalance` shows how far it is.")
+        click.echo("Data is moving; `ringstead rebalance` shows the progress.")
     if pending:
         click.echo("Changes wait for approval: `ringstead node apply`.")
 
@@ -111,7 +111,9 @@ def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]
 )
 @json_option
 def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool) -> None:
-    """Say whether NODE (by default this one) can be stopped now without harm to clients or data.
+    """Check whether a node can be stopped safely now.
+
+    Safely means without harm to clients or data. NODE is this one by default.
 
     Exit codes: 0 yes, 3 no. It reserves nothing: ask for one node at a time.
     """

@@ -41,7 +41,7 @@ _TOKEN_BYTES_MAX: Final = 4096
 _APPLY: Final = "`ringstead node apply` on any node shows the plan and moves data."
 _folders_option = click.option("--allow-folders", is_flag=True, help="Accept folders that are not disks of their own.")
 _class_option = click.option(
-    "--device-class", type=DEVICE_CLASS, help="Of all these disks.  [as the kernel reports each]"
+    "--device-class", type=DEVICE_CLASS, help="The class of these disks.  [as the kernel reports each]"
 )
 _records_option = click.option(
     "--records-on",
@@ -56,7 +56,7 @@ bridge_option = click.option(
 def _machine_options(function: F) -> F:
     options = (
         click.option("--address", required=True, metavar="IP", help="Where other nodes reach this machine."),
-        click.option("--zone", required=True, metavar="ZONE", help="What it fails together with: z1, or r2z1."),
+        click.option("--zone", required=True, metavar="ZONE", help="Its failure domain: z1, or r2z1 in region 2."),
         click.option("--port", type=int, help="Port of S3 and Swift.  [8080]"),
         click.option("--api-port", type=int, help="Port of the console and the OpenStack APIs.  [the next one]"),
         click.option(
@@ -101,7 +101,7 @@ def _machine_options(function: F) -> F:
 def init(
     data: Path | None, replicas: int, part_power: int | None, no_start: bool, as_json: bool, **options: Any
 ) -> None:
-    """Make this machine the first node of a cluster, and print the commands for the next machines.
+    """Make this machine the first node of a new cluster. It prints the commands for the next machines.
 
     Each DISK is the mount point of an empty local disk.
     """
@@ -156,7 +156,7 @@ def join(token: str, no_start: bool, as_json: bool, **options: Any) -> None:
 @click.command()
 @json_option
 def token(as_json: bool) -> None:
-    """Print the command that lets one more machine join within an hour."""
+    """Print a join command for one more machine. It is valid for an hour."""
     made = _invite(this_node(), replaces=0)
     click.echo(json.dumps({"token": made.text()}) if as_json else _join_command(made, "ZONE").strip())
 
@@ -165,7 +165,7 @@ def token(as_json: bool) -> None:
 @click.argument("name", metavar="NODE")
 @json_option
 def replace(name: str, as_json: bool) -> None:
-    """Print the command that lets a machine take the place of a dead NODE, at the same address or another."""
+    """Print the join command that replaces a dead NODE. The new machine may have the same address or another."""
     node = this_node()
     found = survey(node)
     dead = found.record.member(name)
@@ -221,7 +221,7 @@ def add_disk(disks: Sequence[Path], allow_folders: bool, device_class: str | Non
 @click.argument("disk", type=_PATH)
 @_folders_option
 def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
-    """Put the empty DISK in the place of this node's failed disk NAME. It is filled from the other copies."""
+    """Replace this node's failed disk NAME with an empty DISK. The new disk is filled from the other copies."""
     node = this_node(stay_root=True)
     (replaced,) = node.member.disks_named(name)
     others = node.disk_paths()

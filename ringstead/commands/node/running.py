@@ -17,7 +17,7 @@ from ringstead.node.state import AGENT, Node
 
 @click.command()
 def run() -> None:
-    """Run all services of this node in the foreground: for systemd and containers."""
+    """Run this node in the foreground. This is for systemd and containers."""
     from ringstead.services.run import NODE_LOADS
 
     def say(line: str) -> None:
@@ -53,7 +53,7 @@ def agent(file: Path) -> None:
 
 @click.command()
 def start() -> None:
-    """Start this node, through systemd or else in the background, and wait until it serves."""
+    """Start this node, and wait until it is ready. It runs through systemd, or else in the background."""
     start_and_say(Node.load(node_file()))
 
 
@@ -85,7 +85,7 @@ def start_and_say(node: Node) -> None:
         f"{node.member} serves S3 and Swift at {node.url(config.port)}, the console at {node.url(config.api_port)}"
     )
     if not launch.has_unit(node):
-        click.echo("It runs in the background. No systemd unit starts it after a reboot: `ringstead node start` does.")
+        click.echo("It runs in the background. It has no systemd unit, so run `ringstead node start` after a reboot.")
     path = node.compute().network_socket if config.run_compute else None
     if path is not None and not path.exists() and not launch.has_unit(node, launch.NETWORK_UNIT):
         click.echo("For project networks, also keep `ringstead node run-network` running as root.")

@@ -64,7 +64,7 @@ def add(
     bodies_only: bool | None,
     **options: Any,
 ) -> None:
-    """Add devices: `r1z2-10.0.0.1:6200/sdb 100`, as many as you like, or one by options.
+    """Add devices. Give any number like `r1z2-10.0.0.1:6200/sdb 100`, or one by options.
 
     The form is [rREGION]zZONE-IP:PORT[RREPLICATION_IP:PORT]/NAME[_NOTE] WEIGHT.
     """
@@ -136,7 +136,7 @@ def _device_of_options(options: dict[str, Any], device_id: int, kind: Kind) -> D
 @yes_option
 @pass_operator
 def remove(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any) -> None:
-    """Remove failed devices: what they held is made again elsewhere by the next rebalance.
+    """Remove failed devices. The next rebalance recreates their replicas elsewhere.
 
     To take a working device out, set its weight to 0, rebalance, and remove it when it is empty.
     """
@@ -195,7 +195,7 @@ def _change(
 @yes_option
 @pass_operator
 def set_weight(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any) -> None:
-    """Change weights: `set_weight z2 200 d7 0`, or options and one weight."""
+    """Change the weights of devices. Write `set_weight z2 200 d7 0`, or give options and one weight."""
     pairs: list[tuple[Search, Callable[[Device], Device]]] = []
     for search, text in _pairs(words, options, "weight"):
         weight = parse_weight(text)
@@ -211,7 +211,9 @@ def set_weight(operator: Operator, words: tuple[str, ...], yes: bool, **options:
 @yes_option
 @pass_operator
 def drain(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any) -> None:
-    """Let devices that work be emptied: `drain z1`, `drain 10.0.0.1`, `drain d7`, `drain sdb`. The same as set_weight 0.
+    """Mark working devices to be emptied.
+
+    Examples: `drain z1`, `drain 10.0.0.1`, `drain d7`, `drain sdb`. It is the same as set_weight 0.
 
     `rebalance` (of a running cluster: `ringstead rebalance start`) moves what they hold; `remove` them when they are empty.
     """
@@ -228,7 +230,7 @@ def drain(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any)
 @yes_option
 @pass_operator
 def set_class(operator: Operator, words: tuple[str, ...], bodies_only: bool | None, yes: bool, **options: Any) -> None:
-    """Set the class of disks to ssd, hdd or none: `set_class z1 ssd`, `set_class sdc hdd --bodies-only`.
+    """Set the class of disks to ssd, hdd or none. Examples: `set_class z1 ssd`, `set_class sdc hdd --bodies-only`.
 
     It takes effect with the next `rebalance` (of a running cluster: `ringstead rebalance start`).
     """
@@ -278,7 +280,9 @@ set_region, set_zone = _number_command("region"), _number_command("zone")
 @yes_option
 @pass_operator
 def set_info(operator: Operator, words: tuple[str, ...], entries: tuple[str, ...], yes: bool, **options: Any) -> None:
-    """Change addresses, names and metadata: `set_info d3 10.0.0.7:6200R10.1.0.7:6200/sdc_note`, or a part of it.
+    """Change the addresses, names and metadata of devices.
+
+    Write `set_info d3 10.0.0.7:6200R10.1.0.7:6200/sdc_note`, or a part of that.
 
     Nothing moves: it is the same device at another address. write_ring tells the nodes.
     """
@@ -345,7 +349,7 @@ def search(operator: Operator, words: tuple[str, ...], **options: Any) -> None:
 @search_options
 @pass_operator
 def list_parts(operator: Operator, words: tuple[str, ...], **options: Any) -> None:
-    """List the partitions with a replica on a matching device, most matches first."""
+    """List the partitions on matching devices. Those with the most matching replicas come first."""
     state = operator.files.read()
     if state.memory is None:
         raise RingCommandError("no partition has a device yet: rebalance first")

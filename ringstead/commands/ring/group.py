@@ -65,7 +65,7 @@ BALANCE_WARNING = 5.0
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_context
 def ring(ctx: click.Context, file: str | None, as_json: bool) -> None:
-    """Make and change rings: which devices hold which partitions.
+    """Create and change rings: which devices hold which partitions.
 
     A ring is a topology file that people read and edit, and what the builder remembers of it beside. Change the file or
     use the commands, look at `plan`, then `rebalance`. Without a command: show the ring. The file may also stand first, as
@@ -91,7 +91,7 @@ def register(group: click.Group) -> None:
 @click.argument("part_power", type=int)
 @click.argument("replicas", type=float)
 @click.argument("min_part_hours", type=int)
-@click.option("--seed", type=int, help="Of the hash function.  [random]")
+@click.option("--seed", type=int, help="Seed of the hash function.  [random]")
 @click.option("--overload", type=float, default=0.0, help="See set_overload.")
 @click.option(
     "--kind", type=click.Choice(KINDS), default="disk", show_default=True, help="Which devices hold partitions."
@@ -106,7 +106,7 @@ def create(
     overload: float,
     kind: Kind,
 ) -> None:
-    """Begin a ring of 2^PART_POWER partitions with REPLICAS each.
+    """Create a ring. It has 2^PART_POWER partitions with REPLICAS replicas each.
 
     A partition that moved is not moved again for MIN_PART_HOURS.
     """
@@ -123,7 +123,7 @@ def create(
 @click.argument("replicas", type=float)
 @pass_operator
 def set_replicas(operator: Operator, replicas: float) -> None:
-    """Change the replica count; it may be fractional."""
+    """Change the replica count. It may be fractional."""
     with operator.changing() as state:
         design = with_settings(state.design, replicas=replicas)
         taking = sum(1 for device in design.holders() if device.weight > 0)
@@ -142,7 +142,7 @@ def set_replicas(operator: Operator, replicas: float) -> None:
 @click.argument("hours", type=int)
 @pass_operator
 def set_min_part_hours(operator: Operator, hours: int) -> None:
-    """Change how long a partition that moved is left where it is."""
+    """Change the wait between a partition's moves."""
     with operator.changing() as state:
         operator.write(state, with_settings(state.design, min_part_hours=hours), state.memory)
     line = f"The minimum number of hours before a partition can be reassigned is now set to {hours}"
@@ -153,7 +153,10 @@ def set_min_part_hours(operator: Operator, hours: int) -> None:
 @click.argument("overload", metavar="OVERLOAD[%]")
 @pass_operator
 def set_overload(operator: Operator, overload: str) -> None:
-    """Change how much more than its weight asks for a device may take to keep replicas apart (0.1 or 10%)."""
+    """Change the overload factor.
+
+    A device may exceed its weighted share by this much (0.1 or 10%) to keep replicas apart.
+    """
     percent = overload.endswith("%")
     try:
         factor = float(overload.rstrip("%")) / (100 if percent else 1)
@@ -181,11 +184,11 @@ def pretend_min_part_hours_passed(operator: Operator) -> None:
 
 
 @ring.command(name="rebalance")
-@click.option("-s", "--seed", type=SeedType(), help="Of the choices among equals.  [the ring's]")
+@click.option("-s", "--seed", type=SeedType(), help="Seed for breaking ties.  [the ring's]")
 @click.option("-f", "--force", is_flag=True, help="Write a new epoch even if nothing moves.")
 @pass_operator
 def rebalance_command(operator: Operator, seed: int | None, force: bool) -> None:
-    """Carry out the next step of the plan, and write the ring file.
+    """Apply the plan's next step, and write the ring file.
 
     Moves at most one replica of a partition, and none of a partition that moved less than min_part_hours ago; what was on
     removed devices is made again at once.
@@ -243,7 +246,7 @@ def rebalance_command(operator: Operator, seed: int | None, force: bool) -> None
 @ring.command()
 @pass_operator
 def write_ring(operator: Operator) -> None:
-    """Write the ring file again, with the devices' present addresses and metadata. (rebalance writes it by itself.)"""
+    """Write the ring file again. It gets the devices' current addresses and metadata. `rebalance` writes it too."""
     with operator.changing() as state:
         memory = _need_memory(state.memory)
         old = memory.ring
@@ -274,15 +277,15 @@ def _need_memory(memory: Memory | None) -> Memory:
 
 
 _STEPS = (
-    ("prepare_increase_partition_power", prepare_increase, "Announce twice as many partitions to the nodes."),
-    ("increase_partition_power", increase, "Go over to twice as many partitions; nothing moves."),
-    ("cancel_increase_partition_power", cancel_increase, "Take the announcement back."),
-    ("finish_increase_partition_power", finish_increase, "Leave the old partition numbers behind."),
+    ("prepare_increase_partition_power", prepare_increase, "Announce the increase to the nodes."),
+    ("increase_partition_power", increase, "Double the partitions. No data moves."),
+    ("cancel_increase_partition_power", cancel_increase, "Cancel a prepared increase."),
+    ("finish_increase_partition_power", finish_increase, "Retire the old partition numbers."),
 )
 
 
 def _make_step(name: str, text: str, index: int) -> None:
-    @ring.command(name=name, help=text + "\n\nWrites the ring file; go on when all nodes have its epoch.")
+    @ring.command(name=name, help=text + "\n\nIt writes the ring file. Continue when all nodes have its epoch.")
     @pass_operator
     def step(operator: Operator) -> None:
         with operator.changing() as state:
@@ -306,7 +309,7 @@ for _index, (_name, _, _text) in enumerate(_STEPS):
 )
 @pass_operator
 def undo(operator: Operator, number: int | None) -> None:
-    """Bring the version before the last change back, as a new one; again for the one before that."""
+    """Undo the last change. The earlier version is saved as a new one. Repeat the command to go back further."""
     operator.show_file()
     try:
         with operator.files.lock(operator.words):

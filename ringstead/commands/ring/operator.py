@@ -83,7 +83,7 @@ class RingCommand(click.Command):
         for word in args:
             # What isn't a number would be taken for short options: -i nf.
             if word.lower() in ("-inf", "-infinity", "-nan"):
-                raise click.UsageError(f"{word} is no number that one can compute with")
+                raise click.UsageError(f"{word} is not a finite number")
             if word.startswith("--") and len(word) > 2 and not self._has_option(ctx, word.partition("=")[0]):
                 raise click.UsageError(f"there is no option {word!r}; see --help")
         return super().parse_args(ctx, args)

@@ -57,7 +57,10 @@ _LIST_MAX = 20
 def plan(
     operator: Operator, seed: int | None, data: float, rate: float, zone_rate: float | None, show_all: bool
 ) -> None:
-    """Show what a rebalance would do: moves, bytes, time, steps, and how good the ring is before and after."""
+    """Show what a rebalance would do.
+
+    It lists moves, bytes, time and steps, and the ring's quality before and after.
+    """
     state = operator.files.read()
     check_memory(state.design)
     made = make_plan(state.design, state.memory, operator.now_min, seed)
@@ -174,7 +177,7 @@ def _print_flows(traffic: Traffic, show_all: bool) -> None:
 def lose(
     operator: Operator, words: tuple[str, ...], data: float | None, list_all: bool, config: Path | None, **options: Any
 ) -> None:
-    """Show what happens if a zone (`z2`), a node (`10.0.0.1`) or a device (`d7`) is lost; nothing is changed.
+    """Show the effect of losing a zone, node or device. Name it like `z2`, `10.0.0.1` or `d7`. Nothing is changed.
 
     Devices that are down already are counted in where the cluster can be asked: that of `ringstead up` beside the topology
     file, or the one that --config names. Exit code 1 if some partition would fall under a majority, or objects of a
@@ -198,9 +201,9 @@ def lose(
         _print_loss(loss, lost, ring, replica_bytes, list_all)
         _print_survivors(loss, state.design, replica_bytes, now)
         if down:
-            click.echo(f"Counted in, since they are down already: {', '.join(down)}.")
+            click.echo(f"Including devices that are already down: {', '.join(down)}.")
         elif not now.asked:
-            click.echo("No device was asked (--config FILE names a service that can): all others are taken for up.")
+            click.echo("No device was asked, so all others are assumed to be up. To ask them, give --config FILE.")
     unreadable = now.census is not None and now.census.unreadable(now.states, ids)
     finish(EXIT_WARNING if len(loss.below) or len(loss.gone) or unreadable else EXIT_DONE)
 
@@ -276,7 +279,7 @@ def _print_loss(loss: Loss, lost: list[Device], ring: Ring, replica_bytes: float
             "have no replica that answers",
             f"{len(loss.gone):,}",
             f"{share * len(loss.gone):.2f}",
-            "what is in them is not to be had",
+            "their data is unavailable",
         ],
     ]
     print_table(("partitions that", "count", "%", "meaning"), rows, left=("partitions that", "meaning"))

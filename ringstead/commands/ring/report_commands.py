@@ -123,7 +123,7 @@ def _holdings(state: State, devices: list[Device]) -> tuple[Any, dict[int, float
 @click.option("--key", help="Mark the replicas of this name, /account/container/object.")
 @pass_operator
 def draw(operator: Operator, output: Path, partition: int | None, key: str | None) -> None:
-    """Draw the ring as an SVG file: zones, nodes, devices, what they should hold and hold."""
+    """Draw the ring as an SVG file. It shows zones, nodes and devices with their target and actual shares."""
     state = operator.files.read()
     old = need_ring(state)
     shown = Ring(
@@ -148,10 +148,13 @@ def draw(operator: Operator, output: Path, partition: int | None, key: str | Non
 @click.command(cls=RingCommand)
 @click.argument("tier_filter", required=False, metavar="[REGEX]")
 @click.option("-v", "--verbose", is_flag=True, help="Each tier that matches.")
-@click.option("--recalculate", is_flag=True, hidden=True, help="As it always is.")
+@click.option("--recalculate", is_flag=True, hidden=True, help="Has no effect: dispersion is always recalculated.")
 @pass_operator
 def dispersion(operator: Operator, tier_filter: str | None, verbose: bool, recalculate: bool) -> None:
-    """Show how far apart replicas are; REGEX chooses tiers (`z2$`). Exit code 1 if some share a domain needlessly."""
+    """Show how far apart replicas are.
+
+    REGEX selects tiers (`z2$`). Exit code 1 if some replicas share a failure domain needlessly.
+    """
     del recalculate
     state = operator.files.read()
     ring = need_ring(state)
@@ -205,7 +208,7 @@ def _tier_text(tier: Tier, devices: dict[int, Device]) -> str:
 @click.command(cls=RingCommand)
 @pass_operator
 def validate(operator: Operator) -> None:
-    """Verify the files from nothing: the topology, the memory, the ring, and that they fit each other."""
+    """Verify the ring's files. It checks the topology, the builder's memory and the ring, and that they match."""
     state = operator.files.read()
     ring = need_ring(state)
     check_table(ring)

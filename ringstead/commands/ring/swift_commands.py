@@ -36,12 +36,18 @@ def _import(path: Path, seed: int, hours: int) -> tuple[Design, Memory | None, s
 @click.command(name="import", cls=RingCommand)
 @click.argument("source", type=click.Path(path_type=Path, dir_okay=False))
 @click.option(
-    "--min-part-hours", type=int, default=HOURS_DEFAULT, show_default=True, help="Where the file doesn't say."
+    "--min-part-hours",
+    type=int,
+    default=HOURS_DEFAULT,
+    show_default=True,
+    help="The value to use if the file has none.",
 )
-@click.option("--seed", type=int, help="Of the hash function.  [random]")
+@click.option("--seed", type=int, help="Seed of the hash function.  [random]")
 @pass_operator
 def import_command(operator: Operator, source: Path, min_part_hours: int, seed: int | None) -> None:
-    """Begin a ring from Swift's SOURCE.builder or SOURCE.ring.gz, or from a ring file whose builder was lost.
+    """Create a ring from a builder or ring file.
+
+    SOURCE is Swift's .builder or .ring.gz file, or a ring file whose builder was lost.
 
     Devices and placement are taken over. Which name is in which partition is not: Swift hashes names otherwise, so data
     is copied over HTTP.
@@ -75,7 +81,7 @@ def import_command(operator: Operator, source: Path, min_part_hours: int, seed: 
 @click.option("--format-version", type=click.IntRange(1, 2), default=1, show_default=True, help="Swift's ring format.")
 @pass_operator
 def export(operator: Operator, target: Path, format_version: int) -> None:
-    """Write the ring to TARGET.ring.gz, for Swift's own Ring class."""
+    """Write the ring in Swift's format. Swift's own Ring class reads TARGET.ring.gz."""
     memory = operator.files.read().memory
     if memory is None:
         raise RingCommandError("no partition has a device yet: rebalance first")
@@ -90,7 +96,7 @@ def export(operator: Operator, target: Path, format_version: int) -> None:
 @click.argument("min_part_hours", type=int, default=HOURS_DEFAULT)
 @pass_operator
 def write_builder(operator: Operator, min_part_hours: int) -> None:
-    """Make the topology file and the builder's memory again from the ring file, if they were lost."""
+    """Recreate lost builder files from the ring file. These are the topology file and the builder's memory."""
     path = operator.files.ring_path
     ring = Ring.load(path)
     design, memory = design_of(ring, min_part_hours)

@@ -33,7 +33,7 @@ _NAMES_SHOWN: Final = 20
 @config_option
 @json_option
 def iam(file: Path, data: Path, config: Path | None, as_json: bool, **options: Any) -> None:
-    """Copy MinIO's users, groups, service accounts and policies, with their keys.
+    """Copy MinIO's users, groups, service accounts and policies. Their keys are copied too.
 
     FILE is the archive that `mc admin cluster iam export` writes.
     """

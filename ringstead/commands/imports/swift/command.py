@@ -100,7 +100,7 @@ _FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 @state_option
 @json_option
 def swift(data: Path, as_json: bool, **options: Any) -> int:
-    """Copy accounts from OpenStack Swift; run again, it goes on, or copies what has changed.
+    """Copy accounts from OpenStack Swift. Run it again to resume, or to copy what has changed.
 
     Exit codes: 0 everything is copied, 1 some objects are not, 2 something cannot be taken over and no option accepts that.
     """

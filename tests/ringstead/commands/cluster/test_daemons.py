@@ -58,7 +58,7 @@ def test_pause_and_rate_survive_the_death_of_the_process(make_cluster: ClusterFa
     """kill -9 of the daemons: the one that was paused stays paused, at the rate that it was given, until it is resumed."""
     cluster = make_cluster("--devices-per-zone", "1", "--workers", "1")
     assert cluster.ringstead("daemon", "auditor", "pause").stdout.splitlines() == [
-        "auditor is paused, also when its process begins anew",
+        "auditor is paused, even after a restart",
         "`ringstead daemon auditor resume` lets it go on",
     ]
     cluster.ringstead("daemon", "auditor", "rate", "entries_per_s", "1.5k")

@@ -112,7 +112,7 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
     assert put(cluster, "c/two") == 201
     lost = cluster.ringstead("zone", "lose", "z1").stdout
     assert "writes fail: z1d1 and z3d1 are down" in lost
-    assert "counted in, since they are down already: z3d1" in lost
+    assert "including devices that are already down: z3d1" in lost
     ring_toml = str(cluster.data / "ring.toml")
     cluster.ringstead("rebalance", "plan", check=False)  # makes the builder's files
     done = cluster.command("ring", "--file", ring_toml, "lose", "z1", "--json", check=False)

@@ -137,7 +137,7 @@ def test_orders_are_kept(data: Path) -> None:
         (("grow", "--zones", "0"), 2, "outside"),
         (("grow", "--zones", "3"), 3, ""),
         (("grow", "--zones", "2"), 2, "drain"),
-        (("grow",), 2, "say how many"),
+        (("grow",), 2, "give the new size"),
     ],
 )
 def test_what_makes_no_sense_is_one_line(data: Path, words: tuple[str, ...], code: int, complaint: str) -> None:
