@@ -15,7 +15,9 @@ _CHANGING_VERBS: Final = frozenset(
     {"add", "attach", "create", "delete", "detach", "disable", "enable", "remove", "set"}
 )
 """Also as the first part of a name, as in `add-member`."""
-_WITHOUT_CLUSTER: Final = frozenset({"bench", "config", "fsck", "ring", "serve", "up", "version", "xensim"})
+_WITHOUT_CLUSTER: Final = frozenset(
+    {"bench", "completion", "config", "fsck", "ring", "serve", "up", "version", "xensim"}
+)
 """These run services or work on local files, with all their subcommands. `rebalance start` applies a changed ring."""
 
 READING: Final = frozenset({
