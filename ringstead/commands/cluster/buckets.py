@@ -17,6 +17,7 @@ from ringstead.commands.cluster.bucket_replicate import replicate
 from ringstead.commands.cluster.default_cors import default_cors
 from ringstead.commands.cluster.project_check import check_project as check_project
 from ringstead.commands.figures import size_text
+from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.commands.sizes import LIMIT
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
 
 
-@click.group(commands=[*bucket_basics.COMMANDS, storage_policy, convert, replicate, compare, default_cors])
+@click.group(cls=Group, commands=[*bucket_basics.COMMANDS, storage_policy, convert, replicate, compare, default_cors])
 def bucket() -> None:
     """Create, list, limit and replicate buckets."""
 

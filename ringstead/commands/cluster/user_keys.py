@@ -1,7 +1,7 @@
 """`ringstead user key`: access keys of users, each with restrictions and an expiry of its own.
 
-A program gets a key that may do what the program needs, and loses it alone. Other commands name a key by itself: an access
-key has one user in the whole cluster.
+Each program gets its own key, which can be revoked without affecting the others. Only `add` needs the user's name, because
+an access key is unique in the cluster.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.figures import parse_expiry
+from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import UsageError
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from proxy.identity.users import User
 
 
-@click.group(name="key")
+@click.group(name="key", cls=Group)
 def keys() -> None:
     """Add, list, disable and remove access keys of users."""
 
@@ -35,13 +36,13 @@ def keys() -> None:
 @click.option("--project", help="The user's project, unless NAME is PROJECT:NAME.")
 @click.option("--for-project", default="", help="The project that the key acts in.  [the user's default project]")
 @click.option("--note", default="", help="What the key is for.")
-@click.option("--read-only", is_flag=True, help="The key changes nothing.")
+@click.option("--read-only", is_flag=True, help="Allow only reading and listing.")
 @click.option("--bucket", "buckets", multiple=True, metavar="BUCKET", help="Only objects of this bucket. Repeatable.")
 @click.option(
-    "--prefix", "prefixes", multiple=True, metavar="PREFIX", help="Only objects whose names begin so. Repeatable."
+    "--prefix", "prefixes", multiple=True, metavar="PREFIX", help="Only objects with this prefix. Repeatable."
 )
-@click.option("--expires", metavar="WHEN", help="When the key ends: 30d, 12h, 2027-01-31 (UTC).  [never]")
-@click.option("--access-key", help="The access key; made up unless given.")
+@click.option("--expires", metavar="WHEN", help="When the key expires: 30d, 12h, 2027-01-31 (UTC).  [never]")
+@click.option("--access-key", help="The access key.  [generated]")
 @click.option("--secret-key", envvar="RINGSTEAD_SECRET_KEY", help="Its secret key.")
 @data_option
 @config_option
@@ -61,7 +62,11 @@ def add(
     config: Path | None,
     as_json: bool,
 ) -> None:
-    """Give the user NAME (or PROJECT:NAME) one more access key, and print it with its secret."""
+    """Create an access key and print its secret.
+
+    NAME is the user, also written PROJECT:NAME. --bucket only limits the key: the user needs access to that bucket.
+    """
+    from proxy.s3.key_reach import key_warnings
     from ringstead.commands.access import Target, open_identity, run_command
 
     full_name = ":".join(split_name(name, project))
@@ -69,15 +74,18 @@ def add(
     expires_us = 0 if expires is None else int(parse_expiry(expires, time.time()) * 1_000_000)
     settings = Target(data, config).settings()
 
-    async def run() -> tuple[AccessKey, str]:
+    async def run() -> tuple[AccessKey, str, list[str]]:
         async with open_identity(settings) as identity:
             made, secret = await identity.add_access_key(
                 full_name, access_key, secret_key, note=note, expires_us=expires_us, limits=limits, project=for_project
             )
             all_of_them = await identity.list_access_keys(full_name)
-            return next(one for _, one in all_of_them if one.access_key == made), secret
+            warnings = await key_warnings(identity, made, for_admin=True) if buckets else []
+            return next(one for _, one in all_of_them if one.access_key == made), secret, warnings
 
-    made, secret = run_command(run)
+    made, secret, warnings = run_command(run)
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)
     shown = describe_key(full_name, made, time.time())
     if as_json:
         click.echo(json.dumps(shown | {"secret_key": secret}))
@@ -99,7 +107,7 @@ def add(
 @config_option
 @json_option
 def list_(name: str | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List the access keys of the user NAME, or of all users (no secrets)."""
+    """List the access keys of one user or all users."""
     from ringstead.commands.access import Target, open_identity, run_command
 
     if name is None and project is not None:
@@ -162,7 +170,7 @@ def remove(access_key: str, data: Path, config: Path | None) -> None:
 
 
 def _switch(access_key: str, data: Path, config: Path | None, disabled: bool) -> str:
-    """Disable or enable a key; -> its user."""
+    """Disable or enable a key, and return its user."""
     from ringstead.commands.access import Target, open_identity, run_command
 
     settings = Target(data, config).settings()
@@ -187,7 +195,7 @@ def split_name(name: str, project: str | None) -> tuple[str, str]:
 
 
 def _limits(read_only: bool, buckets: tuple[str, ...], prefixes: tuple[str, ...]) -> KeyLimits | None:
-    """What the options say; None where they restrict nothing. Raises UsageError."""
+    """The key's limits; None if the options restrict nothing. Raises UsageError."""
     from proxy.identity.access_keys import KeyLimits
 
     if not (read_only or buckets or prefixes):

@@ -6,6 +6,7 @@ from typing import Final
 
 from proxy.identity.access_keys import AccessKey, KeyLimits
 from proxy.identity.users import UserRecord
+from proxy.s3.key_reach import key_warnings
 from ringstead.api.console.frame.routes import NOT_IAM, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -28,7 +29,7 @@ from ringstead.settings.figures import parse_expiry
 routes = Routes()
 
 KEYS_MAX: Final = 100
-"""Of one user. They are part of the record that requests read."""
+"""The limit for one user. Keys are part of the record that requests read."""
 
 
 @routes.page("/access-keys", "Access keys", NOT_IAM, menu=Menu("Storage", "key", 80))
@@ -72,7 +73,7 @@ def _limits_text(limits: KeyLimits | None) -> str:
 
 
 def new_key_blocks(visit: Visit, access_key: str, secret: str) -> list[Block]:
-    """All that a client needs."""
+    """A new key with its secret and the endpoint."""
     values = {"Access key": access_key, "Secret key": secret, "Endpoint": visit.backend.store_url(visit.request)}
     facts = Facts("", {name: Code(value, copy=True) for name, value in values.items()})
     return [Notice("Copy the secret key now. It is not shown again.", "warn"), facts]
@@ -89,9 +90,9 @@ async def _create_form(visit: Visit) -> Form:
     projects = {name: f"{name} ({role})" for name, role in (await visit.backend.logins.projects(_owner(visit))).items()}
     return Form(
         [
-            Field("note", "Note", help="What it is for."),
+            Field("note", "Note", help="What the key is for."),
             Field("project", "Project", "select", value=visit.project, choices=projects, required=True),
-            Field("expires", "Expires", help="Such as 30d or 2030-01-31. Empty: never."),
+            Field("expires", "Expires", help="Such as 30d or 2030-01-31. Leave empty for a key that never expires."),
             Field("read_only", "Read only", "checkbox"),
             Field("buckets", "Only these buckets", "textarea", help="One on each line.", advanced=True),
             Field("prefixes", "Only these prefixes", "textarea", help="One on each line.", advanced=True),
@@ -113,7 +114,9 @@ async def create(visit: Visit) -> Done:
         project=project,
         own_stamp=visit.user.stamp if owner == visit.user.full_name else None,
     )
-    return Done(f"Created the access key {access_key}", show=new_key_blocks(visit, access_key, secret))
+    warnings = await key_warnings(identity, access_key, for_admin=visit.admin)
+    notices = [Notice("Check the key's buckets.", "warn", warnings)] if warnings else []
+    return Done(f"Created the access key {access_key}", show=[*notices, *new_key_blocks(visit, access_key, secret)])
 
 
 def _limits(visit: Visit) -> KeyLimits | None:

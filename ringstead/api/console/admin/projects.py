@@ -125,7 +125,11 @@ async def create(visit: Visit) -> Done:
 async def _edit_form(visit: Visit) -> Form:
     project = await _projects(visit).get(visit.exact("project"))
     enabled = Field(
-        "enabled", "Enabled", "checkbox", value=project.enabled, help="Else its users and keys are refused."
+        "enabled",
+        "Enabled",
+        "checkbox",
+        value=project.enabled,
+        help="Users and keys of a disabled project are refused.",
     )
     return Form([Field("description", "Description", value=project.description), enabled], submit="Save")
 
@@ -144,7 +148,7 @@ async def edit(visit: Visit) -> Done:
     return Done(f"Changed the project {name}; it is {_state(project).text}")
 
 
-_DELETE_FORM: Final = Form(intro="It must be empty. Its roles and access keys are deleted with it.")
+_DELETE_FORM: Final = Form(intro="The project must be empty. Its roles and access keys are deleted with it.")
 
 
 @routes.action("/projects/delete", "Delete", ADMIN, form=_DELETE_FORM, danger=True, bulk=True)

@@ -44,7 +44,7 @@ _ACTIONS: Final = tuple(
     f"/users/{verb}" for verb in ("edit", "password", "enable", "disable", "reset-factors", "delete")
 )
 _PASSWORD: Final = Field(
-    "new_password", "Password", "password", help="Empty: one is made up.", autocomplete="new-password"
+    "new_password", "Password", "password", help="Leave empty to generate one.", autocomplete="new-password"
 )
 _COLUMNS: Final[Mapping[str, Callable[[UserRecord], Cell]]] = {
     "User": lambda one: Link(one.user.full_name, "/users/show", {"user": one.user.full_name}),
@@ -73,7 +73,7 @@ def _offers(visit: Visit, record: UserRecord, path: str) -> bool:
 def _other(visit: Visit) -> str:
     """The user of the request. Administrators neither lock themselves out, nor get around their own password here."""
     if visit.exact("user") == visit.user.full_name:
-        raise Refused("That is you. Use the page Your account, or ask another administrator.", 409)
+        raise Refused("This is your own user. Use the page Your account, or ask another administrator.", 409)
     return visit.exact("user")
 
 
@@ -125,10 +125,10 @@ async def create(visit: Visit) -> Done:
     profile = Profile(default_project=project)
     record = await _members(visit).create_user(visit.text("name"), profile, visit.text("email", ""), password)
     await _members(visit).set_user_role(record.user.full_name, project, role, present=True)
-    return Done(f"Created {record.user.full_name} with the role {role}", show=_made_up(visit, password))
+    return Done(f"Created {record.user.full_name} with the role {role}", show=_generated(visit, password))
 
 
-def _made_up(visit: Visit, password: str) -> list[Block]:
+def _generated(visit: Visit, password: str) -> list[Block]:
     if visit.exact("new_password", ""):
         return []
     return [Notice("Copy the password now. It is not shown again.", "warn", [Code(password, copy=True)])]
@@ -153,11 +153,16 @@ async def edit(visit: Visit) -> Done:
     return Done(f"Changed {visit.exact('user')}")
 
 
-@routes.action("/users/password", "Set password", ADMIN, form=Form([_PASSWORD], "Their sessions and tokens end."))
+@routes.action(
+    "/users/password",
+    "Set password",
+    ADMIN,
+    form=Form([_PASSWORD], "This signs the user out and revokes their tokens."),
+)
 async def set_password(visit: Visit) -> Done:
     password = new_password(visit, secrets.token_urlsafe(15))
     await _members(visit).update_user(_other(visit), password=password)
-    return Done(f"Set the password of {_other(visit)}", show=_made_up(visit, password))
+    return Done(f"Set the password of {_other(visit)}", show=_generated(visit, password))
 
 
 @routes.action("/users/enable", "Enable", ADMIN, bulk=True)
@@ -172,7 +177,9 @@ async def disable(visit: Visit) -> Done:
     return Done(f"Disabled {_other(visit)}")
 
 
-_RESET_FORM: Final = Form(intro="Their app, passkeys and recovery codes are removed. The password alone signs them in.")
+_RESET_FORM: Final = Form(
+    intro="Their authenticator app, passkeys and recovery codes are removed. The password alone signs them in."
+)
 
 
 @routes.action("/users/reset-factors", "Reset second factor", ADMIN, form=_RESET_FORM, danger=True)

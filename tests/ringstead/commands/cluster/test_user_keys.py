@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from ringstead.commands.cluster.buckets import bucket
 from ringstead.commands.cluster.users import user
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
@@ -38,6 +39,24 @@ def test_a_key_comes_and_goes(cluster: TestCluster) -> None:
     assert call(user, ("key", "remove", access_key, *data)) == (1, "", f"no user has the access key {access_key}")
     assert "keys:ada" in call(user, ("list", *data)).out
     call(user, ("remove", "keys:ada", *data))
+
+
+@pytest.mark.cluster
+def test_a_key_for_a_bucket_out_of_reach_gets_a_warning(cluster: TestCluster) -> None:
+    """The warning names the bucket's project, and stays out of the JSON."""
+    data = ("--data", str(cluster.data))
+    call(user, ("add", "reach:ada", *data))
+    for name, project in (("reach-own", "reach"), ("reach-other", "admin")):
+        call(bucket, ("create", name, "--project", project, *data))
+    options = [f"--bucket=reach-{name}" for name in ("own", "other", "none")]
+    answer = call(user, ("key", "add", "reach:ada", *options, "--prefix", "a/", "--json", *data))
+    other, missing = answer.error.splitlines()
+    assert "'reach-other'. The bucket is in project admin, and the key is for project reach." in other
+    assert "'reach-none'. It does not exist yet." in missing
+    assert json.loads(answer.out)["secret_key"]
+    for name in ("reach-own", "reach-other"):
+        call(bucket, ("delete", name, *data))
+    call(user, ("remove", "reach:ada", *data))
 
 
 @pytest.mark.parametrize(
