@@ -16,6 +16,7 @@ from playwright.sync_api import expect
 
 from tests.nodes.site import QUICK, Host, long, tokens_in, until
 from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
+from tests.ringstead.api.console.pasted_settings import check_clients, needs_clients
 from tests.ringstead.api.console.user import Console
 from tests.support.cluster import free_port
 
@@ -82,6 +83,15 @@ def test_uploads_and_screens_work_over_https(node: FirstNode, admin: Console, po
         tab.sees("ringstead node join")
         tab.check()
         assert tab.faults == []
+
+
+@needs_clients
+def test_the_settings_of_a_bucket_user_trust_the_ca(admin: Console, tmp_path: Path) -> None:
+    """With the downloaded certificate, aws, rclone and restic work over HTTPS."""
+    admin.do("/buckets/create", {}, name="pasted")
+    shown = admin.press("/buckets/browse?bucket=pasted", "Create user for this bucket")["html"]
+    assert "PRIVATE" not in shown
+    check_clients(shown, "pasted", tmp_path)
 
 
 def test_a_node_joins_is_drained_dies_and_is_removed(node: FirstNode, admin: Console, tmp_path: Path) -> None:

@@ -57,7 +57,8 @@ def _iam_app(backend: Backend) -> IamApp:
     return IamApp(backend.store, backend.identity, Issuers())
 
 
-async def _iam(visit: Visit, operation: str, **parameters: str) -> Any:
+async def run_iam(visit: Visit, operation: str, **parameters: str) -> Any:
+    """Run an operation of the IAM API for the visitor. Raises IamError."""
     facts = RequestFacts(visit.client, visit.request.url.is_secure, {})
     return await visit.shared(_iam_app).run_for(visit.user, operation, parameters, facts)
 
@@ -148,7 +149,9 @@ _CREATE_FORM: Final = Form(
 @routes.action("/policies/create", "Create policy", OWNER, form=_CREATE_FORM)
 async def create(visit: Visit) -> Done:
     name, description = visit.text("name"), visit.text("description", "")
-    await _iam(visit, "CreatePolicy", PolicyName=name, Description=description, PolicyDocument=visit.text("document"))
+    await run_iam(
+        visit, "CreatePolicy", PolicyName=name, Description=description, PolicyDocument=visit.text("document")
+    )
     return Done(f"Created the policy {name}")
 
 
@@ -161,7 +164,9 @@ async def _edit_form(visit: Visit) -> Form:
 async def edit(visit: Visit) -> Done:
     arn = visit.exact("arn")
     await _prune(visit, VERSIONS_MAX - 1)
-    await _iam(visit, "CreatePolicyVersion", PolicyArn=arn, PolicyDocument=visit.text("document"), SetAsDefault="true")
+    await run_iam(
+        visit, "CreatePolicyVersion", PolicyArn=arn, PolicyDocument=visit.text("document"), SetAsDefault="true"
+    )
     return Done(f"Changed the policy {_link(arn).text}")
 
 
@@ -170,7 +175,7 @@ async def delete(visit: Visit) -> Done:
     arn = visit.exact("arn")
     if all(arn not in (*one.attached, one.boundary) for one in (await _directory(visit)).all(Holder)):
         await _prune(visit, 1)
-    await _iam(visit, "DeletePolicy", PolicyArn=arn)
+    await run_iam(visit, "DeletePolicy", PolicyArn=arn)
     return Done(f"Deleted the policy {_link(arn).text}", go=url("/policies"))
 
 
@@ -178,7 +183,7 @@ async def _prune(visit: Visit, kept: int) -> None:
     """Delete the oldest versions that are not in force."""
     policy = await _policy(visit)
     for version in [one for one in policy.versions if one != policy.default_version][::-1][kept - 1 :]:
-        await _iam(visit, "DeletePolicyVersion", PolicyArn=visit.exact("arn"), VersionId=version)
+        await run_iam(visit, "DeletePolicyVersion", PolicyArn=visit.exact("arn"), VersionId=version)
 
 
 # -------------------------------------------------------------------------------------------------------- their holders
@@ -250,7 +255,7 @@ async def show_holder(visit: Visit) -> Page:
 
 @routes.action("/policies/create-user", "Create IAM user", OWNER, form=Form([Field("name", "Name", required=True)]))
 async def create_user(visit: Visit) -> Done:
-    made = (await _iam(visit, "CreateUser", UserName=visit.text("name")))["User"]
+    made = (await run_iam(visit, "CreateUser", UserName=visit.text("name")))["User"]
     return Done(f"Created the IAM user {made['UserName']}", go=url("/policies/holder", {"id": made["UserId"]}))
 
 
@@ -267,7 +272,7 @@ async def delete_user(visit: Visit) -> Done:
         ("DeleteUser", {}),
     ]
     for operation, parameters in steps:
-        await _iam(visit, operation, UserName=user.name, **parameters)
+        await run_iam(visit, operation, UserName=user.name, **parameters)
     return Done(f"Deleted the IAM user {user.name}", go=url("/policies/holders"))
 
 
@@ -289,20 +294,20 @@ async def detach(visit: Visit) -> Done:
 async def _set_attachment(visit: Visit, verb: str, preposition: str) -> Done:
     holder, arn = await _holder(visit), visit.exact("arn")
     noun = NOUNS[type(holder)]
-    await _iam(visit, f"{verb}{noun}Policy", PolicyArn=arn, **{f"{noun}Name": holder.name})
+    await run_iam(visit, f"{verb}{noun}Policy", PolicyArn=arn, **{f"{noun}Name": holder.name})
     return Done(f"{verb}ed {_link(arn).text} {preposition} {holder.name}")
 
 
 @routes.action("/policies/create-key", "Create access key", OWNER)
 async def create_key(visit: Visit) -> Done:
-    made = (await _iam(visit, "CreateAccessKey", UserName=(await _user(visit)).name))["AccessKey"]
+    made = (await run_iam(visit, "CreateAccessKey", UserName=(await _user(visit)).name))["AccessKey"]
     blocks = new_key_blocks(visit, made["AccessKeyId"], made["SecretAccessKey"])
     return Done(f"Created the access key {made['AccessKeyId']} for {made['UserName']}", show=blocks)
 
 
 @routes.action("/policies/delete-key", "Delete", OWNER, danger=True)
 async def delete_key(visit: Visit) -> Done:
-    await _iam(visit, "DeleteAccessKey", UserName=(await _user(visit)).name, AccessKeyId=visit.exact("key"))
+    await run_iam(visit, "DeleteAccessKey", UserName=(await _user(visit)).name, AccessKeyId=visit.exact("key"))
     return Done(f"Deleted the access key {visit.exact('key')}")
 
 
@@ -316,5 +321,5 @@ _PASSWORD_FORM: Final = Form(
 async def set_password(visit: Visit) -> Done:
     user = await _user(visit)
     operation = "UpdateLoginProfile" if user.password_hash else "CreateLoginProfile"
-    await _iam(visit, operation, UserName=user.name, Password=new_password(visit))
+    await run_iam(visit, operation, UserName=user.name, Password=new_password(visit))
     return Done(f"Set the password of {visit.project}:{user.name}")

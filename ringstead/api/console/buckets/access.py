@@ -1,7 +1,7 @@
 """Who can use a bucket: its policy, its ACLs and its public access block.
 
-"Grant access" writes ordinary policy statements, which any S3 client can read and change. Both it and the policy's editor
-show who could read the bucket afterwards, before anything is saved.
+"Grant access" writes ordinary policy statements, which any S3 client can read and change. The forms for the policy and
+the ACLs show who would have which rights, before anything is saved.
 """
 
 from __future__ import annotations
@@ -16,10 +16,13 @@ from typing import Any, Final
 from proxy.access import bucket_policy
 from proxy.access.actions import Action
 from proxy.access.conditions import MalformedPolicy
+from proxy.access.container_acl import clean_read_acl, clean_write_acl
 from proxy.access.policy import BUCKET_ARN
 from proxy.identity.user_store import UserStore
 from proxy.s3.xml import document, element
-from proxy.store.settings import READ_ACL, WRITE_ACL
+from proxy.store.grants import EVERYBODY, READ, USERS, Grant
+from proxy.store.settings import OWNER_ENFORCED, READ_ACL, WRITE_ACL, is_public
+from ring.messages import short_message
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.readers import Readers, readers_of
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
@@ -50,11 +53,13 @@ _BLOCKS: Final = {
 }
 _LEVELS: Final = {"read": "Read objects", "list": "Read and list", "write": "Read, list, write and delete"}
 _WRITES: Final = ["s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"]
+_AFTER_SAVING: Final = "This is the access after you save."
+_CANNED_GROUPS: Final = {"authenticated-read": USERS, "public-read": EVERYBODY}
 _CANNED: Final = {"private": "No grants", "authenticated-read": "Every user can list", "public-read": "Anyone can list"}
 
 
 async def readers(bucket: Bucket) -> Readers | None:
-    """None for a visitor who may not know."""
+    """Who has access to the bucket; None if the visitor may not know."""
     if not (bucket.may(Action.GET_BUCKET_POLICY) and bucket.may(Action.GET_BUCKET_ACL)):
         return None
     names_users = any(len(grant.grantee) > 1 for grant in bucket.settings.grants)
@@ -63,7 +68,7 @@ async def readers(bucket: Bucket) -> Readers | None:
 
 async def _verdict(bucket: Bucket, note: str) -> list[Block]:
     found = await readers(bucket)
-    return [Notice(found.sentence, "warn" if found.public else "good", [note])] if found else []
+    return [Notice(found.sentence, found.tone, [note])] if found else []
 
 
 async def _with_policy(visit: Visit) -> tuple[Bucket, Json]:
@@ -116,9 +121,9 @@ async def show(visit: Visit) -> Page:
         cards.append(Facts("Public access block", facts, change))
     if bucket.may(Action.GET_BUCKET_ACL):
         cards.append(await _acl_card(bucket))
-    note = "Single objects can also be opened by their own ACLs and by share links."
+    note = "Share links, the ACLs of single objects and the project's Swift account ACL can give further access."
     grant_button = bucket.button(Action.PUT_BUCKET_POLICY, "/buckets/access/grant", primary=True)
-    return bucket.page([*await _verdict(bucket, note), table, Beside(cards)], grant_button)
+    return bucket.page([*await _verdict(bucket, note), table, Beside(cards)], [*grant_button, *bucket.user_button()])
 
 
 async def _acl_card(bucket: Bucket) -> Facts:
@@ -135,7 +140,7 @@ async def _acl_card(bucket: Bucket) -> Facts:
 
 
 async def _swift_acls(bucket: Bucket) -> tuple[str, str]:
-    """As they are stored, with what the public access block ignores."""
+    """The stored read and write ACLs, including elements that the public access block ignores."""
     settings = bucket.require(Action.GET_BUCKET_ACL).settings
     metadata = (await bucket.visit.backend.store.head_container(settings.account, settings.container)).metadata
     return metadata.get(READ_ACL, ""), metadata.get(WRITE_ACL, "")
@@ -145,7 +150,7 @@ async def _swift_acls(bucket: Bucket) -> tuple[str, str]:
 
 
 def grant_statements(bucket: str, project: str, level: str, prefix: str) -> list[Json]:
-    """What gives a project, or with "" anyone, a level of access below a prefix."""
+    """The statements that give a project a level of access below a prefix. An empty project means anyone."""
     pattern = re.sub(r"[*?$]", r"${\g<0>}", prefix) + "*"
     common = {"Effect": "Allow", "Principal": {"AWS": f"arn:aws:iam::{project}:root"} if project else "*"}
     actions = ["s3:GetObject", *(_WRITES if level == "write" else [])]
@@ -166,6 +171,11 @@ async def _granted(visit: Visit) -> str:
     return json.dumps(policy, ensure_ascii=False)
 
 
+def _policy_text(visit: Visit) -> str:
+    """With its leading blank lines, so that the line numbers in errors match the editor's."""
+    return visit.exact("policy", "").lstrip("\ufeff").replace("\r\n", "\n").rstrip()
+
+
 async def _save_policy(visit: Visit, text: str) -> None:
     await client_of(visit).ask("PUT" if text else "DELETE", "", {"policy": ""}, text.encode())
 
@@ -175,13 +185,13 @@ async def preview(visit: Visit) -> Sequence[Block]:
     bucket, _ = await _with_policy(visit)
     if visit.text("who", "") == "project" and not visit.text("project", ""):
         return []
-    text = await _granted(visit) if visit.text("who", "") else visit.text("policy", "")
+    text = await _granted(visit) if visit.text("who", "") else _policy_text(visit)
     try:
         if text:
             bucket_policy.parse(text, bucket.name)
     except MalformedPolicy as error:
-        return [Notice(str(error), "bad")]
-    found = await _verdict(Bucket(visit, replace(bucket.settings, policy=text)), "This holds once you save.")
+        return [Notice(short_message(str(error)), "bad")]
+    found = await _verdict(Bucket(visit, replace(bucket.settings, policy=text)), _AFTER_SAVING)
     return found or [Notice("With this policy you could not see who has access.", "warn")]
 
 
@@ -222,7 +232,7 @@ async def _policy_form(visit: Visit) -> Form:
 
 @routes.action("/buckets/access/policy", "Edit as JSON", MEMBER, form=_policy_form)
 async def set_policy(visit: Visit) -> Done:
-    await _save_policy(visit, visit.text("policy", ""))
+    await _save_policy(visit, _policy_text(visit))
     return Done("Saved the policy")
 
 
@@ -248,7 +258,20 @@ async def block(visit: Visit) -> Done:
     return Done("Saved the public access block")
 
 
-_ACL: Final = Form([Field("acl", "ACL", "select", choices=_CANNED)], "This replaces all grants of the bucket.")
+@routes.query("/buckets/access/acl/preview", MEMBER)
+async def preview_acl(visit: Visit) -> Sequence[Block]:
+    settings = (await bucket_of(visit)).require(Action.GET_BUCKET_ACL).settings
+    group = _CANNED_GROUPS.get(visit.choice("acl", _CANNED))
+    ignored = settings.ignores_public_acls or settings.ownership == OWNER_ENFORCED
+    grants = (Grant(group, READ),) if group and not ignored else ()
+    return await _verdict(Bucket(visit, replace(settings, grants=grants)), _AFTER_SAVING)
+
+
+_ACL: Final = Form(
+    [Field("acl", "ACL", "select", choices=_CANNED)],
+    "This replaces all grants of the bucket.",
+    preview="/buckets/access/acl/preview",
+)
 
 
 @routes.action("/buckets/access/acl", "Set S3 ACL", MEMBER, form=_ACL)
@@ -260,7 +283,20 @@ async def set_acl(visit: Visit) -> Done:
 async def _swift_form(visit: Visit) -> Form:
     read, write = await _swift_acls(await bucket_of(visit))
     fields = [Field("read", "Readers", value=read), Field("write", "Writers", value=write)]
-    return Form(fields, "PROJECT:USER or PROJECT:*, separated by commas. Among readers, .r:* is anyone.", submit="Save")
+    intro = "PROJECT:USER or PROJECT:*, separated by commas. Among readers, .r:* is anyone."
+    return Form(fields, intro, preview="/buckets/access/swift/preview", submit="Save")
+
+
+@routes.query("/buckets/access/swift/preview", MEMBER)
+async def preview_swift_acls(visit: Visit) -> Sequence[Block]:
+    settings = (await bucket_of(visit)).require(Action.GET_BUCKET_ACL).settings
+    try:
+        read, write = clean_read_acl(visit.text("read", "")), clean_write_acl(visit.text("write", ""))
+    except ValueError as error:
+        return [Notice(short_message(str(error)), "bad")]
+    if settings.ignores_public_acls:
+        read, write = (",".join(one for one in acl.split(",") if not is_public(one)) for acl in (read, write))
+    return await _verdict(Bucket(visit, replace(settings, read_acl=read, write_acl=write)), _AFTER_SAVING)
 
 
 @routes.action("/buckets/access/swift", "Set Swift ACLs", MEMBER, form=_swift_form)

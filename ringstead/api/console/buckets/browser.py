@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final
 
 import trio
 from starlette.responses import Response, StreamingResponse
 
 from proxy.access.actions import Action
+from proxy.identity.project_buckets import ProjectBucket, list_buckets, possible_owners
 from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_bucket
-from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, NoSuchPolicy, Unavailable
+from proxy.store.model import NoSuchAccount, NoSuchContainer, NoSuchPolicy, Unavailable
 from proxy.store.policies.policy import STORAGE_POLICY, pack_policy
 from proxy.store.policy_table import name_of
 from proxy.store.settings import ENABLED, ContainerSettings
 from ringstead.api.console.buckets import archive
 from ringstead.api.console.buckets.access import readers
-from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
+from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of, find_bucket
 from ringstead.api.console.buckets.copies import of_version
 from ringstead.api.console.buckets.listing import PAGE_NAMES, Entry, list_page
 from ringstead.api.console.buckets.objects import OBJECT_ACTIONS, offers, query_of, version_badge
@@ -55,46 +57,88 @@ _NAME_RULE: Final = "3 to 63 lower-case letters, digits, hyphens and dots."
 
 @routes.page("/buckets", "Buckets", SIGNED_IN, menu=Menu("Storage", "archive-box", 10))
 async def buckets(visit: Visit) -> Page:
-    account = Bucket(visit, ContainerSettings(visit.user.account))
-    items, marker, may_list = list[ListedContainer](), "", account.may(Action.LIST_ALL_MY_BUCKETS)
-    query = ListQuery(visit.text("q", "").encode(), marker=visit.exact("marker", "").encode(), limit=PAGE_NAMES)
-    if may_list:
-        with suppress(NoSuchAccount):
-            listing = await visit.backend.store.list_containers(visit.user.account, query)
-            items = [item for item in listing.items if isinstance(item, ListedContainer)]
-            marker = items[-1].name.decode() if listing.truncated else ""
-    badges: dict[bytes, Cell] = {}
+    account, everywhere = Bucket(visit, ContainerSettings(visit.user.account)), visit.admin and visit.flag("all")
+    may_list = account.may(Action.LIST_ALL_MY_BUCKETS)
+    items, marker = await _list(visit, everywhere=everywhere) if may_list else ([], "")
+    badges, out_of_reach = await _inspect(visit, items)
 
-    async def look_at(name: bytes) -> None:
-        with suppress(NoSuchContainer, Unavailable):
-            badges[name] = await _badges(Bucket(visit, await visit.backend.store.settings(visit.user.account, name)))
+    def name(one: ProjectBucket) -> Cell:
+        if one in out_of_reach:
+            return one.name, Badge("switch project to open")
+        return Link(one.name, "/buckets/browse", {"bucket": one.name}, "archive-box")
 
-    async with trio.open_nursery() as nursery:
-        for item in items:
-            nursery.start_soon(look_at, item.name)
-    table = Table(
+    table: Table[ProjectBucket] = Table(
         items,
         {
-            "Name": lambda one: Link(
-                one.name.decode(), "/buckets/browse", {"bucket": one.name.decode()}, "archive-box"
-            ),
-            "Properties": lambda one: badges.get(one.name, ""),
-            "Objects": lambda one: one.object_count,
-            "Size": lambda one: Size(one.size_bytes),
-            "Created": lambda one: Time(microseconds(one.timestamp) / 1e6),
+            "Name": name,
+            **({"Project": attrgetter("project")} if everywhere else {}),
+            "Properties": lambda one: badges.get(one, ""),
+            "Objects": lambda one: one.row.object_count,
+            "Size": lambda one: Size(one.row.size_bytes),
+            "Created": lambda one: Time(microseconds(one.row.timestamp) / 1e6),
         },
-        empty="This project has no buckets yet." if may_list else "You may not list the buckets. Open one by its name.",
-        key=lambda one: {"bucket": one.name.decode()},
+        empty="" if items else await _why_empty(visit, may_list=may_list, everywhere=everywhere),
+        key=lambda one: {"bucket": one.name, **({"owner": one.project} if everywhere else {})},
         actions=["/buckets/access", "/buckets/settings", "/buckets/delete"] if visit.user.iam is None else [],
+        offers=lambda one, _: one not in out_of_reach,
         marker=marker,
         filter_label="Name begins with",
     )
+    switch = Button("/buckets", {}, "This project") if everywhere else Button("/buckets", {"all": "1"}, "All projects")
     buttons = [
         *account.button(Action.CREATE_BUCKET, "/buckets/create", primary=True),
         Button("/buckets/open"),
         Button("/buckets/targets"),
+        *[switch] * visit.admin,
     ]
     return Page("Buckets", [table], subtitle=f"S3 endpoint: {visit.backend.store_url(visit.request)}", buttons=buttons)
+
+
+async def _list(visit: Visit, *, everywhere: bool) -> tuple[list[ProjectBucket], str]:
+    """One page, and the next page's marker: BUCKET, or PROJECT/BUCKET in the list of all projects."""
+    store, prefix = visit.backend.store, visit.text("q", "").encode()
+    project, _, name = visit.exact("marker", "").rpartition("/")
+    projects = await possible_owners(store) if everywhere else {visit.project}
+    after = project if everywhere else visit.project, name.encode()
+    found = await list_buckets(store, projects, prefix=prefix, after=after, limit=PAGE_NAMES + 1)
+    if len(found) <= PAGE_NAMES:
+        return found, ""
+    last = found[PAGE_NAMES - 1]
+    return found[:PAGE_NAMES], f"{last.project}/{last.name}" if everywhere else last.name
+
+
+async def _inspect(visit: Visit, items: list[ProjectBucket]) -> tuple[dict[ProjectBucket, Cell], set[ProjectBucket]]:
+    """The badges of each bucket, and the buckets whose name would lead this visitor to another bucket or to none."""
+    badges: dict[ProjectBucket, Cell] = {}
+    out_of_reach = {one for one in items if one.project != visit.project}
+
+    async def inspect(one: ProjectBucket) -> None:
+        with suppress(NoSuchContainer, NoSuchAccount, Unavailable):
+            settings = await visit.backend.store.settings(f"AUTH_{one.project}", one.row.name)
+            badges[one] = await _badges(Bucket(visit, settings))
+            if (
+                one in out_of_reach
+                and (found := await find_bucket(visit, one.row.name))
+                and found.project == one.project
+            ):
+                out_of_reach.remove(one)
+
+    async with trio.open_nursery() as nursery:
+        for item in items:
+            nursery.start_soon(inspect, item)
+    return badges, out_of_reach
+
+
+async def _why_empty(visit: Visit, *, may_list: bool, everywhere: bool) -> str:
+    if not may_list:
+        return "You may not list the buckets. Open one by its name."
+    if everywhere:
+        return "No project has buckets yet."
+    with suppress(Unavailable):
+        store = visit.backend.store
+        if visit.admin and await list_buckets(store, await possible_owners(store) - {visit.project}, limit=1):
+            return "This project has no buckets yet. Other projects do: choose All projects."
+    return "This project has no buckets yet."
 
 
 async def _badges(bucket: Bucket) -> Cell:
@@ -104,16 +148,21 @@ async def _badges(bucket: Bucket) -> Cell:
         "object lock": settings.object_lock and bucket.may(Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION),
         "encrypted": settings.encryption and bucket.may(Action.GET_ENCRYPTION_CONFIGURATION),
     }
-    access = "" if found is None else Badge("public", "warn") if found.public else Badge("not public")
+    access = [] if found is None else found.badges or [Badge("not public")]
     policy = settings.storage_policy and bucket.may(Action.LIST_BUCKET) and Badge(settings.storage_policy.name)
-    return (access, *(Badge(name) for name, on in features.items() if on), policy or "")
+    return (*access, *(Badge(name) for name, on in features.items() if on), policy or "")
 
 
 _CREATE: Final = Form(
     [
         Field("name", "Name", required=True, help=_NAME_RULE),
-        Field("versioning", "Keep versions", "checkbox", help="What is overwritten or deleted can be restored."),
-        Field("lock", "Allow object lock", "checkbox", help="Versions can be protected from deletion. This stays on."),
+        Field("versioning", "Keep versions", "checkbox", help="You can restore overwritten and deleted objects."),
+        Field(
+            "lock",
+            "Allow object lock",
+            "checkbox",
+            help="Versions can be protected from deletion. You can't turn this off later.",
+        ),
     ]
 )
 
@@ -148,7 +197,8 @@ async def create(visit: Visit) -> Done:
     s3 = client_of(visit, visit.text("name"))
     with suppress(S3Error):  # CreateBucket succeeds for a bucket that one has
         await s3.ask("HEAD")
-        raise Refused(f"There is a bucket {s3.name} already.", 409, field="name")
+        where = f" in project {(await bucket_of(visit, s3.name)).project}" if visit.admin else ""
+        raise Refused(f"There is a bucket {s3.name} already{where}.", 409, field="name")
     try:
         policy = await _chosen_policy(visit, s3.name)
         await s3.ask("PUT", "", {"x-amz-bucket-object-lock-enabled": "true"} if visit.flag("lock") else {})
@@ -161,7 +211,7 @@ async def create(visit: Visit) -> Done:
         try:
             await set_versioning(s3, True)
         except S3Error as error:
-            raise Refused(f"The bucket was created, but keeps no versions: {error.message}", error.status) from None
+            raise Refused(f"The bucket was created, but versioning is off: {error.message}", error.status) from None
     return Done(f"Created bucket {s3.name}", go=url("/buckets/browse", {"bucket": s3.name}))
 
 
@@ -176,27 +226,30 @@ _OPEN: Final = Form(
 async def open_by_name(visit: Visit) -> Done:
     name, _, folder = visit.text("place").removeprefix("s3://").strip("/").partition("/")
     prefix = folder and f"{folder}/"
+    await bucket_of(visit, name)
     await list_page(client_of(visit, name), prefix, limit=1)
     return Done(f"Opened bucket {name}", go=url("/buckets/browse", {"bucket": name, "key": prefix}))
 
 
 @routes.action("/buckets/delete", "Delete bucket", MEMBER, danger=True, bulk=True)
 async def delete(visit: Visit) -> Done:
-    s3 = client_of(visit)
+    s3, owner = client_of(visit), visit.exact("owner", "") if visit.admin else ""
+    if owner and (await bucket_of(visit)).project != owner:
+        raise Refused("This name now belongs to a bucket of another project. Reload the list.", 409)
     try:
         await s3.ask("DELETE")
     except S3Error as error:
         if error.code != "BucketNotEmpty":
             raise
         raise Refused("The bucket still has objects or old versions. Empty it under Settings first.", 409) from None
-    return Done(f"Deleted bucket {s3.name}", go=url("/buckets"))
+    return Done(f"Deleted bucket {s3.name}", go=url("/buckets", {"all": owner and "1"}))
 
 
 @routes.page("/buckets/browse", "Objects", SIGNED_IN)
 async def browse(visit: Visit) -> Page:
     s3, prefix, versions = client_of(visit), visit.exact("key", ""), visit.flag("versions")
-    entries, marker = await list_page(s3, prefix + visit.exact("q", ""), visit.exact("marker", ""), versions=versions)
     bucket = await bucket_of(visit)
+    entries, marker = await list_page(s3, prefix + visit.exact("q", ""), visit.exact("marker", ""), versions=versions)
     here, found = {**bucket.query, "key": prefix}, await readers(bucket)
     buttons = [Button("/buckets/zip", here)] if entries and bucket.may(Action.GET_OBJECT, prefix) else []
     if bucket.settings.versioning and bucket.may(Action.LIST_BUCKET_VERSIONS):
@@ -209,8 +262,10 @@ async def browse(visit: Visit) -> Page:
     return Page(
         prefix.removesuffix("/").rpartition("/")[2] or prefix or bucket.name,
         blocks,
-        subtitle=(Badge("public", "warn") if found.public else "", found.sentence) if found else "",
-        buttons=buttons,
+        subtitle=(bucket.project_badge(), Badge("public", found.tone) if found.public else "", found.sentence)
+        if found
+        else "",
+        buttons=buttons if prefix else [*buttons, *bucket.user_button()],
         crumbs=bucket.crumbs(prefix),
         tabs=bucket.tabs(),
         scripts=["uploader.js"],

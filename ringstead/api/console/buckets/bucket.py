@@ -16,6 +16,7 @@ from urllib.parse import quote
 from proxy.access import authorization
 from proxy.access.authorization import Action, Resource, may
 from proxy.http.message import Request
+from proxy.identity.project_buckets import projects_with_bucket
 from proxy.identity.sessions import Origin, Session, TemporaryCredentials
 from proxy.reports.activity import Activity
 from proxy.s3.app import S3App
@@ -24,11 +25,12 @@ from proxy.s3.request.names import check_bucket
 from proxy.s3.settings import S3Settings
 from proxy.store.bucket_names import BucketNames
 from proxy.store.model import NoSuchAccount, NoSuchContainer
+from proxy.store.names import project_of
 from proxy.store.settings import ContainerSettings
 from proxy.store.streams import EMPTY_BODY
 from proxy.swift.app import SwiftApp
 from ringstead.api.console.buckets.client import BucketClient
-from ringstead.api.console.frame.view import Block, Button, Link, Page, Refused
+from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Link, Page, Refused
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
 
@@ -93,15 +95,33 @@ class Bucket:
 
     @property
     def query(self) -> dict[str, str]:
-        """What names it in links."""
+        """The query that names the bucket in links."""
         return {"bucket": self.name}
+
+    @property
+    def project(self) -> str:
+        """The project that owns it."""
+        return project_of(self.settings.account)
+
+    @property
+    def is_own(self) -> bool:
+        """Whether it is in the project that the visitor works in."""
+        return self.settings.account == self.visit.user.account
+
+    def project_badge(self) -> Cell:
+        """Tells an administrator that the bucket is in another project."""
+        return Badge(f"project {self.project}") if self.visit.admin and not self.is_own else ""
+
+    def user_button(self) -> list[Button]:
+        """The button that creates a user for this bucket, if the visitor may."""
+        return self.button(Action.PUT_BUCKET_POLICY, "/buckets/user") if self.is_own else []
 
     def may(self, action: Action, key: str = "") -> bool:
         """Whether the visitor may do this here."""
         return may(self.visit.who, action, Resource(self.settings, key.encode()), self.visit.backend.clock()).allowed
 
     def require(self, *actions: Action) -> Bucket:
-        """Itself, if the visitor may do all of these. Raises Refused."""
+        """Return the bucket if the visitor may do all of these. Raises Refused."""
         for action in actions:
             if not self.may(action):
                 raise _lacking(action)
@@ -127,7 +147,13 @@ class Bucket:
     def page(self, blocks: Sequence[Block], buttons: Sequence[Button] = ()) -> Page:
         """One of its tabs."""
         return Page(
-            self.name, blocks, subtitle=f"s3://{self.name}", buttons=buttons, crumbs=self.crumbs(), tabs=self.tabs()
+            self.name,
+            blocks,
+            subtitle=(self.project_badge(), f"s3://{self.name}"),
+            buttons=buttons,
+            crumbs=self.crumbs(),
+            tabs=self.tabs(),
+            styles=["buckets.css"],
         )
 
     async def post_to_swift(self, headers: Mapping[str, str]) -> None:
@@ -146,14 +172,25 @@ class Bucket:
 
 
 async def bucket_of(visit: Visit, other: str = "") -> Bucket:
-    """The visit's bucket or another, found as S3 finds it: in the visitor's project first. Raises S3Error."""
-    store, name = visit.backend.store, check_bucket((other or visit.exact("bucket")).encode())
+    """The visit's bucket or another. Raises S3Error, which tells administrators if another project has the name."""
+    name = check_bucket((other or visit.exact("bucket")).encode())
+    if bucket := await find_bucket(visit, name):
+        return bucket
+    owners = await projects_with_bucket(visit.backend.store, name) if visit.admin else []
+    if others := [project for project in owners if project != visit.project]:
+        raise S3Error("NoSuchBucket", f"This bucket is in project {others[0]}. Switch to that project to open it.")
+    raise S3Error("NoSuchBucket")
+
+
+async def find_bucket(visit: Visit, name: bytes) -> Bucket | None:
+    """The bucket that S3 takes this name for: that of the visitor's project, else that of the name's owner."""
+    store = visit.backend.store
     with suppress(NoSuchContainer, NoSuchAccount):
         return Bucket(visit, await store.settings(visit.user.account, name))
     with suppress(NoSuchContainer, NoSuchAccount):
         if owner := await BucketNames(store, store.now_us).owner(name):
             return Bucket(visit, await store.settings(owner, name))
-    raise S3Error("NoSuchBucket")
+    return None
 
 
 async def admitted_bucket(visit: Visit, action: Action) -> Bucket:

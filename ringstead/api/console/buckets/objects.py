@@ -20,6 +20,7 @@ from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.client import BucketClient
 from ringstead.api.console.buckets.copies import META, STANDARD, copy_object, of_version, tags_in
 from ringstead.api.console.buckets.listing import Entry, list_page
+from ringstead.api.console.buckets.public_urls import public_url
 from ringstead.api.console.buckets.settings import LOCK_MODES, tagging
 from ringstead.api.console.buckets.signing import LIFE_S_MAX
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
@@ -83,7 +84,7 @@ def query_of(bucket: Bucket, entry: Entry) -> dict[str, str]:
 
 
 def version_badge(entry: Entry) -> Cell:
-    """What a version is to its object."""
+    """Whether a version is current, older or a delete marker."""
     if entry.kind == "delete marker":
         return Badge("deleted", "warn") if entry.latest else Badge("delete marker")
     return entry.version and (Badge("current", "good") if entry.latest else Badge("older"))
@@ -151,10 +152,14 @@ async def _cards(bucket: Bucket, entry: Entry, head: Mapping[str, str]) -> list[
     def edit(action: Action, verb: str) -> list[Button]:
         return [Button(f"/buckets/object/{verb}", query_of(bucket, entry))] if bucket.may(action, entry.key) else []
 
+    public = (
+        "" if LINK in head else await public_url(bucket, entry.key, entry.version)
+    )  # a link's target may be private
     details: dict[str, Cell] = {
         "Size": Size(int(head["content-length"])),
         "Modified": Time(parsedate_to_datetime(head["last-modified"]).timestamp()),
         "S3 address": Code(f"s3://{bucket.name}/{entry.key}", copy=True),
+        **({"Public URL": Code(public, copy=True)} if public else {}),
         "ETag": Code(head["etag"].strip('"')),
         "Encryption": head.get("x-amz-server-side-encryption", "none"),
     }
@@ -186,7 +191,7 @@ async def _cards(bucket: Bucket, entry: Entry, head: Mapping[str, str]) -> list[
 
 
 async def _versions(bucket: Bucket, key: str) -> Table[Entry]:
-    """The newest. The folder's list pages through all."""
+    """The newest versions of an object. The folder's list has all of them."""
     entries, more = await list_page(client_of(bucket.visit), key, versions=True)
     folder, slash, name = key.rpartition("/")
     older = Button(

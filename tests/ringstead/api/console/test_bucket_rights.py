@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
+import re
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 from starlette.requests import Request
 
+from proxy.access.authorization import Action, Resource, Who, may
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import BadCredentials
-from proxy.store.grants import EVERYBODY, READ, Grant
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.settings import POLICY, ContainerSettings
 from ring.layouts import Layout
-from ringstead.api.console.buckets import pages
-from ringstead.api.console.buckets.access import grant_statements
+from ringstead.api.console.buckets import browser, pages
 from ringstead.api.console.buckets.bucket import client_of
 from ringstead.api.console.buckets.copies import copy_object
 from ringstead.api.console.buckets.multipart import PART_BYTES
 from ringstead.api.console.buckets.previews import as_text
-from ringstead.api.console.buckets.readers import readers_of
 from ringstead.api.console.frame.visit import Visit
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
@@ -61,7 +59,9 @@ async def test_strangers_and_readers_get_what_s3_gives_them(tmp_path):
         await alice.do("/buckets/access/grant", **ABOUT, who="project", project="other", level="list")
         await stranger.do("/buckets/open", place="s3://photos/")
         page = (await stranger.get("/buckets/browse", bucket="photos")).text
-        assert [word for word in ("Download", "Delete", "Upload files", "can read") if word in page] == ["Download"]
+        assert [word for word in ("Download", "Delete", "Upload files", "can read", "Create user") if word in page] == [
+            "Download"
+        ]
 
 
 async def test_conditions_hold_in_the_console(tmp_path):
@@ -127,34 +127,76 @@ async def test_a_copy_keeps_the_storage_class(tmp_path):
         assert [await class_of_copy("d", 4), await class_of_copy("e", 1)] == [None] * 2
 
 
-def _policy(project: str, prefix: str = "", **changes: object) -> dict[str, str]:
-    statement = grant_statements("b", project, "read", prefix)[0] | changes
-    return {"policy": json.dumps({"Version": "2012-10-17", "Statement": [statement]})}
+async def test_administrators_find_the_buckets_of_all_projects(tmp_path, monkeypatch):
+    """Page by page; others get no hint, and no row acts on a namesake in another project."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        await new_visitor(api)
+        await alices_client(api)
+        root, eve = await new_visitor(api, "ops", "root", admin=True), await new_visitor(api, "other", "eve")
+        await api.backend.store.create_container("AUTH_demo", b"swifts", {})
+        assert "Other projects do" in await root.read("/buckets")
+        assert not re.search("projects|photos", await eve.read("/buckets?all=1&marker=demo/"))
+        for visitor in (root, eve):
+            missing = await visitor.get("/buckets/browse", bucket="swifts")
+            assert (missing.status_code, "project demo" in missing.text) == (404, visitor is root)
+        assert (await root.post("/buckets/user", **ABOUT, name="app", level="read")).status_code == 409
+        assert "photos demo not public" in await root.read("/buckets?all=1")
+
+        await api.backend.store.create_container("AUTH_ops", b"photos", {})
+        assert (await root.post("/buckets/delete", **ABOUT, owner="demo")).status_code == 409
+        monkeypatch.setattr(browser, "PAGE_NAMES", 2)
+        first = (await root.get("/buckets", all="1")).text
+        assert (first.count("switch project to open"), "bucket=photos" in first) == (2, False)
+        second = await root.read(f"/buckets?all=1&{re.search('marker=[%a-zA-Z0-9]+', first)[0]}")
+        assert ("photos ops" in second, "demo" in second, "Next" in second) == (True, False, False)
 
 
-@pytest.mark.parametrize(
-    ("settings", "ending", "public"),
-    [
-        ({"read_acl": "demo:*,.rlistings"}, "Only project demo and administrators can read this bucket.", False),
-        ({"read_acl": ".r:*,art:ada"}, "Anyone can read this bucket, without signing in.", True),
-        ({"read_acl": ".r:a.example"}, "can read all objects by sending a.example as the referrer.", True),
-        (
-            {"read_acl": "a,b,c,d,*:*"},
-            "user of this cluster, project a, project b and 2 more can read all objects.",
-            True,
-        ),
-        ({"grants": (Grant(EVERYBODY, READ),)}, "anyone, signed in or not, can list the names.", True),
-        (_policy("art", "x/"), "this bucket; project art can read x/*.", False),
-        (_policy("", Effect="Deny"), "administrators can read this bucket, except where the policy denies it.", False),
-        (_policy("", Action="s3:PutObject"), "administrators can read this bucket.", False),
-        (_policy("", Condition={"Bool": {"aws:SecureTransport": "true"}}), "under the policy's conditions.", True),
-    ],
-)
-def test_the_sentence_on_readers(settings, ending, public):
-    """It names everybody whom a setting lets in."""
-    found = readers_of(replace(ContainerSettings("AUTH_demo", b"b"), **settings), {})
-    assert found.sentence.endswith(ending)
-    assert found.public is public
+async def test_a_warning_on_a_key_reveals_no_bucket(tmp_path):
+    """A member gets the same words for a missing bucket as for another project's, until that is shared."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        alice, eve = await new_visitor(api), await new_visitor(api, "other", "eve")
+        root = await new_visitor(api, "ops", "root", admin=True)
+
+        async def warnings(visitor) -> list[str]:
+            done = await visitor.do("/access-keys/create", user="other:eve", project="other", buckets="photos")
+            return re.findall("This key can[^<]+", done["html"])
+
+        (missing,) = await warnings(eve)
+        await alices_client(api)
+        assert await warnings(eve) == [missing]
+        assert "in project demo" in (await warnings(root))[0]
+        await alice.do("/buckets/access/grant", **ABOUT, who="project", project="other", level="read")
+        assert await warnings(eve) == []
+
+
+async def test_public_rights_are_named_everywhere(tmp_path):
+    """The preview of each form says what the notice says afterwards, and the list has a badge for each right."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        alice = await new_visitor(api)
+        await alices_client(api)
+        for action, preview, form, text in (
+            ("acl", "acl/preview", {"acl": "public-read"}, "Anyone can list all objects"),
+            ("swift", "swift/preview", {"write": "*:*"}, "Every user of this cluster can write and delete"),
+            ("grant", "preview", {"who": "anyone", "level": "write"}, "Anyone can read, list, write and delete"),
+        ):
+            assert text in (await alice.do(f"/buckets/access/{preview}", **ABOUT, **form))["html"]
+            await alice.do(f"/buckets/access/{action}", **ABOUT, **form)
+            assert text in await alice.read("/buckets/access?bucket=photos")
+        assert "public read public list public write public delete 0" in await alice.read("/buckets")
+
+
+async def test_a_bucket_user_is_created_whole_or_not_at_all(tmp_path, monkeypatch):
+    """A container's name is no wildcard in the policy, and a user who can't get a key is deleted again."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        alice, identity = await new_visitor(api), api.backend.identity
+        await api.backend.store.create_container("AUTH_demo", b"p*", {})
+        await alice.do("/buckets/user", bucket="p*", name="app", level="read")
+        who = Who(await identity.show_user("demo:app"))
+        places = [Resource(ContainerSettings("AUTH_demo", name)) for name in (b"p*", b"photos")]
+        assert [may(who, Action.LIST_BUCKET, place).allowed for place in places] == [True, False]
+        monkeypatch.setattr("proxy.iam.credentials.KEYS_MAX", 0)
+        assert (await alice.post("/buckets/user", bucket="p*", name="half", level="read")).status_code == 409
+        assert [user.name for user in await identity.list_users() if user.iam] == ["app"]
 
 
 def test_text_is_previewed_as_it_was_saved():

@@ -23,6 +23,7 @@ from playwright.sync_api import expect
 from ringstead.api.console.buckets.access import grant_statements
 from ringstead.api.console.buckets.browser import ROUND_KEYS
 from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN
+from tests.ringstead.api.console.pasted_settings import check_clients, keys_in, needs_clients
 from tests.ringstead.api.console.user import Console, wait_until
 from tests.support.webhook import webhook
 
@@ -302,7 +303,7 @@ def test_access_is_explained_as_it_is(owner, console_cluster, s3, bucket):
     assert "Only project admin and administrators" in owner.page("/buckets/access", query)
     assert "Anyone can read" in owner.do("/buckets/access/preview", query, who="anyone", level="read")["html"]
     owner.do("/buckets/access/grant", query, who="anyone", level="list", folder="p*")
-    assert "signed in or not, can read p" in owner.page("/buckets/access", query)
+    assert "Anyone can read p" in owner.page("/buckets/access", query)
     statuses = [anybody("GET", f"{s3.meta.endpoint_url}/{bucket}/{key}").status_code for key in ("p*/a", "private/a")]
     assert statuses == [200, 403]
     owner.do("/buckets/access/block", query, on=["RestrictPublicBuckets", "BlockPublicAcls"])
@@ -310,10 +311,69 @@ def test_access_is_explained_as_it_is(owner, console_cluster, s3, bucket):
     assert owner.post("/buckets/access/acl", query, acl="public-read").status_code == 403
     owner.do("/buckets/access/swift", query, read="art:ada")
     page = owner.page("/buckets/access", query)
-    assert "this bucket; user art:ada can read all objects." in page
+    assert "User art:ada can read and list all objects." in page
     for statement in re.findall(r"statement=(\w+)", page):
         owner.do("/buckets/access/revoke", query, statement=statement)
     assert "has no policy" in owner.page("/buckets/access", query)
+
+
+def test_a_public_object_shows_a_url_that_works(owner, console_cluster, s3, bucket):
+    """Whether its own ACL or a Swift container's opens it; a private object shows none."""
+
+    def shown(name: str, key: str) -> list[bytes]:
+        found = re.findall(
+            r'Public URL.*?data-copy="([^"]+)', owner.page("/buckets/object", {"bucket": name, "key": key})
+        )
+        return [anybody("GET", html.unescape(address)).content for address in found]
+
+    for key in ODD_KEYS:
+        s3.put_object(Bucket=bucket, Key=key, Body=b"open", ACL="public-read")
+        assert shown(bucket, key) == [b"open"]
+    s3.put_object(Bucket=bucket, Key="private")
+    assert shown(bucket, "private") == []
+    owner.do("/buckets/access/block", {"bucket": bucket}, on=["IgnorePublicAcls"])
+    assert shown(bucket, ODD_KEYS[0]) == []
+    account, token = console_cluster.log_in()
+    anybody("PUT", f"{account}/By Swift", headers={"X-Auth-Token": token, "X-Container-Read": ".r:*"})
+    anybody("PUT", f"{account}/By Swift/a", headers={"X-Auth-Token": token}, content=b"swift")
+    assert shown("By Swift", "a") == [b"swift"]
+
+
+@pytest.mark.slow
+@needs_clients
+def test_the_settings_of_a_bucket_user_work_as_pasted(owner, bucket, tmp_path):
+    """With the real aws, rclone and restic."""
+    check_clients(
+        owner.press(f"/buckets/browse?bucket={bucket}", "Create user for this bucket")["html"], bucket, tmp_path
+    )
+
+
+def test_a_bucket_user_has_no_other_way_into_the_project(owner, console_cluster, s3, bucket):
+    """Other buckets, settings, older versions and IAM are refused, and a name that is taken gets no new rights."""
+    query, place = {"bucket": bucket}, {"Bucket": bucket, "Key": "a"}
+    keys = [
+        keys_in(owner.do("/buckets/user", query, name=f"to-{level}", level=level)["html"])
+        for level in ("write", "read")
+    ]
+    client = partial(boto3.client, region_name="us-east-1", endpoint_url=console_cluster.endpoint)
+    writer, reader, iam = client("s3", **keys[0]), client("s3", **keys[1]), client("iam", **keys[0])
+    assert owner.post("/buckets/user", query, name="to-read", level="write").json()["field"] == "name"
+    s3.create_bucket(Bucket=f"{bucket}-2", ACL="authenticated-read")
+    writer.put_object(**place, Body=b"data")
+    assert reader.get_object(**place)["Body"].read() == b"data"
+    for request in (
+        partial(reader.put_object, **place),
+        partial(writer.put_object, **place, ACL="public-read"),
+        partial(writer.delete_object, **place, VersionId="null"),
+        partial(writer.list_objects_v2, Bucket=f"{bucket}-2"),
+        partial(writer.create_bucket, Bucket=f"{bucket}-3"),
+        partial(writer.delete_bucket_policy, Bucket=bucket),
+        partial(iam.create_login_profile, UserName="to-write", Password="a long new password"),
+        writer.list_buckets,
+        iam.create_access_key,
+    ):
+        with pytest.raises(ClientError, match="AccessDenied"):
+            request()
 
 
 def test_a_policy_sees_the_browser_and_binds_the_owner(owner, s3, bucket):
