@@ -24,6 +24,7 @@ from typing import Final, TypeVar
 
 from sqlalchemy import ColumnElement, Connection, String, cast, exists, or_, select
 
+from ring.messages import short
 from scheduler.claims.tables import SPANS
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import PoolInventory, Unreachable
@@ -64,7 +65,7 @@ def find_flavor(connection: Connection, name: str, project: str | None) -> Flavo
     found = [each for each in found if project is None or each.is_offered_to(project)]
     found = [each for each in found if each.id == name] or [each for each in found if each.name == name] or found
     if not found:
-        raise store.NoSuchRecord(f"there is no flavor {name[:60]!r}")
+        raise store.NoSuchRecord(f"there is no flavor {short(name)!r}")
     if len(found) > 1:
         raise store.AmbiguousName(f"the ids of several flavors begin with {name!r}; give the whole id")
     return found[0]
@@ -75,7 +76,7 @@ def volume_snapshot(connection: Connection, snapshot_id: str, project: str) -> t
     snapshot = store.find(connection, SnapshotRecord, snapshot_id) if snapshot_id.isprintable() else None
     volume = store.find(connection, VolumeRecord, snapshot.volume_id, lock=True) if snapshot else None
     if snapshot is None or volume is None or volume.project != project:
-        raise store.NoSuchRecord(f"there is no snapshot {snapshot_id[:60]!r}")
+        raise store.NoSuchRecord(f"there is no snapshot {short(snapshot_id)!r}")
     return snapshot, volume
 
 
@@ -156,7 +157,7 @@ def check_pool_template(connection: Connection, name: str, project: str, pools: 
         raise Unreachable("no pool answers yet, so its templates are not known; try again in a minute")
     if template is None or not template.is_offered_to(project):
         raise store.NoSuchRecord(
-            f"there is no template {name[:60]!r} for project {project}; an administrator offers one with"
+            f"there is no template {short(name)!r} for project {project}; an administrator offers one with"
             " `ringstead template set`"
         )
 
@@ -210,7 +211,7 @@ def find_subnet_pool(connection: Connection, pool_id: str, project: str) -> Subn
     """The project's own subnet pool of that id, or a shared one. NoSuchRecord."""
     pool = store.find(connection, SubnetPoolRecord, pool_id) if pool_id.isprintable() else None
     if pool is None or not (pool.shared or pool.project == project):
-        raise store.NoSuchRecord(f"there is no subnet pool {pool_id[:60]!r}")
+        raise store.NoSuchRecord(f"there is no subnet pool {short(pool_id)!r}")
     return pool
 
 
@@ -234,7 +235,7 @@ def find_security_group(connection: Connection, name: str, project: str) -> Secu
         return owned(connection, SecurityGroupRecord, name, project)
     if len(found := [*named, *shown]) > 1:
         ids = ", ".join(each.id for each in found)
-        raise store.AmbiguousName(f"several security groups are called {name[:60]!r}; use the id: {ids}")
+        raise store.AmbiguousName(f"several security groups are called {short(name)!r}; use the id: {ids}")
     return found[0]
 
 

@@ -17,6 +17,7 @@ from proxy.access.conditions import MalformedPolicy, Patterns
 from proxy.access.policy import BUCKET_ARN, UNREADABLE, Policy, Statement
 from proxy.access.policy_language import BUCKET_ACTIONS, Kind, parse_policy
 from proxy.access.variables import as_wildcards
+from ring.messages import short
 
 POLICY_BYTES_MAX: Final = 20 * 1024
 
@@ -53,7 +54,7 @@ def _check_places(places: Sequence[str], actions: frozenset[Action], bucket: str
     for place in places:
         is_bucket, has_objects = Patterns([place]).match(bucket), reaches(place, f"{bucket}/")
         if not is_bucket and not has_objects:
-            raise MalformedPolicy(f"Policy has invalid resource: {place[:128]} is not in the bucket {bucket}")
+            raise MalformedPolicy(f"Policy has invalid resource: {short(place, 128)} is not in the bucket {bucket}")
         objects, buckets = objects or has_objects, buckets or is_bucket
     if actions and not (objects and actions & ON_OBJECTS) and not (buckets and actions - ON_OBJECTS):
         kind = "arn:aws:s3:::BUCKET/*" if actions <= ON_OBJECTS else "arn:aws:s3:::BUCKET"

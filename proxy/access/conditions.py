@@ -52,6 +52,7 @@ from proxy.forwarding import host_of
 from proxy.http.conditions import entity_tags
 from proxy.identity.users import User
 from proxy.store.object_lock import moment
+from ring.messages import short
 
 
 class MalformedPolicy(ValueError):
@@ -498,7 +499,7 @@ def _key(name: str) -> tuple[str, Key]:
     known_names = ", ".join(
         (*_KEYS, "aws:PrincipalTag/NAME", "s3:ExistingObjectTag/NAME", "s3:RequestObjectTag/NAME", "ISSUER:CLAIM")
     )
-    raise MalformedPolicy(f"The condition key {name[:64]} is not implemented; the supported keys are {known_names}")
+    raise MalformedPolicy(f"The condition key {short(name)} is not implemented; the supported keys are {known_names}")
 
 
 def variable_keys(texts: Sequence[str]) -> dict[str, Key]:
@@ -509,7 +510,7 @@ def variable_keys(texts: Sequence[str]) -> dict[str, Key]:
         raise MalformedPolicy(f"Invalid policy variable: {error}") from None
     for name, key in keys.items():
         if not key.is_variable:
-            raise MalformedPolicy(f"{name[:64]} can't be a policy variable; use a key that describes the caller")
+            raise MalformedPolicy(f"{short(name)} can't be a policy variable; use a key that describes the caller")
     return keys
 
 
@@ -532,24 +533,26 @@ def parse_condition(written: str, key_name: str, values: Sequence[str], *, varia
     """One operator on one key; `variables`: whether the policy's language has them. Raises MalformedPolicy."""
     quantifier, colon, name = written.rpartition(":")
     if colon and quantifier.lower() not in ("foranyvalue", "forallvalues"):
-        raise MalformedPolicy(f"Unknown condition operator {written[:64]}")
+        raise MalformedPolicy(f"Unknown condition operator {short(written)}")
     if_exists = name.lower().endswith("ifexists")
     known = _BY_LOWER_CASE.get(name.lower().removesuffix("ifexists"))
     if known is None or (known == "Null" and (if_exists or colon)):
-        raise MalformedPolicy(f"The condition operator {written[:64]} is not implemented")
+        raise MalformedPolicy(f"The condition operator {short(written)} is not implemented")
     key_name, key = _key(key_name)
     if known == "Null":
         return Condition(key_name, key, _null(written, key_name, values))
     kind, make, negated = _OPERATORS[known]
     if kind != key.kind and (kind, key.kind) != ("text", "ARN"):
-        raise MalformedPolicy(f"The condition operator {written[:64]} does not go with {key_name[:64]}, a {key.kind}")
+        raise MalformedPolicy(
+            f"The condition operator {short(written)} does not go with {short(key_name)}, a {key.kind}"
+        )
     if key_name in _SPELLINGS:
         values = [_SPELLINGS[key_name](value) for value in values]
     varies = variables and kind in ("text", "ARN") and any("${" in value for value in values)
     try:
         fixed = make([as_wildcards(value) for value in values] if varies else values)
     except (ValueError, OverflowError) as error:
-        raise MalformedPolicy(f"Invalid value for {key_name[:64]} in {written[:64]}: {error}") from None
+        raise MalformedPolicy(f"Invalid value for {short(key_name)} in {short(written)}: {error}") from None
     missing = if_exists or quantifier.lower() == "forallvalues" or (negated and not colon)
 
     combine = all if quantifier.lower() == "forallvalues" or (negated and not colon) else any
@@ -570,7 +573,7 @@ def _null(written: str, key_name: str, values: Sequence[str]) -> Callable[[Mappi
     try:
         absent = _boolean(values)
     except ValueError as error:
-        raise MalformedPolicy(f"Invalid value for {key_name[:64]} in {written[:64]}: {error}") from None
+        raise MalformedPolicy(f"Invalid value for {short(key_name)} in {short(written)}: {error}") from None
     return lambda request: absent("true" if request[key_name] is None else "false")
 
 

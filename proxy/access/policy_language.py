@@ -25,6 +25,7 @@ from proxy.access.actions import OF_ACCOUNTS, WITHOUT_REQUESTS, Action
 from proxy.access.conditions import Condition, MalformedPolicy, Patterns, parse_condition, variable_keys
 from proxy.access.policy import BUCKET_ARN, Policy, Statement
 from proxy.identity.users import is_name
+from ring.messages import short
 from ring.text import BadJson, json_document
 
 
@@ -117,7 +118,7 @@ def parse_policy(text: str, kind: Kind) -> Policy:
 def _only(found: Mapping[str, Any], known: Iterable[str], where: str) -> None:
     for name in found:
         if name not in known:
-            raise MalformedPolicy(f"Unknown field {name[:64]} in a {where}")
+            raise MalformedPolicy(f"Unknown field {short(name)} in a {where}")
 
 
 def _statement(written: object, index: int, kind: Kind, variables: bool) -> Statement:
@@ -171,7 +172,7 @@ def _texts(value: object, name: str) -> list[str]:
     values = value if isinstance(value, list) else [value]
     texts = [one for one in values if isinstance(one, str)]
     if not texts or len(texts) < len(values):
-        raise MalformedPolicy(f"{name[:64]} must be a string or a list of strings")
+        raise MalformedPolicy(f"{short(name)} must be a string or a list of strings")
     return texts
 
 
@@ -219,7 +220,7 @@ def _principal(written: str) -> str:
     project = root[1] if root is not None else written
     if not is_name(project):
         raise MalformedPolicy(
-            f"Invalid principal in policy: {written[:128]}; write PROJECT, arn:aws:iam::PROJECT:root, "
+            f"Invalid principal in policy: {short(written, 128)}; write PROJECT, arn:aws:iam::PROJECT:root, "
             "arn:aws:iam::PROJECT:user/NAME or arn:aws:iam::PROJECT:role/NAME"
         )
     return project
@@ -232,10 +233,10 @@ def _actions(written: Mapping[str, Any], kind: Kind, allows: bool) -> Patterns:
     for pattern in patterns:
         lower = pattern.lower()
         if not allows and element == "Action" and lower.startswith("kms:"):
-            raise MalformedPolicy(f"Denying {pattern[:64]} would have no effect here; deny the S3 actions instead")
+            raise MalformedPolicy(f"Denying {short(pattern)} would have no effect here; deny the S3 actions instead")
         must_exist = kind is not Kind.IDENTITY or (restricts and lower.startswith("s3:"))
         if not _ACTION.fullmatch(lower) or (must_exist and not any(map(Patterns([lower]).match, _KNOWN_ACTIONS[kind]))):
-            raise MalformedPolicy(f"Policy has invalid action: {pattern[:64]}")
+            raise MalformedPolicy(f"Policy has invalid action: {short(pattern)}")
     return Patterns([pattern.lower() for pattern in patterns])
 
 
@@ -245,7 +246,7 @@ def _resources(written: Mapping[str, Any], kind: Kind) -> list[str]:
     beginning = BUCKET_ARN if kind is Kind.BUCKET else "arn:"
     for arn in resources:
         if arn != "*" and (not arn.startswith(beginning) or arn == BUCKET_ARN or arn.count(":") < 5):
-            raise MalformedPolicy(f"Policy has invalid resource: {arn[:128]}")
+            raise MalformedPolicy(f"Policy has invalid resource: {short(arn, 128)}")
     return resources
 
 
@@ -256,7 +257,7 @@ def _conditions(written: object, variables: bool) -> list[Condition]:
     found = []
     for operator, keys in written.items():
         if not isinstance(keys, dict) or not keys:
-            raise MalformedPolicy(f"The condition operator {operator[:64]} needs an object of keys and values")
+            raise MalformedPolicy(f"The condition operator {short(operator)} needs an object of keys and values")
         for key, value in keys.items():
             found.append(parse_condition(operator, key, _values(value, key), variables=variables))
     return found
@@ -266,5 +267,5 @@ def _values(value: object, key: str) -> list[str]:
     """A condition's values as texts: tools write true and 10 with and without quotation marks."""
     values = value if isinstance(value, list) else [value]
     if not values or not all(isinstance(one, (str, int, float)) for one in values):
-        raise MalformedPolicy(f"The condition key {key[:64]} needs a value or a list of values")
+        raise MalformedPolicy(f"The condition key {short(key)} needs a value or a list of values")
     return [str(one).lower() if isinstance(one, bool) else str(one) for one in values]

@@ -9,6 +9,7 @@ from proxy.sites.errors import RemoteError, SiteError, TargetMissing
 from proxy.store.replica_marks import bucket_id
 from proxy.store.settings import ENABLED, SUSPENDED, ContainerSettings
 from proxy.store.site_rules import NO_ACCOUNT, Sync
+from ring.messages import short
 
 
 async def probe(client: RemoteClient, sync: Sync | None = None) -> TargetState:
@@ -20,7 +21,7 @@ async def probe(client: RemoteClient, sync: Sync | None = None) -> TargetState:
         raise SiteError(f"the remote is an S3 server without accounts; write {NO_ACCOUNT} as the account")
     if state.id and sync.account != state.account:
         raise SiteError(
-            f"the remote's keys reach that container in {state.account[:80]!r}, not in {sync.account[:80]!r}"
+            f"the remote's keys reach that container in {short(state.account)!r}, not in {short(sync.account)!r}"
         )
     if not state.accepts_key:
         raise SiteError("the target container has another sync key, or it was removed; give both the same key")
@@ -38,7 +39,7 @@ async def _ask(client: RemoteClient, question: str) -> TargetState:
         raise SiteError("the remote runs an older Ringstead; upgrade it and run `ringstead upgrade finish` there")
     region = reply.headers.get("x-amz-bucket-region", client.address.region)
     if reply.status in (301, 400) and region != client.address.region:
-        raise SiteError(f"the target is in the region {region[:64]!r}; add a remote with that region and its address")
+        raise SiteError(f"the target is in the region {short(region)!r}; add a remote with that region and its address")
     # The refusal of a HEAD has no message, so this is asked first.
     versioning = await client.request("GET", query={"versioning": ""})
     if reply.status in (301, 403):

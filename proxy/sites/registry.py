@@ -22,6 +22,7 @@ from proxy.sites.errors import SiteError
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName, project_of
 from proxy.store.records.stored import StoredRecords
 from proxy.store.sealing import Sealer
+from ring.messages import short
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00sites", b"registry")
 SEALING_PURPOSE: Final = b"ringstead remotes 1"
@@ -71,7 +72,9 @@ class Contents:
     def remote(self, name: str) -> Remote:
         """Raises SiteError."""
         if name not in self.remotes:
-            raise SiteError(f"there is no remote {name[:64]!r}; an administrator adds one with `ringstead remote add`")
+            raise SiteError(
+                f"there is no remote {short(name)!r}; an administrator adds one with `ringstead remote add`"
+            )
         return self.remotes[name]
 
     def with_remote(self, remote: Remote, projects: set[str]) -> Contents:

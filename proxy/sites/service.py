@@ -59,6 +59,7 @@ from proxy.store.site_rules import (
 )
 from proxy.store.sites.ledger import Ledger
 from proxy.store.store import ObjectStore
+from ring.messages import short
 
 BYTES_PER_S_MIN: Final = 10_000
 CHECK_TIMEOUT_S: Final = 20.0
@@ -90,7 +91,9 @@ class Sites:
     ) -> None:
         """Register a server, after trying its keys. For administrators only."""
         if not NAME.fullmatch(name):
-            raise SiteError(f"{name[:80]!r} can't name a remote: use up to 64 letters, digits, dashes and underscores")
+            raise SiteError(
+                f"{short(name)!r} can't name a remote: use up to 64 letters, digits, dashes and underscores"
+            )
         self._check_format()
         remote = self.registry.seal(name, server)
 
@@ -116,7 +119,9 @@ class Sites:
         def change(contents: Contents) -> Contents:
             remote = contents.remote(name)
             if not allowed and project not in remote.projects:
-                raise SiteError(f"{name} is not open to {project[:64]!r}; `ringstead remote list` shows who may use it")
+                raise SiteError(
+                    f"{name} is not open to {short(project)!r}; `ringstead remote list` shows who may use it"
+                )
             return contents.with_remote(
                 remote, {*remote.projects, project} if allowed else {*remote.projects} - {project}
             )
@@ -147,7 +152,9 @@ class Sites:
         """For a bucket of a remote; the caller closes it."""
         address = self.registry.address(remote, bucket)
         if address.host_style and bucket and not _BUCKET.fullmatch(bucket):
-            raise SiteError(f"{bucket[:80]!r} can't be part of the remote's host name: use letters, digits and dashes")
+            raise SiteError(
+                f"{short(bucket)!r} can't be part of the remote's host name: use letters, digits and dashes"
+            )
         return RemoteClient(address, self.connect(address), self.store.now_us)
 
     # ----------------------------------------------------------------------------------------------------------- links
@@ -302,12 +309,12 @@ def _entry_of(contents: Contents, source: ContainerSettings, link: Link) -> Link
 
 def _check_container_name(name: str) -> None:
     if "/" in name or name in (".", "..") or not name.isprintable() or len(name.encode()) > CONTAINER_NAME_BYTES_MAX:
-        raise SiteError(f"{name[:80]!r} can't be a target: use up to 256 bytes of printable text without a slash")
+        raise SiteError(f"{short(name)!r} can't be a target: use up to 256 bytes of printable text without a slash")
 
 
 def _closed(link: Link) -> NotPermitted:
     return NotPermitted(
-        f"the project may use no remote {link.remote[:64]!r}; an administrator allows it with `ringstead remote allow`"
+        f"the project may use no remote {short(link.remote)!r}; an administrator allows it with `ringstead remote allow`"
     )
 
 
@@ -318,7 +325,7 @@ def _check_links(links: Sequence[Link]) -> None:
         if link.sync is not None and link.sync.account != NO_ACCOUNT:
             _check_container_name(link.bucket)
         elif not _BUCKET.fullmatch(link.bucket):
-            raise SiteError(f"{link.bucket[:80]!r} can't name a bucket: use letters, digits, dots and dashes")
+            raise SiteError(f"{short(link.bucket)!r} can't name a bucket: use letters, digits, dots and dashes")
         if link.bytes_per_s and not BYTES_PER_S_MIN <= link.bytes_per_s < 1 << 50:
             raise SiteError("a bandwidth limit must be between 10 kB/s and 1 PB/s")
         for rule in link.rules:

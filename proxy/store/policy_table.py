@@ -17,6 +17,7 @@ from typing import Final
 from proxy.store.model import NoSuchPolicy, PolicyRefused, Unavailable
 from proxy.store.policies.policy import STANDARD as STANDARD
 from proxy.store.policies.policy import StoragePolicy, pack_policy, unpack_policy
+from ring.messages import short
 
 BUILT_IN: Final = "default"
 """The name of the built-in policy, the ring's own replicas, also where another policy is the cluster's default."""
@@ -60,7 +61,7 @@ class PolicyTable:
         if policy := _find(self.policies, name):
             return policy
         names = ", ".join([BUILT_IN, *(policy.name for policy in self.policies)])
-        raise NoSuchPolicy(f"there is no storage policy {name[:64]!r}; the cluster has: {names}")
+        raise NoSuchPolicy(f"there is no storage policy {short(name)!r}; the cluster has: {names}")
 
     def for_class(self, storage_class: str) -> StoragePolicy | None:
         """The policy of a storage class. STANDARD and "" give None: the bucket decides. Raises NoSuchPolicy."""
@@ -69,7 +70,7 @@ class PolicyTable:
         if storage_class not in self.classes:
             known = ", ".join([STANDARD, *self.classes])
             raise NoSuchPolicy(
-                f"no storage policy has the storage class {storage_class[:64]!r}; the cluster has: {known}"
+                f"no storage policy has the storage class {short(storage_class)!r}; the cluster has: {known}"
             )
         return self.named(self.classes[storage_class])
 

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import ClassVar
 
+from ring.messages import short
 from ringstead.settings.common_config import (
     API_WRITER,
     COMMAND_WRITER_FIRST,
@@ -37,7 +38,7 @@ def _multiplier(default: float, value: str) -> float:
 def _check_domain(domain: str) -> None:
     """A host name of 63 characters must fit before it."""
     if len(domain) > 189 or not all(_DNS_LABEL.fullmatch(label) for label in domain.split(".")):
-        raise ValueError(f"{domain[:60]!r} is not a DNS domain in lower case, such as cloud.example.com")
+        raise ValueError(f"{short(domain)!r} is not a DNS domain in lower case, such as cloud.example.com")
 
 
 def _check_allow_list(entries: tuple[str, ...]) -> None:

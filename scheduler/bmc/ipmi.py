@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from ring.messages import short
 from scheduler.bmc.login import BmcError, BmcLogin
 
 TIMEOUT_S: Final = 30.0
@@ -23,7 +24,7 @@ class Ipmi:
         """Whether the BMC says that the power is off."""
         said = await self._power("status")
         if said not in ("Chassis Power is on", "Chassis Power is off"):
-            raise BmcError(f"{self._login.address} does not say whether the power is on: {said[:80]!r}")
+            raise BmcError(f"{self._login.address} does not say whether the power is on: {short(said)!r}")
         return said.endswith("off")
 
     async def cut_power(self) -> None:
@@ -51,5 +52,5 @@ class Ipmi:
             if done.returncode == 0:
                 return done.stdout.decode(errors="replace").strip()
             why = done.stderr.decode(errors="replace").strip().rpartition("\n")[2].removeprefix("Error: ")
-            raise BmcError(f"{at}: {why[:200]}; check its address, user and password")
+            raise BmcError(f"{at}: {short(why, 200)}; check its address, user and password")
         raise BmcError(f"{at} does not answer")

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol, cast
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import Hypervisor
 
 OPENSSL_COMMAND: Final = "openssl x509 -in /etc/xensource/xapi-ssl.pem -noout -fingerprint -sha256"
@@ -37,7 +38,7 @@ def parse_fingerprint(text: str) -> str:
         what = f"is {_OTHER_DIGESTS[len(digits)]} fingerprint, not SHA-256"
     else:
         what = "is not a SHA-256 fingerprint (64 hexadecimal digits)"
-    raise ValueError(f"{text.strip()[:120]!r} {what}; on the host, run `{OPENSSL_COMMAND}`")
+    raise ValueError(f"{short(text.strip(), 120)!r} {what}; on the host, run `{OPENSSL_COMMAND}`")
 
 
 @dataclass(frozen=True, slots=True, order=True)

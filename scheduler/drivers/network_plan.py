@@ -19,6 +19,8 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_interface
 from typing import Any, Final, Literal, TypeAlias
 
+from ring.messages import short
+
 ANY: Final = -1
 """Any protocol, ICMP type or ICMP code."""
 VNI_MAX: Final = (1 << 24) - 1
@@ -36,7 +38,7 @@ def text_check(noun: str, pattern: str) -> Callable[..., None]:
     def check(*texts: str) -> None:
         for text in texts:
             if text and not matches(text):
-                raise ValueError(f"{text[:60]!r} is not {noun}")
+                raise ValueError(f"{short(text)!r} is not {noun}")
 
     return check
 

@@ -8,6 +8,7 @@ from enum import Enum
 from pathlib import PurePosixPath
 from typing import Final, Protocol, cast
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import RequestError
 
@@ -73,7 +74,7 @@ class StorageSpec:
         if self.kind in (StorageKind.DIRECTORY, StorageKind.SHARED):
             path = PurePosixPath(self.path)
             if not path.is_absolute() or ".." in path.parts or not self.path.isprintable() or len(self.path) > 1024:
-                raise RequestError(f"{self.path[:80]!r} is not an absolute path")
+                raise RequestError(f"{short(self.path)!r} is not an absolute path")
             return
         for address in self.addresses:
             split_address(address)
@@ -106,14 +107,14 @@ class StorageSpec:
 
 def _require(pattern: re.Pattern[str], text: str, what: str) -> None:
     if not pattern.fullmatch(text):
-        raise RequestError(f"{text[:80]!r} is not {what}")
+        raise RequestError(f"{short(text)!r} is not {what}")
 
 
 def split_address(address: str) -> tuple[str, int | None]:
     """The host, without brackets, and the port. Raises RequestError."""
     found = _ADDRESS.fullmatch(address)
     if found is None or not 0 < int(found["port"] or 1) < 65536:
-        raise RequestError(f"{address[:80]!r} is not an address; give HOST, HOST:PORT or [IPV6]:PORT")
+        raise RequestError(f"{short(address)!r} is not an address; give HOST, HOST:PORT or [IPV6]:PORT")
     return found["host"].strip("[]"), int(found["port"]) if found["port"] else None
 
 

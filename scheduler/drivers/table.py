@@ -11,6 +11,7 @@ import importlib
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.records.types import PoolRecord
 
@@ -69,7 +70,7 @@ def connect(record: PoolRecord, password: str, context: DriverContext) -> Hyperv
     driver = driver_of(record.url)
     if driver is None or (driver.is_own_nodes and record.url != driver.url):
         raise ValueError(
-            f"{record.url[:80]!r} is not the address of a pool; give {' or '.join(d.url for d in DRIVERS)}"
+            f"{short(record.url)!r} is not the address of a pool; give {' or '.join(d.url for d in DRIVERS)}"
         )
     hypervisor: Hypervisor = importlib.import_module(driver.module).connect(record, password, context)
     return hypervisor

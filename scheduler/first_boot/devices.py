@@ -16,6 +16,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import GuestDevice
 from scheduler.records import store
@@ -29,7 +30,7 @@ def check_tag(tag: str) -> str:
     """RequestError. Empty is no tag."""
     if len(tag) > TAG_CHARACTERS_MAX or not tag.isprintable() or {*tag} & {*",/"}:
         raise RequestError(
-            f"device tag {tag[:70]!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, and no comma or slash"
+            f"device tag {short(tag)!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, and no comma or slash"
         )
     return tag
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from typing import Final
 
+from ring.messages import short
 from scheduler.errors import RequestError
 
 HOSTNAME_CHARACTERS_MAX: Final = 253
@@ -84,7 +85,7 @@ def check_hostname(text: str) -> str:
     name = text.strip().lower().removesuffix(".")
     if not _is_hostname(name):
         raise RequestError(
-            f"{text[:80]!r} is not a host name: use letters, digits and inner hyphens, at most 63 between dots and "
+            f"{short(text)!r} is not a host name: use letters, digits and inner hyphens, at most 63 between dots and "
             f"{HOSTNAME_CHARACTERS_MAX} in all, such as web-1 or web-1.example.org"
         )
     return name

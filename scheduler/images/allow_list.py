@@ -18,6 +18,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
+from ring.messages import short
+
 URL_CHARACTERS_MAX: Final = 4096
 _PORTS: Final = {"http": 80, "https": 443}
 _AUTHORITY: Final = re.compile(r"(\*|(\*\.)?[a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?")
@@ -77,7 +79,7 @@ class AllowList:
                     prefixes.append(_Place.parse(entry))
             except ValueError as error:
                 raise ValueError(
-                    f"{entry[:80]!r} is neither a URL prefix like https://example.org/images/ nor a network: {error}"
+                    f"{short(entry)!r} is neither a URL prefix like https://example.org/images/ nor a network: {error}"
                 ) from None
         return cls(tuple(prefixes), tuple(networks))
 

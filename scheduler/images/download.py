@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from ring.messages import short
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.errors import RequestError
 from scheduler.images.allow_list import AllowList
@@ -86,7 +87,7 @@ class _ListedOnly(urllib.request.AbstractHTTPHandler):
 
     def default_open(self, request: urllib.request.Request) -> http.client.HTTPResponse:
         if not self._allowed.admits_url(request.full_url):
-            raise BadImage(f"{public_part(request.full_url)[:200]!r} is not on the operator's allow list")
+            raise BadImage(f"{short(public_part(request.full_url), 200)!r} is not on the operator's allow list")
         kind = http.client.HTTPSConnection if request.type == "https" else http.client.HTTPConnection
 
         def connection(host: str, **options: Any) -> http.client.HTTPConnection:

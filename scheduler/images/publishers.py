@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.images.download import Checksum, download, is_url, public_part
 from scheduler.images.formats import BadImage
@@ -147,5 +148,5 @@ CATALOGUE: Final[Mapping[str, CloudImage]] = {
 def cloud_image(name: str) -> CloudImage:
     """Raises RequestError."""
     if name not in CATALOGUE:
-        raise RequestError(f"the catalogue has no image {name[:40]!r}; choose one of {', '.join(CATALOGUE)}")
+        raise RequestError(f"the catalogue has no image {short(name)!r}; choose one of {', '.join(CATALOGUE)}")
     return CATALOGUE[name]

@@ -28,6 +28,7 @@ from xml.etree.ElementTree import Element, ParseError
 import xxhash
 from defusedxml.ElementTree import fromstring
 
+from ring.messages import short
 from ring.xml_limits import check_xml
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.images.formats import BadImage
@@ -138,7 +139,7 @@ def _write_disk(members: Iterator[Member], path: Path, size_bytes: int) -> None:
             chunk_bytes = chunk_bytes or len(data)
             start = end + (index - last - 1) * chunk_bytes
             if index <= last or start + len(data) > size_bytes:
-                raise BadImage(f"it is damaged: chunk {name[:40]!r} is out of place; export it again")
+                raise BadImage(f"it is damaged: chunk {short(name)!r} is out of place; export it again")
             disk.seek(start)
             disk.write(data)
             last, end = index, start + len(data)
@@ -149,4 +150,4 @@ def _write_disk(members: Iterator[Member], path: Path, size_bytes: int) -> None:
 def _verify(name: str, data: bytes, checksum: Member) -> None:
     digest = xxhash.xxh64(data) if checksum[0].endswith(".xxhash") else hashlib.sha1(data, usedforsecurity=False)
     if checksum[1].strip().lower() != digest.hexdigest().encode():
-        raise BadImage(f"it is truncated or damaged: chunk {name[:40]!r} fails its checksum; export it again")
+        raise BadImage(f"it is truncated or damaged: chunk {short(name)!r} fails its checksum; export it again")

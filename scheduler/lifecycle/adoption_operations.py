@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.first_boot.drive import DRIVE_BYTES
 from scheduler.lifecycle.backups.description import config_drive_id
@@ -30,7 +31,7 @@ def find_vm(inventory: PoolInventory, name: str) -> VmFacts:
         if not vm.snapshot_id and (vm.name == name or (is_prefix and vm.uuid.startswith(name.lower())))
     ]
     if not found:
-        raise store.NoSuchRecord(f"the pool has no VM {name[:80]!r}; `ringstead reconcile` lists the VMs of others")
+        raise store.NoSuchRecord(f"the pool has no VM {short(name)!r}; `ringstead reconcile` lists the VMs of others")
     if len(found) > 1:
         raise store.AmbiguousName(
             f"several VMs are called {name!r}; use the uuid: {', '.join(vm.uuid for vm in found[:8])}"

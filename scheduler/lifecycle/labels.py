@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.records.types import ServerRecord
 
@@ -33,7 +34,7 @@ def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
     for tag in change.tags:
         if not 0 < len(tag) <= TAG_CHARACTERS_MAX or not tag.isprintable() or tag != tag.strip() or {*tag} & {*",/"}:
             raise RequestError(
-                f"tag {tag[:70]!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, no comma or slash, "
+                f"tag {short(tag)!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, no comma or slash, "
                 "and no space at either end"
             )
     tags = {tag for tag in server.tags if not change.clear_tags and tag not in change.remove_tags} | {*change.tags}
@@ -47,7 +48,7 @@ def changed_metadata(present: Mapping[str, str], change: Labels) -> dict[str, st
     for key, value in change.metadata.items():
         if not key or not all(text.isprintable() and len(text.encode()) <= TEXT_BYTES_MAX for text in (key, value)):
             raise RequestError(
-                f"metadata {key[:60]!r} needs a key; key and value are printable and have at most {TEXT_BYTES_MAX} bytes"
+                f"metadata {short(key)!r} needs a key; key and value are printable and have at most {TEXT_BYTES_MAX} bytes"
             )
     before = {} if change.clear_metadata else present
     metadata = {key: value for key, value in before.items() if key not in change.remove_keys} | {**change.metadata}

@@ -19,6 +19,7 @@ from typing import Any, Final
 from sqlalchemy import Connection, func, select
 
 from old_imports import renamed_in
+from ring.messages import short
 from scheduler import references
 from scheduler.drivers.limits import DISK_BYTES_MAX as DISK_BYTES_MAX
 from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
@@ -126,7 +127,9 @@ Desk = TransactionContext
 def check_name(noun: str, name: str) -> str:
     """A name that a person and a shell can handle. RequestError."""
     if not name or name != name.strip() or not name.isprintable():
-        raise RequestError(f"{noun} name {name[:60]!r} is empty, or begins or ends with a space, or cannot be printed")
+        raise RequestError(
+            f"{noun} name {short(name)!r} is empty, or begins or ends with a space, or cannot be printed"
+        )
     if len(name) > NAME_CHARACTERS_MAX:
         raise RequestError(f"{noun} name {name[:20]!r}… is longer than {NAME_CHARACTERS_MAX} characters")
     if name.startswith("-") or "/" in name:
@@ -167,14 +170,14 @@ def check_own_root(server: ServerRecord, advice: str) -> None:
 def check_storage(text: str) -> str:
     """A kind of storage, or empty. RequestError."""
     if text not in ("", LOCAL, SHARED):
-        raise RequestError(f"storage {text[:40]!r} is neither {LOCAL} nor {SHARED}")
+        raise RequestError(f"storage {short(text)!r} is neither {LOCAL} nor {SHARED}")
     return text
 
 
 def check_id(text: str) -> str:
     """An id that a client chose: a UUID, or empty. RequestError."""
     if text and not UUID.fullmatch(text):
-        raise RequestError(f"{text[:60]!r} is not a UUID in lower case")
+        raise RequestError(f"{short(text)!r} is not a UUID in lower case")
     return text
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
+from ring.messages import short
 from scheduler.disk_ids import data_disk_id
 from scheduler.errors import RequestError
 from scheduler.placement.claim import Claim
@@ -31,7 +32,7 @@ def parse_zone(text: str) -> Zone | None:
         return None
     match = _ZONE.fullmatch(text)
     if match is None:
-        raise RequestError(f"{text[:40]!r} is not a zone; a zone is written z2, or r1z2 with its region")
+        raise RequestError(f"{short(text)!r} is not a zone; a zone is written z2, or r1z2 with its region")
     return int(match[1] or 1), int(match[2])
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any
 
+from ring.messages import short
 from scheduler.errors import RequestError
 
 
@@ -37,5 +38,5 @@ def _address(text: str, version: int) -> str:
     except ValueError:
         address = None
     if address is None or address.version != version or "%" in text:
-        raise RequestError(f"the access address {text[:60]!r} is not an IPv{version} address")
+        raise RequestError(f"the access address {short(text)!r} is not an IPv{version} address")
     return str(address)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from ring.messages import short
 from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
@@ -74,7 +75,7 @@ def set_server(
     changes: dict[str, Any] = {}
     if restart:
         if restart not in {each.value for each in Restart}:
-            raise RequestError(f"restart {restart[:40]!r} is not one of {', '.join(each.value for each in Restart)}")
+            raise RequestError(f"restart {short(restart)!r} is not one of {', '.join(each.value for each in Restart)}")
         changes["restart"] = Restart(restart)
     if start_order is not None:
         if abs(start_order) > START_ORDER_MAX:

@@ -12,6 +12,7 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_interface, ip_network
 from typing import Final, TypeAlias
 
+from ring.messages import short
 from scheduler.drivers.network_plan import link_local as link_local
 from scheduler.errors import RequestError
 from scheduler.records.networks import SubnetRecord
@@ -25,7 +26,7 @@ def parse_mac(text: str) -> str:
     """A unicast MAC, in lower case and with colons. RequestError."""
     mac = text.lower().replace("-", ":")
     if not _UNICAST_MAC.fullmatch(mac):
-        raise RequestError(f"{text[:60]!r} is not a unicast MAC address; write it like 02:00:00:00:00:05")
+        raise RequestError(f"{short(text)!r} is not a unicast MAC address; write it like 02:00:00:00:00:05")
     return mac
 
 
@@ -36,7 +37,7 @@ def parse_address(text: str) -> Address:
             return ip_address(text.strip())
     except ValueError:
         pass
-    raise RequestError(f"{text[:60]!r} is not an IP address; write it like 10.0.0.5")
+    raise RequestError(f"{short(text)!r} is not an IP address; write it like 10.0.0.5")
 
 
 def parse_cidr(text: str) -> Block:
@@ -46,7 +47,7 @@ def parse_cidr(text: str) -> Block:
     except ValueError:
         given = None
     if given is None:
-        raise RequestError(f"{text[:60]!r} is not a CIDR; write it like 10.0.0.0/24")
+        raise RequestError(f"{short(text)!r} is not a CIDR; write it like 10.0.0.0/24")
     if given.ip != given.network.network_address:
         raise RequestError(f"{given} has host bits set; write {given.network} for the whole block")
     return given.network

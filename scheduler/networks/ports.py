@@ -20,6 +20,7 @@ from typing import Final
 
 from sqlalchemy import Connection, bindparam, select, text
 
+from ring.messages import short
 from scheduler import references, statements
 from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
 from scheduler.errors import RequestError
@@ -289,7 +290,7 @@ def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress
         return wanted.address
     subnets = [s for s in store.all_of(connection, SubnetRecord, network_id=network.id) if s.id == wanted.subnet_id]
     if not subnets:
-        raise RequestError(f"network {network.name} has no subnet {wanted.subnet_id[:60]!r}")
+        raise RequestError(f"network {network.name} has no subnet {short(wanted.subnet_id)!r}")
     if wanted.address:
         return str(host_address(wanted.address, ip_network(subnets[0].cidr)))
     return _free(connection, network, subnets, owner_id)[1]

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from ipaddress import ip_interface
 from typing import Final
 
+from ring.messages import short
 from scheduler.drivers.network_plan import ANY
 from scheduler.errors import RequestError
 from scheduler.networks.addresses import Block, parse_cidr
@@ -99,7 +100,7 @@ def parse_protocol(text: str) -> int:
         return PROTOCOL_NUMBERS[text]
     if re.fullmatch("[1-9][0-9]{0,2}", text) and int(text) <= 255:
         return int(text)
-    raise RequestError(f"protocol {text[:20]!r} is not known: write any, a name such as tcp, or a number up to 255")
+    raise RequestError(f"protocol {short(text)!r} is not known: write any, a name such as tcp, or a number up to 255")
 
 
 def is_icmp(protocol: str) -> bool:

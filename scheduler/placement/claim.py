@@ -30,6 +30,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
+from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.placement.request import Membership
 from scheduler.placement.resources import Host, Sr
@@ -111,7 +112,7 @@ class Batch:
 
     def __post_init__(self) -> None:
         if not self.key or len(self.key) > 255:
-            raise RequestError(f"idempotency key {self.key[:40]!r} is empty or longer than 255 characters")
+            raise RequestError(f"idempotency key {short(self.key)!r} is empty or longer than 255 characters")
         if not self.claims:
             raise RequestError(f"batch {self.key} claims nothing")
         if len({claim.owner for claim in self.claims}) < len(self.claims):

@@ -20,6 +20,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from ring.messages import short
 from ring.topology import Device, tier_name
 from scheduler.errors import InventoryError
 
@@ -200,7 +201,7 @@ class Sr:
 
 def _check_id(what: str, text: str) -> None:
     if not text or len(text) > 255:
-        raise InventoryError(f"{what} id {text[:40]!r} is empty or longer than 255 characters")
+        raise InventoryError(f"{what} id {short(text)!r} is empty or longer than 255 characters")
 
 
 def _check_range(what: str, number: int, number_max: int) -> None:

@@ -36,6 +36,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.exc import IntegrityError
 
+from ring.messages import short
 from scheduler import statements
 from scheduler.errors import SchedulerError
 from scheduler.records import balancers, first_boot, networks, qos, tables
@@ -140,7 +141,7 @@ class NoSuchName(NoSuchRecord):
     """The caller's: `project` has no record of this `kind` and `name`. Another project may have one."""
 
     def __init__(self, kind: type[Any], name: str, project: str, advice: str = "") -> None:
-        super().__init__(f"there is no {NOUNS[kind]} {name[:80]!r}" + (f"; {advice}" if advice else ""))
+        super().__init__(f"there is no {NOUNS[kind]} {short(name)!r}" + (f"; {advice}" if advice else ""))
         self.kind, self.name, self.project = kind, name, project
 
 

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final
 
 from sqlalchemy import Connection, String, cast, select
 
+from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
@@ -50,7 +51,7 @@ def _require_shared(image: ImageRecord) -> None:
 
 
 def _no_member(image: ImageRecord, project: str) -> store.NoSuchRecord:
-    return store.NoSuchRecord(f"image {image.name} has no member {project[:63]!r}")
+    return store.NoSuchRecord(f"image {image.name} has no member {short(project)!r}")
 
 
 def _save(connection: Connection, image: ImageRecord, project: str, entry: Mapping[str, Any]) -> ImageMember:

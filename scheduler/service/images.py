@@ -8,6 +8,7 @@ from typing import Any, ClassVar, get_args
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.errors import RequestError
 from scheduler.lifecycle import snapshot_operations, volume_operations
@@ -245,7 +246,7 @@ class CaptureImage(InProject[ImageWork]):
         check_labels(self.properties)
         if self.format not in get_args(ImageFormat):
             raise RequestError(
-                f"a server's disk is saved as {' or '.join(get_args(ImageFormat))}, not as {self.format[:20]!r}"
+                f"a server's disk is saved as {' or '.join(get_args(ImageFormat))}, not as {short(self.format)!r}"
             )
         object_name = f"image-{context.controller.tools.new_id()}"
 

@@ -9,6 +9,7 @@ from typing import ClassVar, Literal, TypeVar
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler import references
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import RequestError
@@ -256,7 +257,7 @@ async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
             {repr(each.name) for link in links for each in pools.seen(link.record.id).networks if each.hosts}
         )
         raise RequestError(
-            f"no pool has a network {network.pool_network[:80]!r}: create one with --vlan, or give --pool-network one of"
+            f"no pool has a network {short(network.pool_network)!r}: create one with --vlan, or give --pool-network one of"
             f" {', '.join(known[:10])}"
         )
     hosts.check_apart_from_hosts(pools, network)
@@ -572,7 +573,7 @@ class RemoveCard(InProject[CardWork]):
             ]
             if not macs:
                 raise store.NoSuchRecord(
-                    f"server {server.name} has no NIC {self.card[:60]!r}; name one by its MAC, address or port id"
+                    f"server {server.name} has no NIC {short(self.card)!r}; name one by its MAC, address or port id"
                 )
             if len(macs) > 1:
                 raise store.AmbiguousName(f"server {server.name} has several such NICs; name one: {', '.join(macs)}")

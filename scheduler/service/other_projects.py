@@ -9,6 +9,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler.records import store
 from scheduler.records.backups import BackupState
 
@@ -32,4 +33,4 @@ def hint(missing: store.NoSuchName, projects: list[str]) -> str:
     if len(projects) > NAMED_MAX:
         names += f" and {len(projects) - NAMED_MAX} more"
     others = f"project {names} has one" if len(projects) == 1 else f"projects {names} have one"
-    return f"there is no {store.NOUNS[missing.kind]} {missing.name[:80]!r} in project {missing.project}, but {others}"
+    return f"there is no {store.NOUNS[missing.kind]} {short(missing.name)!r} in project {missing.project}, but {others}"

@@ -15,6 +15,7 @@ from typing import Any, ClassVar, Final
 import trio
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import ImageSource
 from scheduler.drivers.limits import DISK_BYTES_MAX, check_disk_bytes
 from scheduler.errors import RequestError, SchedulerError
@@ -71,7 +72,7 @@ def _checked(context: Context, connection: Connection, image: ImageRecord, wante
     if wanted.upload_format != image.upload_format and not _takes_a_file(image):
         raise WrongStateForThis(f"image {image.name} has its file already, so its format can't change")
     if wanted.upload_format not in ("", *receive.FORMATS):
-        raise RequestError(f"disk format {wanted.upload_format[:20]!r} is not one of {', '.join(receive.FORMATS)}")
+        raise RequestError(f"disk format {short(wanted.upload_format)!r} is not one of {', '.join(receive.FORMATS)}")
     if not (0 <= wanted.min_disk_bytes <= DISK_BYTES_MAX and 0 <= wanted.min_ram_mib <= MEMORY_MIB_MAX):
         raise RequestError(
             f"an image can require at most a disk of {DISK_BYTES_MAX >> 30} GiB and {MEMORY_MIB_MAX} MiB of memory"

@@ -12,6 +12,7 @@ from typing import ClassVar, TypeVar
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler import references
 from scheduler.lifecycle.networking import keeper, qos
 from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text
@@ -185,7 +186,7 @@ def _limit_of(connection: Connection, policy: QosPolicyRecord, limit_id: str) ->
     for limit in _details(connection, policy).limits:
         if limit.id == limit_id:
             return limit
-    raise store.NoSuchRecord(f"the QoS policy has no limit {limit_id[:60]!r}")
+    raise store.NoSuchRecord(f"the QoS policy has no limit {short(limit_id)!r}")
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ from typing import ClassVar, Final
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.operations import TransactionContext, check_name
@@ -76,7 +77,7 @@ class SetTemplate(Request[TemplateDetails]):
             before = references.pool_templates(transaction.connection, pools).get(self.name)
             if before is None:
                 raise store.NoSuchRecord(
-                    f"no pool has a template {self.name[:80]!r}; `ringstead template list` has their names"
+                    f"no pool has a template {short(self.name)!r}; `ringstead template list` has their names"
                 )
             after = self._changed(before)
             store.remove(transaction.connection, PoolTemplateRecord, after.id)
@@ -89,7 +90,7 @@ class SetTemplate(Request[TemplateDetails]):
         if len(before.id) > 255:
             raise RequestError("this template's name is longer than 255 characters; rename it in the pool")
         if unknown := {*self.remove} - {*before.projects}:
-            raise RequestError(f"template {before.id} is not offered to project {min(unknown)[:63]!r} by name")
+            raise RequestError(f"template {before.id} is not offered to project {short(min(unknown))!r} by name")
         projects = {*before.projects, *(check_name("project", each) for each in self.add)} - {*self.remove}
         if len(projects) > PROJECTS_MAX:
             raise RequestError(f"a template is offered to at most {PROJECTS_MAX} projects; make it public")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar, Final
 
+from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.images import export, qemu
 from scheduler.lifecycle.display_names import names_for
@@ -46,7 +47,7 @@ class UploadVolume(InProject[ImageWork]):
         if self.visibility is Visibility.PUBLIC:
             context.require_operator("make an image public")
         if self.format not in export.FORMATS:
-            raise RequestError(f"disk format {self.format[:20]!r} is not one of {', '.join(export.FORMATS)}")
+            raise RequestError(f"disk format {short(self.format)!r} is not one of {', '.join(export.FORMATS)}")
         if self.format not in export.DIRECT_FORMATS and not qemu.is_installed():
             raise RequestError(f"disk format {self.format} needs qemu-img on the controller; ask for raw or vhd")
 

@@ -8,6 +8,7 @@ from typing import ClassVar, Final
 
 from sqlalchemy import Connection, select
 
+from ring.messages import short
 from scheduler import references
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.capabilities import is_temporary
@@ -414,7 +415,7 @@ class RevertVolume(InProject[VolumeWork]):
         check_overwritable(desk.connection, volume)
         newest = volume_operations.newest_snapshot(desk, volume)
         if newest is None or newest.id != self.snapshot:
-            raise RequestError(f"{self.snapshot[:60]!r} is not the newest snapshot of volume {volume.name}")
+            raise RequestError(f"{short(self.snapshot)!r} is not the newest snapshot of volume {volume.name}")
         data = VolumeRevertData(snapshot=newest.id, scratch=desk.new_id(), pool=volume.pool_id)
         return volume, desk.submit("volume-revert", volume.id, volume.project, **data)
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from ring.messages import short
 from ringstead.api.compute import placing
 from ringstead.api.compute.creation import DISK_CONFIG, flavor_reference, server_notes
 from ringstead.api.compute.passwords import password_field, wanted_password
@@ -57,7 +58,7 @@ async def _act(call: Call) -> Response | None:
     if name in _REFUSED:
         raise ApiError(501, f"{name} is not supported: {_REFUSED[name]}")
     if name not in _ACTIONS:
-        raise ApiError(400, f"the action {name[:60]!r} is not supported")
+        raise ApiError(400, f"the action {short(name)!r} is not supported")
     with references(), _serial_port():
         return await _ACTIONS[name](call, server, Fields(arguments or {}, name))
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.compute.versions import PREFIX, at_least, since
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
@@ -124,7 +125,7 @@ async def _list_hypervisors(call: Call) -> Json:
         call.request.url.path.rpartition("/")[2],
     )
     if part and not hosts:
-        raise ApiError(404, f"no hypervisor's name contains {part[:60]!r}")
+        raise ApiError(404, f"no hypervisor's name contains {short(part)!r}")
     return listing(
         call, "hypervisors", await _hypervisors(call, hosts, detailed=last == "detail", with_servers=last == "servers")
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import uuid
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.compute.filters import period
 from ringstead.api.compute.servers import find_server
 from ringstead.api.compute.versions import PREFIX, at_least, links, offered, since
@@ -108,7 +109,7 @@ async def _named(call: Call) -> ServerMigration:
     for each in await _of_server(call):
         if str(each.task.id) == number:
             return each
-    raise ApiError(404, f"the server has no migration {number[:40]!r}")
+    raise ApiError(404, f"the server has no migration {short(number)!r}")
 
 
 async def _running(call: Call) -> ServerMigration:

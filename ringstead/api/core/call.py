@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from proxy.identity.users import User
+from ring.messages import short
 from ring.text import BadJson, NotText, json_document, plain_utf8, text_of
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.errors import ApiError
@@ -81,7 +82,7 @@ class Call:
         except orjson.JSONDecodeError as error:
             kind = self.request.headers.get("content-type", "").partition(";")[0].strip().lower()
             if kind not in ("", "text/plain") and "json" not in kind:
-                raise ApiError(415, f"the body must be JSON, not {kind[:100]}") from None
+                raise ApiError(415, f"the body must be JSON, not {short(kind, 100)}") from None
             raise ApiError(400, f"the body is not JSON: {_json_problem(body, error)}") from None
 
     async def body(self, envelope: str = "") -> Fields:

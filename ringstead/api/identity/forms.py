@@ -13,6 +13,7 @@ from proxy.identity.profiles import BUILT_IN_ROLES, ProjectRole
 from proxy.identity.registry import Registry
 from proxy.identity.scopes import Login
 from proxy.identity.users import UserRecord
+from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -150,7 +151,7 @@ def common_fields(fields: Fields) -> dict[str, Any]:
     """Those of `description` and `enabled` that a body has. Keystone's `options` are refused if one is switched on."""
     for name, value in fields.part("options", required=False).values.items():
         if value:
-            raise fields.wrong(f"options.{name[:80]}", "is not supported; leave it out")
+            raise fields.wrong(f"options.{short(name)}", "is not supported; leave it out")
     found: dict[str, Any] = {}
     if "description" in fields:
         found["description"] = " ".join(fields.text("description", "", chars_max=LONG_TEXT_CHARS_MAX).splitlines())

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -134,7 +135,7 @@ def settings_of(values: Mapping[str, object]) -> ImageSettings:
 def refuse_reserved(names: Iterable[str]) -> None:
     """Raises ApiError."""
     if reserved := next((name for name in names if name.startswith(RESERVED)), None):
-        raise ApiError(403, f"attribute {reserved[:255]} is reserved; leave it out")
+        raise ApiError(403, f"attribute {short(reserved, 255)} is reserved; leave it out")
 
 
 def _firmware(properties: Mapping[str, str]) -> Firmware:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
@@ -46,7 +47,7 @@ def _matching(call: Call, items: list[Json], no_filters: tuple[str, ...]) -> lis
     names = query.keys() - {*_NO_FILTERS, *no_filters}
     for name in names:
         if items and name not in items[0] and name not in (*_TAG_FILTERS, "changed_since"):
-            raise ApiError(400, f"this list can't be filtered by {name[:60]!r}")
+            raise ApiError(400, f"this list can't be filtered by {short(name)!r}")
     for name in names:
         if name in _TAG_FILTERS:
             wanted = {tag for text in query.getlist(name) for tag in text.split(",")}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import NUMBER_MAX, Fields
@@ -142,7 +143,7 @@ async def list_rule_types(call: Call) -> Json:
 async def show_rule_type(call: Call) -> Json:
     """With the values that its fields can have."""
     if call.path("rule_type") != _TYPE or not await call.ask(qos.CanLimitBandwidth()):
-        raise ApiError(404, f"the QoS rule type {call.path('rule_type')[:60]!r} is not supported")
+        raise ApiError(404, f"the QoS rule type {short(call.path('rule_type'))!r} is not supported")
     numbers = {"parameter_type": "range", "parameter_values": {"start": 0, "end": NUMBER_MAX}}
     parameters = [
         {"parameter_name": "direction", "parameter_type": "choices", "parameter_values": list(_DIRECTIONS)},

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -199,7 +200,7 @@ def _bounds(body: Fields, first_noun: str, last_noun: str, maximum: int) -> tupl
             return body.integer(name, ANY, maximum=maximum)
         except ApiError as error:
             kind = "SecurityGroupInvalidPortValue" if noun == "port" else "SecurityGroupInvalidIcmpValue"
-            raise ApiError(400, f"Invalid value for {noun} {str(body.values[name])[:20]}: {error}", kind) from None
+            raise ApiError(400, f"Invalid value for {noun} {short(str(body.values[name]))}: {error}", kind) from None
 
     return bound("port_range_min", first_noun), bound("port_range_max", last_noun)
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from proxy.metering.counters import HOUR_S, Traffic
 from proxy.metering.ledger import AccountUsage, Ledger
 from proxy.store.names import project_of
+from ring.messages import short
 
 
 class Period(NamedTuple):
@@ -63,7 +64,7 @@ def _parse_time(text: str) -> float:
             return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
     except ValueError:
         pass
-    raise ValueError(f"{text[:40]!r} is not a time after 1970; write it like 2026-12, 2026-12-24 or 2026-12-24T18:00")
+    raise ValueError(f"{short(text)!r} is not a time after 1970; write it like 2026-12, 2026-12-24 or 2026-12-24T18:00")
 
 
 async def report(

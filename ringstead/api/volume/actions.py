@@ -7,6 +7,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.cloud import GIB, ask_when_idle, finish, gibibytes
 from ringstead.api.core.errors import ApiError, conflict_is_400
@@ -141,7 +142,7 @@ async def _act(call: Call) -> Json | Response | None:
     volume, body = (await find_volume(call)).record, await call.body()
     name = ", ".join(body.values)
     if name not in _ACTIONS:
-        raise ApiError(400, f"the action {name[:60]!r} is not supported; there are {', '.join(_ACTIONS)}")
+        raise ApiError(400, f"the action {short(name)!r} is not supported; there are {', '.join(_ACTIONS)}")
     # Clients send null or "" for an action without fields.
     fields = body.part(name) if body.values[name] else Fields({}, name)
     if name == "revert":  # the one action that Cinder refuses with 409

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import listed_project, references
 from ringstead.api.core.errors import ApiError, conflict_is_400
@@ -92,7 +93,7 @@ async def _complete(call: Call) -> None:
     """Compute completes an attachment by itself, so this confirms that it has."""
     _, view = await _find(call)
     if (name := ", ".join((await call.body()).values)) != "os-complete":
-        raise ApiError(400, f"the action {name[:60]!r} is not supported; there is os-complete")
+        raise ApiError(400, f"the action {short(name)!r} is not supported; there is os-complete")
     if view["status"] != "attached":
         raise ApiError(400, f"the attachment is {view['status']}; attaching the volume through Compute completes it")
 

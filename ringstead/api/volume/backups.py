@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.cloud import ask_when_idle, gibibytes, listed_project, searched_project, wanted_zone, zone_label
 from ringstead.api.core.errors import ApiError, conflict_is_400
@@ -133,7 +134,7 @@ async def _delete(call: Call) -> None:
 async def _act(call: Call) -> None:
     """Force overrides no lock."""
     if (name := ", ".join((await call.body()).values)) != "os-force_delete":
-        raise ApiError(400, f"the action {name[:60]!r} is not supported; there is os-force_delete")
+        raise ApiError(400, f"the action {short(name)!r} is not supported; there is os-force_delete")
     await _delete(call)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -74,7 +75,7 @@ async def _update(call: Call) -> Json:
 async def _delete_keys(call: Call) -> None:
     spec, keys = await _find(call), (await call.body()).only("keys").texts("keys")
     for key in set(keys) - _view(spec)["specs"].keys():
-        raise ApiError(400, f"QoS spec {spec.name} has no key {key[:60]!r}")
+        raise ApiError(400, f"QoS spec {spec.name} has no key {short(key)!r}")
     iops, bytes_per_s = (0 if key in keys else None for key in _KEYS)
     await call.ask(SetQosSpec(spec.id, iops, bytes_per_s, existing=True))
 

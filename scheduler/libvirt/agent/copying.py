@@ -25,6 +25,7 @@ from typing import BinaryIO, Final
 
 import trio
 
+from ring.messages import short
 from scheduler.disk_ids import cache_disk_id, cached_image
 from scheduler.drivers.hypervisor import NextSr, Progress, Refused, TryAgain, WrongState
 from scheduler.libvirt.agent.channel import Channel, Handlers
@@ -191,7 +192,7 @@ def _publish(storage: Directory, entries: list[Entry], files: list[LayerFile], a
 
 def _checked(layer: LayerFile) -> str:
     if not NAME.fullmatch(layer.name):
-        raise Refused(f"{layer.name[:80]!r} is not the name of a layer")
+        raise Refused(f"{short(layer.name)!r} is not the name of a layer")
     return layer.name
 
 

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 import xxhash
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import Gone, Refused
 from scheduler.libvirt.agent.files import read_record, sync, write_file, write_record
 from scheduler.libvirt.model import Vm
@@ -26,7 +27,7 @@ _REMOVED: Final = ".removed-"
 def checked_id(text: str) -> str:
     """An id that is safe as a file name. Raises Refused."""
     if not _ID.fullmatch(text):
-        raise Refused(f"{text[:80]!r} is not an id")
+        raise Refused(f"{short(text)!r} is not an id")
     return text
 
 

@@ -25,6 +25,7 @@ from typing import Final
 
 import trio
 
+from ring.messages import short
 from scheduler.libvirt.network.namespaces import Namespace, ProgramFailed
 from scheduler.libvirt.network.parts import Place
 
@@ -125,7 +126,7 @@ def _nftables(namespace: Namespace) -> Iterator[Callable[[str], None]]:
     def run(script: str) -> None:
         if library.nft_run_cmd_from_buffer(context, script.encode()):
             error = library.nft_ctx_get_error_buffer(context).decode(errors="replace")
-            raise ProgramFailed(f"nftables failed: {' '.join(error.split())[:400]}")
+            raise ProgramFailed(f"nftables failed: {short(' '.join(error.split()), 400)}")
 
     with namespace.entered():
         context = ctypes.c_void_p(library.nft_ctx_new(0))

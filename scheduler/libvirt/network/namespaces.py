@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import trio
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.network_needs import PATH
 
@@ -84,7 +85,7 @@ class Namespace:
                 raise
             raise ProgramFailed(f"the program {arguments[0]} is not installed") from None
         if check and done.returncode:
-            raise ProgramFailed(f"{arguments[0]} failed: {' '.join(done.stderr.split())[:400]}")
+            raise ProgramFailed(f"{arguments[0]} failed: {short(' '.join(done.stderr.split()), 400)}")
         return done.stdout
 
     async def batch(self, program: str, *lines: str, check: bool = True) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 import structlog
 import trio
 
+from ring.messages import short
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, Unreachable, WrongState
 from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec
@@ -38,7 +39,7 @@ class Storages:
         async with self._changing:
             view = await self._hosts.refresh_all()
             for name in set(spec.hosts) - self._hosts.links.keys():
-                raise RequestError(f"there is no host {name[:80]!r}; `ringstead host list` names them")
+                raise RequestError(f"there is no host {short(name)!r}; `ringstead host list` names them")
             if any(sr.facts.name == spec.name for sr in view.srs.values()):
                 raise WrongState(f"there is a storage {spec.name} already")
             definition = Definition(str(uuid.uuid4()), spec)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
+from ring.messages import short
 from scheduler.backups.manifest import Manifest
 from scheduler.drivers.hypervisor import Gone, ImageSource
 from scheduler.errors import RequestError
@@ -70,7 +71,7 @@ def disk_indexes(backup: BackupRecord, names: Sequence[str]) -> list[int]:
     known = [disk.name for disk in backup.disks]
     for name in names:
         if name not in known:
-            raise RequestError(f"backup {backup.name} has no disk {name[:63]!r}; it has {', '.join(known)}")
+            raise RequestError(f"backup {backup.name} has no disk {short(name)!r}; it has {', '.join(known)}")
     return [index for index, name in enumerate(known) if not names or name in names]
 
 

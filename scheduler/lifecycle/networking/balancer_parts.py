@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import fields, replace
 from typing import Any, Final, TypeVar
 
+from ring.messages import short
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.notes import check_tags, check_text
@@ -103,7 +104,7 @@ class Editor:
                 raise store.AmbiguousName(f"{name!r} fits {len(found)} {store.NOUNS[kind]}s; name one: {choices}")
             if found:
                 return found[0]
-        raise store.NoSuchRecord(f"load balancer {self._record.name} has no {store.NOUNS[kind]} {name[:60]!r}")
+        raise store.NoSuchRecord(f"load balancer {self._record.name} has no {store.NOUNS[kind]} {short(name)!r}")
 
     def pool(self, name: str) -> MemberPoolRecord:
         """As `find`, or by a listener that uses it. An empty name is the only pool."""
@@ -258,7 +259,7 @@ class Editor:
             raise RequestError("a member is either an address or a server")
         name, address = self._server(wanted.server) if wanted.server else ("", wanted.address)
         if not (port := wanted.port or usual_port):
-            raise RequestError(f"member {(name or address)[:60]} needs a port, because its pool has no default port")
+            raise RequestError(f"member {short(name or address)} needs a port, because its pool has no default port")
         values = {"name": name, "address": self._address(address), "port": port, "subnet_id": subnet_id}
         return self._with_member_settings(self._new(MemberRecord, pool_id=pool.id, **values), wanted.settings)
 

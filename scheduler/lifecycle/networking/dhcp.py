@@ -14,6 +14,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler.drivers.network_plan import DHCP6_PREFIX_MIN
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.plain_bridges import is_plain_bridge
@@ -74,7 +75,7 @@ def check_ipv6_modes(block: Block, address_mode: str, ra_mode: str) -> None:
     """RequestError."""
     modes = {address_mode, ra_mode} - {""}
     if unknown := modes.difference(IPV6_MODES):
-        raise RequestError(f"{min(unknown)[:40]!r} is not an IPv6 mode; there are {', '.join(IPV6_MODES)}")
+        raise RequestError(f"{short(min(unknown))!r} is not an IPv6 mode; there are {', '.join(IPV6_MODES)}")
     if modes and block.version != 6:
         raise RequestError(f"{block} is an IPv4 subnet, which has no IPv6 mode")
     if len(modes) > 1:

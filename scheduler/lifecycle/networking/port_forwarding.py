@@ -13,6 +13,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import routers
@@ -53,7 +54,7 @@ def find(connection: Connection, floating: FloatingIpRecord, forwarding_id: str)
     for each in store.all_of(connection, PortForwardingRecord, floating_id=floating.id):
         if each.id == forwarding_id:
             return each
-    raise store.NoSuchRecord(f"floating address {floating.name} has no port forwarding {forwarding_id[:60]!r}")
+    raise store.NoSuchRecord(f"floating address {floating.name} has no port forwarding {short(forwarding_id)!r}")
 
 
 def add(
@@ -120,7 +121,7 @@ def _target(connection: Connection, layout: Layout, project: str, wanted: Forwar
 
 def _ranges(wanted: Forwarding) -> tuple[tuple[int, int], tuple[int, int]]:
     if wanted.protocol not in ("tcp", "udp"):
-        raise RequestError(f"protocol {wanted.protocol[:20]!r} cannot be forwarded; use tcp or udp")
+        raise RequestError(f"protocol {short(wanted.protocol)!r} cannot be forwarded; use tcp or udp")
     external, internal = wanted.external, wanted.internal or wanted.external
     if not all(1 <= first <= last <= 65535 for first, last in (external, internal)):
         raise RequestError("a port is a number from 1 to 65535, and a range starts with its lowest")

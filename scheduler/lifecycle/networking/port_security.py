@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from ipaddress import ip_interface
 from typing import Final
 
+from ring.messages import short
 from scheduler.errors import RequestError
 from scheduler.lifecycle.operations import InUse
 from scheduler.networks.addresses import parse_mac
@@ -44,7 +45,7 @@ def _addresses(text: str) -> str:
     except ValueError:
         given = None
     if given is None or given.network.is_multicast:
-        raise RequestError(f"{text[:60]!r} is not a unicast address or a CIDR; write it like 10.0.0.5 or 10.1.0.0/24")
+        raise RequestError(f"{short(text)!r} is not a unicast address or a CIDR; write it like 10.0.0.5 or 10.1.0.0/24")
     return str(given if "/" in text else given.ip)
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from ring.messages import short
 from scheduler import references
 from scheduler.drivers.network_plan import VNI_MAX
 from scheduler.errors import RequestError
@@ -146,7 +147,7 @@ def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) ->
         if not 1 <= wanted.vlan <= VLAN_MAX:
             raise RequestError(f"VLAN {wanted.vlan} is outside 1..{VLAN_MAX}")
         if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", device):
-            raise RequestError(f"{device[:40]!r} is not the name of an interface, such as eth1 or bond0")
+            raise RequestError(f"{short(device)!r} is not the name of an interface, such as eth1 or bond0")
     return NetworkRecord(
         network_id,
         name,

@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from ipaddress import IPv6Address, ip_network
 from typing import Any, Final, get_args
 
+from ring.messages import short
 from scheduler.drivers import network_plan
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.networks.addresses import parse_address
@@ -50,7 +51,7 @@ def check_choice(noun: str, value: str, choices: Any) -> None:
     """`choices` is a tuple or a Literal. RequestError."""
     words = get_args(choices) or choices
     if value not in words:
-        raise RequestError(f"the {noun} {value[:40]!r} is not supported; choose {', '.join(filter(None, words))}")
+        raise RequestError(f"the {noun} {short(value)!r} is not supported; choose {', '.join(filter(None, words))}")
 
 
 def check(configuration: Configuration) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ring.messages import short
 from scheduler.errors import RequestError
 
 
@@ -75,7 +76,7 @@ class NewMember:
         if text.count(":") == 1 or "]:" in text:
             host, _, port = text.rpartition(":")
             if not (port.isascii() and port.isdecimal() and len(port) <= 5 and int(port)):
-                raise RequestError(f"{text[:60]!r} has no valid port; write a member like web1:8080")
+                raise RequestError(f"{short(text)!r} has no valid port; write a member like web1:8080")
         host = host.removeprefix("[").removesuffix("]")
         if ":" in host or (host.count(".") == 3 and host.replace(".", "").isdecimal()):
             return cls(host, int(port or 0), settings=settings)

@@ -9,6 +9,7 @@ from enum import StrEnum
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from ring.messages import short
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.network_plan import Plan, version_of
 from scheduler.errors import RequestError
@@ -102,7 +103,7 @@ def is_in(address: str, cidr: str) -> bool:
 def parse_target(text: str, protocol: str) -> Packet:
     """`ADDRESS:PORT`, `[IPV6]:PORT`, or an address alone for a ping. The packet has no source yet. RequestError."""
     if protocol not in ("", *PROTOCOLS):
-        raise RequestError(f"protocol {protocol[:20]!r} is not one of {', '.join(PROTOCOLS)}")
+        raise RequestError(f"protocol {short(protocol)!r} is not one of {', '.join(PROTOCOLS)}")
     found = _ADDRESS_AND_PORT.fullmatch(text := text.strip())
     address = parse_address((found[1] or found[2] or "") if found else text.removeprefix("[").removesuffix("]"))
     if address.is_loopback or address.is_multicast or address.is_unspecified:

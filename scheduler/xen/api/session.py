@@ -34,6 +34,7 @@ from typing import Any, TypeAlias
 import trio
 import XenAPI
 
+from ring.messages import short
 from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.xen.api.connection import HostConnection, NotXenApi, RpcTransport, trust
@@ -79,7 +80,7 @@ def on_the_wire(value: Any) -> Any:
     """A parameter as XML-RPC has it: integers are strings. Raises BadArgument for text that XML cannot carry."""
     if isinstance(value, str):
         if not value.isprintable() and UNPRINTABLE.search(value):
-            raise BadArgument(f"{value[:60]!r} holds control characters, which no name or value in XenAPI can have")
+            raise BadArgument(f"{short(value)!r} holds control characters, which no name or value in XenAPI can have")
         return value
     if isinstance(value, (bool, float)):
         return value

@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from ring.messages import short
 from scheduler.drivers.access import FINGERPRINT as FINGERPRINT
 from scheduler.drivers.access import parse_fingerprint
 
@@ -31,7 +32,7 @@ class Address:
 
     def __post_init__(self) -> None:
         if not HOST.fullmatch(self.host):
-            raise BadPoolSettings(f"{self.host[:80]!r} is not a host name or address")
+            raise BadPoolSettings(f"{short(self.host)!r} is not a host name or address")
 
     def __str__(self) -> str:
         return f"{self.scheme}://{self.netloc}"

@@ -27,6 +27,7 @@ from typing import Final
 
 import trio
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused
 from scheduler.drivers.networking import Flow
 from scheduler.networks.flows import LOCK_PRIORITY_MIN, NETWORK_PRIORITIES, network_flows
@@ -336,7 +337,7 @@ class Traffic:
         try:
             found = _DUMPED.findall(json.loads(answer)["stdout"])
         except (ValueError, KeyError, TypeError):
-            raise Refused(f"{PLUGIN} answers dump-flows with {answer[:60]!r}") from None
+            raise Refused(f"{PLUGIN} answers dump-flows with {short(answer)!r}") from None
         return {
             cookie: (int(priority), action != "drop")
             for cookie, priority, action in found

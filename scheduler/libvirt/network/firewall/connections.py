@@ -14,6 +14,7 @@ from functools import cache
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from ring.messages import short
 from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.network_plan import Port
 from scheduler.libvirt.calls.networks import Connection
@@ -50,7 +51,7 @@ async def import_connections(namespace: Namespace, connections: Sequence[Connect
     lines, outgoing = [], set()
     for connection in connections:
         if (entry := _ENTRY.fullmatch(connection.entry)) is None:
-            raise Refused(f"{connection.entry[:60]!r} is not a conntrack entry")
+            raise Refused(f"{short(connection.entry)!r} is not a conntrack entry")
         lines.append(f"-A {entry[0]} -m {OPENED_HERE if connection.is_outgoing else 0}")
         if connection.is_outgoing:
             outgoing.add(entry["key"])
