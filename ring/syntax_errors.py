@@ -27,6 +27,7 @@ _TYPESET: Final = {
 _JSON_SPACE: Final = " \t\r\n"
 _JSON_TOKEN: Final = r'("(?:[^"\\]++|\\.)*+")(\s*+:)?|[{}]'
 _BACKSLASH: Final = "a backslash starts an escape; write \\\\ for a plain backslash"
+_FENCE: Final = "remove the ``` lines of Markdown"
 _UNCLOSED: Final = "the closing quote is missing"
 _TOML_VALUES: Final = (
     (r"(#.*)?$", 'the value is missing; write "" for an empty string'),
@@ -72,6 +73,8 @@ def explain_json(error: json.JSONDecodeError) -> str:
 def _json_cause(message: str, before: str, rest: str) -> str:
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments; remove this one"
+    if rest.startswith("```"):
+        return _FENCE
     if rest[0] == "'":
         return "write double quotes instead of single quotes"
     if rest.startswith('\\"'):
@@ -151,6 +154,8 @@ def _toml_position(text: str, message: str) -> tuple[str, int]:
 
 
 def _toml_cause(message: str, line: str, before: str, rest: str) -> str:
+    if rest.startswith("```"):
+        return _FENCE
     if rest.startswith(("<<<<<<<", "=======", ">>>>>>>")):
         return "resolve this merge conflict"
     if message.startswith(("Expected '='", "Invalid statement")):

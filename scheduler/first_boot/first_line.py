@@ -6,7 +6,7 @@ is enough. But the data may also be meant for Ignition, Talos, cloudbase-init or
 Idea: data is for cloud-init only if a header says so before the first line of content. That header is spelled correctly and
 moved to the top. A header is never invented.
 
-The headers are those of INCLUSION_TYPES_MAP in cloud-init's `handlers/__init__.py`.
+The headers are those of INCLUSION_TYPES_MAP in the source of cloud-init.
 """
 
 from __future__ import annotations

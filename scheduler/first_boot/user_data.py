@@ -78,18 +78,28 @@ def _check_cloud_config(text: bytes, lines_removed: int) -> None:
     """No list or mapping is constructed, so aliases cannot expand. Messages count the lines of the user's file."""
     if re.fullmatch(rb"#cloud-config(?:\\[rn]|[ \t]+\w+: )[^\r\n]*+\s*", text):
         raise RequestError("cloud-init would ignore this user data: it is all on one line; use real line breaks")
+    text = b"\n" * lines_removed + text
     try:
-        document = yaml.compose(text_of(b"\n" * lines_removed + text), _LimitedLoader)
+        document = yaml.compose(text_of(text), _LimitedLoader)
     except NotText as error:
         raise RequestError(f"user data: {error}") from None
     except RequestError:
         raise
     except (yaml.YAMLError, ValueError, OverflowError) as error:  # the others: an escape that is no character
+        _refuse_no_break_space(text)
         mark = getattr(error, "problem_mark", None)
         where = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
         raise RequestError(f"user data is not valid YAML{where}; check indentation, tabs and quotes") from None
     if document is not None and document.value and not isinstance(document, yaml.MappingNode):
+        _refuse_no_break_space(text)
         raise RequestError("user data: a cloud-config consists of `key: value` pairs, with a space after the colon")
+
+
+def _refuse_no_break_space(text: bytes) -> None:
+    """Text from web pages has them. The parser stumbles only lines later."""
+    if found := re.search(rb"(?m)^[ -]*+(?:\w++:)?\xc2\xa0", text):
+        line = text.count(b"\n", 0, found.start()) + 1
+        raise RequestError(f"user data, line {line}: write a plain space instead of U+00A0 no-break space") from None
 
 
 class _LimitedLoader(yaml.SafeLoader):

@@ -84,6 +84,8 @@ async def test_bad_bodies_and_defects_get_one_line(tmp_path):
     """Each names its cause or its request ID, and the server goes on."""
     cases = (
         (b"[" * 100_000, 400, "not JSON"),
+        (b'{"thing": {},\n}', 400, "line 1, column 13: remove the trailing comma"),
+        ('{"thing": {"size": true}}'.encode("utf-16"), 400, "thing.size must be"),
         (b"[]", 400, "must be a JSON object"),
         (b'{"thing": {"size": true}}', 400, "thing.size must be a whole number"),
         (b'{"thing": {"size": 1, "colour": 1}}', 400, "thing.colour is not supported"),

@@ -48,6 +48,7 @@ REFUSED = {
     base64.b64encode(CONFIG): "base64",
     CONFIG.replace(b"\n", b"\\n"): "one line",
     CONFIG.replace(b"\n", b" "): "one line",
+    CONFIG + "hostname:\u00a0web\n".encode(): "line 3: .* no-break space",
     CONFIG + b"password: !secret\n": "line 3: put a value",
     CONFIG + b"hostname: {{ v1.region }}\n": "line 3: .* jinja",
     CONFIG + b"expiredate: 2030-02-30\n": "line 3: this date",
