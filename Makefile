@@ -169,8 +169,15 @@ build/terraform/installed:
 	micromamba create -qy -p $(CURDIR)/$(@D) -c conda-forge opentofu=1.11.5 terraform-provider-aws=6.46.0
 	@touch $@
 
+# conda-forge has only version 1 of this provider.
+build/terraform/openstack: PLUGIN = $(CURDIR)/$(@D)/plugins/registry.terraform.io/terraform-provider-openstack/openstack/3.4.0
+build/terraform/openstack: build/terraform/installed
+	CGO_ENABLED=0 GOBIN=$(PLUGIN)/linux_$$(go env GOARCH) go install -gcflags="all=-N -l -dwarf=false" -ldflags=-s \
+		github.com/terraform-provider-openstack/terraform-provider-openstack/v3@v3.4.0
+	@touch $@
+
 .PHONY: terraform
-terraform: $(DEV_STAMP) build/terraform/installed
+terraform: $(DEV_STAMP) build/terraform/openstack
 	RINGSTEAD_TERRAFORM=$(CURDIR)/build/terraform .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_terraform.py $(ARGS)
 
 # These programs need other versions of some libraries than ours, so each gets its own environment.
@@ -228,7 +235,7 @@ ceph:
 # more than two hours on two cores.
 long: $(DEV_STAMP) libvirt swift ceph clang ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
-		build/kubernetes-clients/providers build/packer/installed build/terraform/installed
+		build/kubernetes-clients/providers build/packer/installed build/terraform/openstack
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible RINGSTEAD_TERRAFORM=$(CURDIR)/build/terraform \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \

@@ -95,3 +95,19 @@ def program(name: str) -> str:
     if found is None:
         pytest.skip(f"{name} is not installed (apt-get install {name})")
     return found
+
+
+def npm_install(folder: Path) -> None:
+    """Install a folder's packages if they are not there; skip where that cannot be done."""
+    for name in ("node", "npm"):
+        if shutil.which(name) is None:
+            pytest.skip(f"{name} is not installed")
+    if (folder / "node_modules" / ".package-lock.json").exists():  # npm writes it last
+        return
+    command = ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"]
+    try:
+        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=120, check=False)
+    except subprocess.TimeoutExpired:
+        pytest.skip("npm ci took longer than two minutes")
+    if done.returncode != 0:
+        pytest.skip(f"npm ci failed: {done.stderr.strip().splitlines()[-1:]}")

@@ -1,6 +1,6 @@
-"""Terraform's AWS provider, with the manual's provider block and every file in `terraform/`.
+"""The manual's Terraform recipe, and the AWS provider with every file in `terraform/`.
 
-The provider unpacks to 1.3 GB and waits for minutes, so this runs in `make terraform` and `make long`.
+That provider unpacks to 1.3 GB and waits for minutes, so this runs in `make terraform` and `make long`.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ from unittest.mock import patch
 import pytest
 import requests
 
+from tests.clients.recipes import Reader, files_of
 from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
 from tests.support.minio import s3_client
 
 INSTALLED = os.environ.get("RINGSTEAD_TERRAFORM", "")
-"""A conda environment with OpenTofu and the provider."""
+"""A conda environment with OpenTofu and both providers."""
 HERE = Path(__file__).parent
 pytestmark = [
     pytest.mark.timeout(900),
@@ -50,7 +51,7 @@ class Workspace:
             # With the cluster as its proxy, the provider reaches no other host, whichever name it derives.
             **dict.fromkeys(("AWS_ENDPOINT_URL", "HTTP_PROXY", "HTTPS_PROXY"), cluster.endpoint),
         }
-        block = (HERE.parents[1] / "docs/how-to/terraform.md").read_text().split("```")[1].removeprefix("hcl")
+        block = files_of("terraform", "Create a bucket")["provider.tf"]
         (folder / "provider.tf").write_text(block.replace("http://127.0.0.1:8080", cluster.endpoint))
         source = {"aws": {"source": "registry.terraform.io/hashicorp/aws"}}
         (folder / "source.tf.json").write_text(json.dumps({"terraform": {"required_providers": source}}))
@@ -74,6 +75,42 @@ class Workspace:
         (self.folder / "terraform.tfvars.json").write_text(json.dumps(variables))
         self.run("apply", "-auto-approve")
         self.run("plan", "-detailed-exitcode")
+
+
+def reader_of(cluster: TestCluster, folder: Path) -> Reader:
+    """A reader whose `terraform` is OpenTofu, which uses the installed providers and asks no questions."""
+    reader = Reader("terraform", cluster, folder)
+    (folder / "terraform").symlink_to(f"{INSTALLED}/bin/tofu")
+    reader.environment |= {
+        "PATH": f"{folder}:{reader.environment['PATH']}",
+        "TF_CLI_ARGS_init": f"-plugin-dir={INSTALLED}/plugins",
+        "TF_CLI_ARGS_apply": "-auto-approve",
+        "TF_CLI_ARGS_destroy": "-auto-approve",
+    }
+    return reader
+
+
+def test_the_recipe_for_a_bucket(cluster: TestCluster, tmp_path: Path) -> None:
+    """The page's bucket returns a deleted file, shows no drift, and is destroyed."""
+    reader = reader_of(cluster, tmp_path)
+    reader.follow("Create a bucket", "Check and clean up")
+    assert (tmp_path / "restored.txt").read_text() == (tmp_path / "main.tf").read_text()
+    assert "reports" not in reader.run("aws s3 ls").split()
+
+
+def test_the_recipe_for_a_server(make_cluster: ClusterFactory, tmp_path: Path) -> None:
+    """The page's server runs in the first user's project, shows no drift, and is destroyed."""
+    cluster = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", xen=True, api=True)
+    reader = reader_of(cluster, tmp_path)
+    (tmp_path / "disk.raw").write_bytes(bytes(range(256)) * 8192)
+    reader.run("ringstead image create demo disk.raw; mkdir .ssh; ssh-keygen -t ed25519 -N '' -f .ssh/id_ed25519")
+    while not reader.run("openstack hypervisor list -f value").strip():  # the controller adds the pool after it is up
+        cluster.wait_ready()
+    servers = "openstack server list -f value -c Name -c Status"
+    reader.follow("Create a server")
+    assert reader.run(servers).split() == ["shop", "ACTIVE"]
+    reader.follow("Check and clean up")
+    assert reader.run(servers).split() == []
 
 
 def test_every_bucket_resource(make_cluster: ClusterFactory, tmp_path: Path) -> None:

@@ -6,13 +6,13 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.clients.conftest import npm_install
 from tests.support.xensim import running_xensim
 
 pytestmark = pytest.mark.cluster
@@ -20,26 +20,10 @@ pytestmark = pytest.mark.cluster
 FOLDER = Path(__file__).with_name("xen_api")
 
 
-def install() -> None:
-    """Install the package if it is not there; skip where that cannot be done."""
-    for program in ("node", "npm"):
-        if shutil.which(program) is None:
-            pytest.skip(f"{program} is not installed")
-    if (FOLDER / "node_modules" / ".package-lock.json").exists():  # npm writes it last
-        return
-    command = ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"]
-    try:
-        done = subprocess.run(command, cwd=FOLDER, capture_output=True, text=True, timeout=120, check=False)
-    except subprocess.TimeoutExpired:
-        pytest.skip("npm ci took longer than two minutes")
-    if done.returncode != 0:
-        pytest.skip(f"npm ci failed: {done.stderr.strip().splitlines()[-1:]}")
-
-
 @pytest.fixture(scope="module")
 def seen() -> dict[str, Any]:
     """What the connector saw in one session."""
-    install()
+    npm_install(FOLDER)
     with running_xensim("--latency", "0.02", "--seed", "1") as running:
         command = ["node", str(FOLDER / "session.mjs"), running.urls[0], running.urls[1]]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
