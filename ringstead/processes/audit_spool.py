@@ -32,15 +32,15 @@ class SpoolFile:
     """One entry, locked until it is closed. Raises OSError."""
 
     def __init__(self, folder: Path, entry: Mapping[str, object]) -> None:
-        path = folder / f"{time.time_ns()}-{os.urandom(4).hex()}{SUFFIX}"
-        unfinished = path.with_suffix(".new")
+        self.path = folder / f"{time.time_ns()}-{os.urandom(4).hex()}{SUFFIX}"
+        unfinished = self.path.with_suffix(".new")
         self._descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             if os.geteuid() == 0 and (owner := folder.stat()).st_uid != 0:  # the services must be able to read it
                 os.fchown(self._descriptor, owner.st_uid, owner.st_gid)
             fcntl.flock(self._descriptor, fcntl.LOCK_EX)
             self.write(entry)
-            unfinished.rename(path)
+            unfinished.rename(self.path)
         except OSError:
             self.close()
             unfinished.unlink(missing_ok=True)

@@ -5,6 +5,7 @@ A command that only reads imports nothing but this file and the table of kinds.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 import click
@@ -24,16 +25,15 @@ class AuditedContext(click.Context):
     """A context that records its command."""
 
     def invoke(self, callback: Any, /, *args: Any, **kwargs: Any) -> Any:
-        is_command = callback is self.command.callback and self.parent is not None and not self.invoked_subcommand
-        if not is_command:
-            return super().invoke(callback, *args, **kwargs)
+        run = partial(super().invoke, callback, *args, **kwargs)
+        if callback is not self.command.callback or self.parent is None or self.invoked_subcommand:
+            return run()
         command, given = command_name(self), given_parameters(self)
         if is_change(command, given) is False:
-            return super().invoke(callback, *args, **kwargs)
-        from ringstead.commands.audit.recording import recorded
+            return run()
+        from ringstead.commands.audit.recording import run_recorded
 
-        with recorded(self, command, given):
-            return super().invoke(callback, *args, **kwargs)
+        return run_recorded(run, self, command, given)
 
 
 def command_name(ctx: click.Context) -> str:

@@ -10,8 +10,8 @@ from __future__ import annotations
 import os
 import pwd
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -21,13 +21,15 @@ from click.core import ParameterSource
 from ringstead.commands.audit.arguments import arguments_text
 from ringstead.processes.audit_spool import SpoolFile, wake_collectors
 
-_DONE: Final = {"status": 200, "message": ""}
 _INTERRUPTED: Final = {"status": 499, "message": "The command was interrupted. It may have made its change."}
+_NOTHING_TO_DO: Final = ("rebalance grow", 3)
+"""A command and exit code that leave no entry. `up` runs it at each start that names a size."""
 
 
-@contextmanager
-def recorded(ctx: click.Context, command: str, given: Mapping[str, click.Parameter]) -> Iterator[None]:
-    """Record the command that runs in this block."""
+def run_recorded(
+    run: Callable[[], object], ctx: click.Context, command: str, given: Mapping[str, click.Parameter]
+) -> object:
+    """Run a command and record it. A command may return its exit code."""
     entry = {
         "time_s": time.time(),
         "user": _user(),
@@ -36,36 +38,46 @@ def recorded(ctx: click.Context, command: str, given: Mapping[str, click.Paramet
         "action": f"ringstead {command}",
         "target": arguments_text(given, ctx.params),
     }
-    folder, file, outcome = None, None, _DONE
+    folder, file, code = None, None, None
     with suppress(OSError):  # tried again at the end: `node init` and `restore` create the folder
         if folder := _run_folder(ctx, command):
             file = SpoolFile(folder, entry | _INTERRUPTED)
     try:
-        yield
+        result = run()
+        code = result if isinstance(result, int) else 0
+        return result
     except BaseException as error:
-        outcome = _outcome(error)
+        code = _exit_code(error)
         raise
     finally:
         try:
             if folder := folder or _run_folder(ctx, command):
                 with closing(file or SpoolFile(folder, entry | _INTERRUPTED)) as file:
-                    file.write(entry | outcome)
-                    file.sync()
+                    if (command, code) == _NOTHING_TO_DO:
+                        file.path.unlink()
+                    else:
+                        file.write(entry | _outcome(code))
+                        file.sync()
                 wake_collectors(folder)
         except OSError as error:
-            never_reached = outcome != _DONE and isinstance(error, (FileNotFoundError, PermissionError))
+            never_reached = code != 0 and isinstance(error, (FileNotFoundError, PermissionError))
             if not never_reached:  # otherwise the command's own error says it
                 place = folder or error.filename
                 click.echo(f"warning: this command is not in the audit log: {place}: {error.strerror}", err=True)
 
 
-def _outcome(error: BaseException) -> dict[str, object]:
+def _exit_code(error: BaseException) -> int | None:
+    """None: the command was interrupted."""
     if isinstance(error, (KeyboardInterrupt, click.Abort, BrokenPipeError)):
+        return None
+    code = (error.code or 0) if isinstance(error, SystemExit) else getattr(error, "exit_code", 1)
+    return code if isinstance(code, int) else 1
+
+
+def _outcome(code: int | None) -> dict[str, object]:
+    if code is None:
         return _INTERRUPTED
-    code = error.code if isinstance(error, SystemExit) else getattr(error, "exit_code", 1)
-    if not code:
-        return _DONE
-    return {"status": 400 if code == 2 else 500, "message": f"Exit code {code if isinstance(code, int) else 1}."}
+    return {"status": {0: 200, 2: 400}.get(code, 500), "message": f"Exit code {code}." if code else ""}
 
 
 def _user() -> str:

@@ -140,6 +140,20 @@ def test_a_command_is_on_record_before_it_runs(spooled):
     assert [entry.status for entry in seen + spooled()] == [499, 200]
 
 
+def test_the_outcome_follows_the_exit_code(spooled):
+    """A command may return the code, or exit with it."""
+    context = click.get_current_context
+    for ending in (
+        lambda: 0,
+        lambda: 1,
+        lambda: context().exit(0),
+        lambda: context().exit(2),
+        lambda: context().abort(),
+    ):
+        run_new_command(ending)
+    assert [entry.status for entry in spooled()] == [200, 500, 200, 400, 499]
+
+
 def test_a_command_that_cannot_be_recorded_says_so(spooled, tmp_path):
     """It still does its work, and succeeds."""
     (tmp_path / "data/run").rmdir()

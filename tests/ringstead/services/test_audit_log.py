@@ -99,3 +99,10 @@ def test_a_command_wakes_the_collectors(cluster):
     cluster.ringstead("user", "remove", "audited-nobody", check=False)
     [entry] = entries(cluster, "audited-nobody")
     assert (entry.action, entry.outcome) == ("ringstead user remove", "failed")
+
+
+def test_growing_to_the_present_size_leaves_no_entry(cluster):
+    """Otherwise each `up --zones 3` would leave a failure in the log."""
+    before = entries(cluster, "rebalance grow")
+    assert cluster.ringstead("rebalance", "grow", "--zones", "3", check=False).returncode == 3
+    assert entries(cluster, "rebalance grow") == before
