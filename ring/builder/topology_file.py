@@ -317,7 +317,7 @@ def _tables(table: object, what: str) -> Iterator[tuple[int, object]]:
 
 def _number(value: object, kind: type[int] | type[float], what: str) -> int | float:
     if isinstance(value, bool) or not isinstance(value, int if kind is int else (int, float)):
-        raise TopologyFileError(f"{what} {value!r} is no {'whole ' if kind is int else ''}number")
+        raise TopologyFileError(f"{what} {value!r} is not a {'whole ' if kind is int else ''}number")
     if not math.isfinite(value):
         raise TopologyFileError(f"{what} {value} is not finite")
     return value

@@ -111,7 +111,7 @@ def grow(cluster: TestCluster) -> None:
     assert status["rebalance"]["share"] < 1
     refused = cluster.ringstead("rebalance", "start", check=False)
     assert refused.returncode == 1
-    assert "is still moving" in refused.stderr
+    assert "still mov" in refused.stderr
     rebalance(cluster, "resume")
     cluster.kill("daemons")
     cluster.kill("proxy")

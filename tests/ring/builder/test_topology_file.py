@@ -79,7 +79,7 @@ def test_lines_without_ids_get_free_ones():
         (HEAD + NODE + "devices = 1", "`devices` is not a list"),
         (HEAD + NODE + "devices = [1]", "1 is not a device"),
         (HEAD + NODE + "devices = [{port = 1, weight = 1}]", "a device has no `name`"),
-        (HEAD + NODE + 'devices = [{name = "a", weight = 1}]', "device a: port None is no whole number"),
+        (HEAD + NODE + 'devices = [{name = "a", weight = 1}]', "device a: port None is not a whole number"),
         (HEAD + NODE + 'devices = [{name = "a", port = 1, weight = -1}]', "device a: weight -1 is negative"),
         (HEAD + NODE + 'devices = [{name = "a", port = 1, weight = inf}]', "weight inf is not finite"),
         (HEAD + NODE + 'devices = [{name = "a", port = 1, weight = 1, size = 2}]', "a device has no `size`"),

@@ -140,7 +140,7 @@ def test_targets_are_read_as_people_write_them():
         ("10.0.0.5", "udp", "needs a port"),
         ("10.0.0.5:1", "icmp", "has no ports"),
         ("127.0.0.1:22", "", "not the address of another machine"),
-        ("10.0.0.5:22", "gre", "none of tcp, udp, icmp"),
+        ("10.0.0.5:22", "gre", "not one of tcp, udp, icmp"),
     ],
 )
 def test_a_bad_target_is_explained(target, protocol, reason):
