@@ -314,8 +314,9 @@ def _print(found: ClusterStatus) -> None:
     if found.services:
         deaths = sum(service["deaths"] for service in found.services)
         silent = sum(not service.node for service in found.silent)
+        running = sum(service["state"] == "ready" and not service.get("suspended") for service in found.services)
         hanging = f", [red]{silent} {'does' if silent == 1 else 'do'} not answer[/]" if silent else ""
-        console.print(f"processes  {len(found.services)}{hanging}, {deaths} died and were started again")
+        console.print(f"processes  {running} running{hanging}, {count_text(deaths, 'restart')}")
     if len(found.clocks.offsets_s) > 1:
         say(_clocks_line(found.clocks))
     ring_problem = found.ring_problem or found.rebalance.problem

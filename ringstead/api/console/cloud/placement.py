@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ring.messages import short_message
 from ringstead.api.console.frame.view import Block, Facts, Meter, Notice
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.public_names import zone_label
 from scheduler.service.errors import ServiceError
 from scheduler.service.previews import Preview
 from scheduler.service.quotas import ShowQuota
@@ -22,7 +24,7 @@ async def placement(visit: Visit, operation: Request[Preview], needs: Mapping[st
     try:
         found = await visit.ask(operation)
     except ServiceError as error:
-        return [Notice("It can't be created like this", "warn", [str(error)])]
+        return [Notice("It can't be created like this", "warn", [short_message(str(error))])]
     meters = await _quota_meters(visit, needs)
     obstacles = [*found.obstacles[:_OBSTACLES_SHOWN], "And others." if found.obstacles[_OBSTACLES_SHOWN:] else ""]
     if any(meter.share > 1 for meter in meters.values()):
@@ -30,7 +32,7 @@ async def placement(visit: Visit, operation: Request[Preview], needs: Mapping[st
     elif not found.zone:
         notice = Notice("There is no room for it", "bad", obstacles)
     else:
-        where = f"on {found.place} in zone {found.zone}" if found.place else f"in zone {found.zone}"
+        where = (f"on {found.place} " if found.place else "") + f"in zone {zone_label(found.zone)}"
         others = "There is room elsewhere too, so the final place may differ." if found.has_alternatives else ""
         notice = Notice(f"It fits {where}", "good", [others, *obstacles])
     return [notice, Facts("", meters)] if meters else [notice]

@@ -18,6 +18,7 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.server_operations import POWER_STATES
 from scheduler.networks.ports import NewCard
+from scheduler.public_names import zone_label
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service import adoption, changes, networks, security_groups, servers
 from scheduler.service.hosts import ListHosts
@@ -114,7 +115,9 @@ async def delete(visit: Visit) -> Done:
 async def _migrate_form(visit: Visit) -> Form:
     fields = [select("zone", "Zone", await things.zone_choices(visit))]
     if visit.may("host.list", in_project=False):
-        hosts = {one.id: f"{one.name} ({one.zone})" for one in await visit.ask(ListHosts()) if one.state == "up"}
+        hosts = {
+            one.id: f"{one.name} ({zone_label(one.zone)})" for one in await visit.ask(ListHosts()) if one.state == "up"
+        }
         fields.append(select("host", "Host", {"": "The best other one"} | hosts))
     return Form(fields, "A running server keeps running while it moves.")
 

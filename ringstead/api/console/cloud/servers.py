@@ -37,6 +37,7 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.protection import policy_of
+from scheduler.public_names import zone_label
 from scheduler.records.networks import Direction, Protection
 from scheduler.records.types import ServerRecord
 from scheduler.service.ports import ListPorts
@@ -107,7 +108,7 @@ async def servers(visit: Visit) -> Page:
             "State": state,
             "Addresses": lambda one: tuple(Code(each.address) for each in one.addresses),
             "Size": lambda one: things.hardware(one.record.vcpus, one.record.memory_mib),
-            "Place": lambda one: f"{one.zone} · {one.host}" if admin and one.host else one.zone,
+            "Place": lambda one: f"{zone_label(one.zone)} · {one.host}" if admin and one.host else zone_label(one.zone),
             "Tags": lambda one: ", ".join(one.record.tags),
         },
         empty="No servers yet.",
@@ -241,7 +242,7 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
         "Flavor": f"{record.flavor} ({things.hardware(record.vcpus, record.memory_mib)})",
         "Root disk": "a volume" if record.boots_from_volume else Size(record.disk_bytes),
         "Image": server.image or record.template,
-        "Zone": server.zone,
+        "Zone": zone_label(server.zone),
         **({"Host": server.host and host} if visit.admin else {}),
         "Guest": status.guest_system,
         "Guest tools": status.guest_tools,

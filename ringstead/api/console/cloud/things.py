@@ -20,6 +20,7 @@ from scheduler.lifecycle.networking.fabric import cluster_fabric
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.stage_words import ONLY_STAGE, stage_text
 from scheduler.lifecycle.task_data import power_action
+from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.service.history import ListHistory
 from scheduler.service.hosts import ListZones
@@ -224,7 +225,7 @@ async def image_choices(visit: Visit) -> Choices:
 
 async def zone_choices(visit: Visit) -> Choices:
     """With any zone first."""
-    return {"": "Any"} | {one.zone: one.zone for one in await visit.ask(ListZones())}
+    return {"": "Any"} | {one.zone: zone_label(one.zone) for one in await visit.ask(ListZones())}
 
 
 async def server_choices(visit: Visit) -> Choices:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ring.messages import short_message
 from ringstead.api.console.cloud import things
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Block, Custom, Field, Link, Notice, Page, Table
@@ -29,7 +30,7 @@ async def _result(visit: Visit, request: TraceConnection) -> list[Block]:
     try:
         trace = await visit.ask(request)
     except ServiceError as error:
-        return [Notice("This cannot be traced", "bad", [str(error)])]
+        return [Notice("This cannot be traced", "bad", [short_message(str(error))])]
     verdict, badge = _OUTCOMES[trace.outcome]
     steps = Table(
         list(enumerate(trace.steps, 1)),

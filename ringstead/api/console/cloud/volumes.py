@@ -38,6 +38,7 @@ from scheduler.drivers.limits import RATE_MAX
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.volume_operations import Notes
+from scheduler.public_names import zone_label
 from scheduler.records.types import VolumeState
 from scheduler.service import volume_types, volumes
 from scheduler.service.previews import PreviewVolume
@@ -74,7 +75,7 @@ async def all_volumes(visit: Visit) -> Page:
             "State": lambda one: things.state_cell(one.record.state, one.task),
             "Size": lambda one: Size(one.record.size_bytes),
             "Attached to": _server_link,
-            "Zone": lambda one: one.zone,
+            "Zone": lambda one: zone_label(one.zone),
             "Type": lambda one: one.record.type,
         },
         empty="This project has no volumes yet. A volume is a disk that outlives its server.",
@@ -93,7 +94,7 @@ async def show(visit: Visit) -> Page:
     facts: dict[str, Cell] = {
         "Size": Size(record.size_bytes),
         "Attached to": volume.server and (_server_link(volume), record.device),
-        "Zone": volume.zone,
+        "Zone": zone_label(volume.zone),
         "Type": record.type,
         "Metadata": ", ".join(f"{name} = {value}" for name, value in record.metadata.items()),
         "Project": record.project,

@@ -42,10 +42,10 @@ class BackupSummary:
 def backup_tile(count: int, ages_s: Sequence[float]) -> Tile:
     """An age is shown only if it holds for all `count` servers and volumes."""
     if not count:
-        return Tile("Backed up", Link("None", "/backups"), "Nothing to back up")
+        return Tile("Backed up", Link("None", "/backups", {"all": "1"}), "Nothing to back up")
     missing = count - len(ages_s)
-    note: Cell = Badge(f"{missing:,} without a backup", "warn") if missing else f"All within {age_text(max(ages_s))}"
-    return Tile("Backed up", Link(f"{len(ages_s):,} of {count:,}", "/backups"), note)
+    note: Cell = Badge(f"No backup: {missing:,}", "warn") if missing else f"All within {age_text(max(ages_s))}"
+    return Tile("Backed up", Link(f"{len(ages_s):,} of {count:,}", "/backups", {"all": "1"}), note)
 
 
 class BackupSummaries:

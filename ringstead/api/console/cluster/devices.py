@@ -38,6 +38,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.node.planning import holders
 from ringstead.one_machine.layout import DEVICE_WEIGHT, ZONES_MAX
+from scheduler.public_names import zone_label
 
 routes = Routes()
 
@@ -73,7 +74,7 @@ def disk_table(visit: Visit, disks: Sequence[Disk], title: str = "") -> Table[Di
         disks,
         {
             "Device": lambda disk: disk.title,
-            "Zone": lambda disk: disk.zone,
+            "Zone": lambda disk: zone_label(disk.zone),
             "State": lambda disk: (disk.state, disk.figures.fenced or disk.figures.full if disk.figures else ""),
             "Weight": lambda disk: f"{weight_of(disk.device):g}",
             **({"Class": lambda disk: class_text(disk.device)} if any(class_text(one.device) for one in disks) else {}),

@@ -25,6 +25,7 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
+from scheduler.public_names import zone_label
 from scheduler.records.types import ServerState
 from scheduler.service.stats import HostStats, ListServerStats, ListStorageUsage, ShowHostStats
 
@@ -85,7 +86,7 @@ def _facts(stats: HostStats) -> Block:
         "Booted": Time(facts.booted_s if facts else 0),
     }
     placement: dict[str, Cell] = {
-        "Zone": Link(host.zone, "/topology", {"zone": host.zone}),
+        "Zone": Link(zone_label(host.zone), "/topology", {"zone": host.zone}),
         "Pool": host.pool,
         "Memory claimed": host_memory(host),
         "vCPUs claimed": host_vcpus(host),

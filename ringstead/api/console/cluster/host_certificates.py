@@ -84,6 +84,8 @@ def _question(certificate: x509.Certificate, fingerprint: str, command: str) -> 
         "Issued by": "itself" if self_signed else certificate.issuer.rfc4514_string(),
         "Expires": Time(certificate.not_valid_after_utc.timestamp()),
         "SHA-256": Code(fingerprint),
-        **({"To compare, run on the host": Code(command, copy=True)} if command else {}),
     }
-    return [Facts("Certificate", facts), Custom("confirm_certificate.html", {"fingerprint": fingerprint})]
+    return [
+        Facts("Certificate", facts),
+        Custom("confirm_certificate.html", {"fingerprint": fingerprint, "command": command}),
+    ]

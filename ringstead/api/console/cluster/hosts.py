@@ -26,6 +26,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.drivers.access import OPENSSL_COMMAND
 from scheduler.drivers.table import LIBVIRT
+from scheduler.public_names import zone_label
 from scheduler.service.hosts import DisableHost, EnableHost, EvacuateHost, HostDetails, ListHosts, Rebalance, SetHost
 from scheduler.service.pools import AddPool, ListPools, Reconcile, Reconciled, RemovePool
 
@@ -65,7 +66,7 @@ async def hosts(visit: Visit) -> Page:
         {
             "Host": lambda host: Link(host.name, "/hosts/show", {"name": host.id}),
             "State": host_state,
-            "Zone": lambda host: Link(host.zone, "/topology", {"zone": host.zone}),
+            "Zone": lambda host: Link(zone_label(host.zone), "/topology", {"zone": host.zone}),
             "Pool": lambda host: host.pool,
             "Hypervisor": lambda host: host.hypervisor,
             "Servers": lambda host: host.servers,
@@ -146,7 +147,7 @@ async def pools(visit: Visit) -> Page:
                 Badge("connected", "good") if pool.connected else Badge("down", "bad"),
                 pool.problem,
             ),
-            "Zone": lambda pool: tuple(Link(zone, "/topology", {"zone": zone}) for zone in pool.zones),
+            "Zone": lambda pool: tuple(Link(zone_label(zone), "/topology", {"zone": zone}) for zone in pool.zones),
             "Address": lambda pool: pool.record.url,
             "Version": lambda pool: pool.inventory.version if pool.inventory else "",
             "Hosts": lambda pool: len(pool.inventory.hosts) if pool.inventory else "",
@@ -163,13 +164,13 @@ async def pools(visit: Visit) -> Page:
 async def _add_form(visit: Visit) -> Form:
     zones = {tier_name(one.device.tiers[1]) for one in visit.backend.cluster.replicas.values()}
     zones |= {zone for pool in await visit.ask(ListPools()) for zone in pool.zones}
-    choices = {zone: zone for zone in sorted(zones)}
+    choices = {zone: zone for zone in sorted(map(zone_label, zones))}
     fields = [
         Field("name", "Name", required=True),
         Field("address", "Address of the pool's master", required=True, help="Such as https://xcp1.example.com."),
         Field("user", "User", value="root", required=True),
         Field("password", "Password", "password", required=True, autocomplete="new-password"),
-        Field("zone", "Zone", value=min(zones, default=""), choices=choices, required=True),
+        Field("zone", "Zone", value=next(iter(choices), ""), choices=choices, required=True),
         *trust_fields(),
     ]
     return Form(fields, "The pool's existing VMs are not changed.")

@@ -268,7 +268,7 @@ async def _backups(visit: Visit, parts: _Parts) -> None:
     if found is None:
         parts.tiles.append(Tile("Backed up", "…", "Counting backups"))
         return
-    parts.concerns += [Link(problem, "/backups") for problem in found.problems]
+    parts.concerns += [Link(problem, "/backups", {"all": "1"}) for problem in found.problems]
     if found.count is not None:
         parts.tiles.append(backup_tile(found.count, found.ages_s))
 

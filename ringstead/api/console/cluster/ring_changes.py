@@ -46,6 +46,7 @@ from ringstead.rings.in_force import load_generations
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from scheduler.public_names import zone_label
 
 routes = Routes()
 
@@ -84,7 +85,7 @@ def _distribution(ring: Ring) -> Table[Device]:
         sorted(ring.disks, key=lambda disk: disk.tiers),
         {
             "Device": lambda disk: disk.name,
-            "Zone": lambda disk: tier_name(disk.tiers[1]),
+            "Zone": lambda disk: zone_label(tier_name(disk.tiers[1])),
             "Weight": lambda disk: f"{weight_of(disk):g}",
             "Partitions": lambda disk: counts[disk.id],
             "Has a copy of": lambda disk: Meter(shares[disk.id], f"{shares[disk.id]:.1%} of all data", progress=True),
@@ -135,7 +136,7 @@ def plan_table(plan: Plan) -> Table[Device]:
         sorted((old | new).values(), key=lambda disk: disk.tiers),
         {
             "Device": lambda disk: (disk.name, change(disk)),
-            "Zone": lambda disk: tier_name(disk.tiers[1]),
+            "Zone": lambda disk: zone_label(tier_name(disk.tiers[1])),
             "Replicas": lambda disk: f"{before.get(disk.id, 0):,} → {after.get(disk.id, 0):,}",
             "Receives": lambda disk: Size(plan.moves.into.get(disk.id, 0)),
         },

@@ -76,7 +76,7 @@ def _limit(name: str, value: float) -> str:
         return f"{text} of the time"
     if unit.endswith("bytes"):
         return text + " a device" * unit.startswith("device")
-    return text.replace("/s", f" {unit}/s")
+    return text.replace("/s", f" {unit.replace('_', ' ')}/s")
 
 
 def _rates(daemon: Mapping[str, Any]) -> dict[str, float]:

@@ -39,6 +39,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.public_names import zone_label
 from scheduler.service.errors import ServiceError
 from scheduler.service.hosts import DrainZone, EnableZone, HostDetails, ListHosts, ShowZone, ZoneDetails
 
@@ -113,13 +114,15 @@ async def topology(visit: Visit) -> Page:
         hosts = ()
         blocks.append(Notice("Hosts and servers can't be shown", "warn", [str(error)]))
     zones = zones_of(found.rings[0], found.disks, hosts)
-    diagram = Custom("topology.html", {"zones": zones, "ring": found.rings[0], "chosen": name, "lose": lose})
+    diagram = Custom(
+        "topology.html", {"zones": zones, "ring": found.rings[0], "chosen": name, "lose": lose, "label": zone_label}
+    )
     if not name:
         subtitle = "Select a zone to see what it holds, and what would happen without it."
         return Page("Topology", [*blocks, diagram], subtitle=subtitle, styles=["cluster.css"])
     zone = next((zone for zone in zones if zone.name == name), None)
     if zone is None:
-        raise Refused(f"There is no zone {name}.", 404)
+        raise Refused(f"There is no zone {zone_label(name)}.", 404)
     asking = visit.ask(ShowZone(name)) if zone.hosts else None
     compute = await asking if asking else None
     if lose:
@@ -131,7 +134,7 @@ async def topology(visit: Visit) -> Page:
         buttons = [Button(path, {"name": name}) for path in ("/topology/drain", "/topology/enable") if compute]
         buttons.append(Button("/topology", {"zone": name, "lose": "1"}, "Simulate its loss", primary=True))
     blocks += [diagram, disk_table(visit, zone.disks, "Devices"), *(_contents(compute) if compute else ())]
-    title = f"If zone {name} were lost" if lose else f"Zone {name}"
+    title = f"If zone {zone_label(name)} were lost" if lose else f"Zone {zone_label(name)}"
     return Page(title, blocks, buttons=buttons, crumbs=[Link("Topology", "/topology")], styles=["cluster.css"])
 
 
@@ -210,10 +213,10 @@ _DRAIN_FORM: Final = Form(intro="All servers move to other zones, with their dis
 @routes.action("/topology/drain", "Move servers away", CLOUD_ADMIN, form=_DRAIN_FORM, danger=True)
 async def drain(visit: Visit) -> Done:
     name = visit.exact("name")
-    return Done(f"Moving the servers out of {name}", task_id=(await visit.ask(DrainZone(name))).task_id)
+    return Done(f"Moving the servers out of {zone_label(name)}", task_id=(await visit.ask(DrainZone(name))).task_id)
 
 
 @routes.action("/topology/enable", "Enable hosts", CLOUD_ADMIN)
 async def enable(visit: Visit) -> Done:
     await visit.ask(EnableZone(visit.exact("name")))
-    return Done(f"The hosts of {visit.exact('name')} take servers")
+    return Done(f"The hosts of {zone_label(visit.exact('name'))} take servers")

@@ -15,6 +15,8 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Generic, Literal, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 
+from ring.messages import short_message
+
 ROOT = "/console"
 
 T = TypeVar("T")
@@ -32,7 +34,7 @@ class Refused(Exception):
     """The visitor asked for something that can't be done. The message says what to do; `field` is the input at fault."""
 
     def __init__(self, message: str, status: int = 400, *, field: str = "") -> None:
-        super().__init__(message)
+        super().__init__(short_message(message))
         self.status = status
         self.field = field
 

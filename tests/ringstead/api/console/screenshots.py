@@ -60,7 +60,7 @@ def new_console() -> Iterator[Tab]:
             tab = Tab(browser, cluster.start())
             tab.sign_in()
             tab.open("/hosts")
-            tab.sees("r1z3")
+            tab.sees("z3")
             yield tab
         finally:
             cluster.stop()

@@ -87,7 +87,7 @@ def test_volumes_are_copied_backed_up_and_restored(member):
     member.press("/volumes", "Create volume", new_name="data", size="2 MiB")
     page = "/volumes/show?name=data"
     member.press(page, "Extend", size="4 MiB")
-    member.press(page, "Move", zone="z3" if "r1z2" in member.client.get(page).text else "z2")
+    member.press(page, "Move", zone="z3" if ">z2<" in member.client.get(page).text else "z2")
     member.press(page, "Edit", description="Orders")
     member.press(page, "Take snapshot", new_name="before")
     member.press(page, "Copy to new volume", "before", new_name="copy")
@@ -157,8 +157,8 @@ def test_previews_name_hosts_to_administrators_only(admin, member):
     """Members learn the zone, or the kind of obstacle."""
     server = {"new_name": "a", "flavor": "nano", "image": "linux"}
     for path, wanted in (("/servers/preview", server), ("/volumes/preview", {"new_name": "a", "size": "1G"})):
-        assert re.search("It fits on .* in zone r1z2", admin.do(path, {}, **wanted, zone="z2")["html"])
-        assert "It fits in zone r1z2" in member.do(path, {}, **wanted, zone="z2")["html"]
+        assert re.search("It fits on .* in zone z2", admin.do(path, {}, **wanted, zone="z2")["html"])
+        assert "It fits in zone z2" in member.do(path, {}, **wanted, zone="z2")["html"]
     admin.press("/servers/flavors", "Create flavor", new_name="vast", memory="1 TiB")
     assert "Hosts lack memory" in member.do("/servers/preview", {}, **server | {"flavor": "vast"})["html"]
 
@@ -280,6 +280,6 @@ def test_a_server_whose_pool_is_down_does_not_look_active(own_console_cluster):
     """The list says so, as the command line does."""
     admin = prepared_admin(own_console_cluster)
     admin.press("/servers", "Create server", new_name="unseen", network="")
-    wait_until(lambda: "1 without a backup" in admin.page("/", {}), "the overview's count of backups")
+    wait_until(lambda: "No backup: 1" in admin.page("/", {}), "the overview's count of backups")
     own_console_cluster.kill("xensim", hold=True)
     wait_until(lambda: ">pool down<" in admin.page("/servers", {"q": "unseen"}), "the pool's state")

@@ -149,7 +149,7 @@ def test_a_failure_shows_without_reloading(own_tab: Tab):
         tab.page.set_viewport_size({"width": 390, "height": 800})
         tab.page.emulate_media(color_scheme="dark")
         tab.click("Menu")
-        for link in ("Topology", "Zone r1z2", "Simulate its loss"):
+        for link in ("Topology", "Zone z2", "Simulate its loss"):
             tab.page.get_by_role("link", name=link).first.click()
         tab.sees("Requests for objects would fail")
         tab.check()

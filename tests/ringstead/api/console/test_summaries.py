@@ -15,7 +15,7 @@ from tests.ringstead.api.support import served_api
 
 def test_one_fresh_backup_does_not_stand_for_all() -> None:
     """The age appears only when every server and volume has a backup."""
-    assert backup_tile(9, [5.0]).note == Badge("8 without a backup", "warn")
+    assert backup_tile(9, [5.0]).note == Badge("No backup: 8", "warn")
     assert backup_tile(2, [5.0, 30.0]).note == "All within 30 s"
     assert backup_tile(0, []).note == "Nothing to back up"
 
