@@ -16,6 +16,7 @@ from ringstead.commands.cluster import users
 from ringstead.commands.completion import kinds, names, shells
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call, every_command
+from tests.support.waiting import until
 
 HEAVY = {"trio", "numpy", "sqlalchemy", "cattrs", "structlog", "rich", "ringstead.settings.config"}
 SHOW_MODULES = """
@@ -53,6 +54,8 @@ def filled_cluster(tmp_path_factory, real_processes):
     small = ("--zones", "1", "--devices-per-zone", "1", "--workers", "1")
     cluster = TestCluster(tmp_path_factory.mktemp("completion") / "data", *small, xen=True).start()
     try:
+        storage = ["volume", "storage", "list", "--data", str(cluster.data)]
+        until(lambda: "pool1" in call(cli, storage).out, "the simulated pool has storage")
         for line in (
             "user create shop:alice",
             "bucket create photos --project shop",
