@@ -24,7 +24,7 @@ def state_of(described: Described, *, impeded: bool = False) -> tuple[str, str]:
     if statistics["backlog"]:
         return "behind", "yellow"
     # What differs from a device that does not answer is not known, and so in no backlog.
-    return ("waiting", "yellow") if impeded or statistics.get("silent") else ("well", "green")
+    return ("waiting", "yellow") if impeded or statistics.get("silent") else ("ok", "green")
 
 
 def rates_of(described: Described) -> str:
@@ -39,8 +39,8 @@ def daemon_table(daemons: Mapping[str, Described], *, impeded: bool = False) -> 
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("DAEMON", "STATE", "WAITS", "OLDEST", "RATE"):
-        table.add_column(heading, justify="right" if heading in ("WAITS", "OLDEST") else "left")
+    for heading in ("DAEMON", "STATE", "BACKLOG", "OLDEST", "RATE"):
+        table.add_column(heading, justify="right" if heading in ("BACKLOG", "OLDEST") else "left")
     for name, described in daemons.items():
         statistics = described["statistics"]
         state, colour = state_of(described, impeded=impeded)

@@ -35,7 +35,7 @@ _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
 def default_cors(
     origins: tuple[str, ...], read_only: bool, off: bool, data: Path, config: Path | None, as_json: bool
 ) -> None:
-    """Show or set the web pages that may use buckets without CORS rules.
+    """Show or set the default CORS origins. These web pages may use buckets without CORS rules.
 
     An ORIGIN is like https://app.example.org or 'https://*.example.org'; '*' is every page. They replace the earlier
     ones, in the whole cluster.

@@ -92,5 +92,5 @@ def _source_stamp() -> str:
     files = [
         os.path.join(folder, name) for folder, _, names in os.walk(commands) for name in names if name.endswith(".py")
     ]
-    found = [os.stat(file) for file in (commands.parent / "cli.py", *sorted(files))]
+    found = [os.stat(file) for file in (str(commands.parent / "cli.py"), *sorted(files))]
     return str(zlib.crc32(repr([(each.st_size, each.st_ctime_ns) for each in found]).encode()))

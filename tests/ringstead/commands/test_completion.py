@@ -178,7 +178,7 @@ def test_lists_load_no_large_library(node, line):
 def test_completion_loads_no_large_library(node, complete):
     """Once the script was printed, even the commands with large imports complete without them."""
     assert "_RINGSTEAD_COMPLETE=bash_complete" in call(cli, ["completion", "bash"]).out
-    for line, found in (("ring reb", "rebalance"), ("node jo", "join"), ("daemon li", "list")):
+    for line, found in (("ring reb", "rebalance"), ("node jo", "join"), ("daemon lis", "list")):
         asked = {"_RINGSTEAD_COMPLETE": "bash_complete", "COMP_WORDS": f"ringstead {line}", "COMP_CWORD": "2"}
         assert run_lightly(**asked) == f"plain,{found}\n"
 

@@ -78,7 +78,7 @@ def test_pause_and_rate_survive_the_death_of_the_process(make_cluster: ClusterFa
     finally:
         cluster.ringstead("daemon", "auditor", "resume")
         said = cluster.ringstead("daemon", "auditor", "rate", "default").stdout
-    assert "auditor is well" in said
+    assert "auditor is ok" in said
     assert said.splitlines()[1:] == ["as the settings say"]
 
 

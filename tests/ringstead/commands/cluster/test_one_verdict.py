@@ -129,7 +129,7 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
     failing = "OK\nwrites fail: z2d1 and z3d1 are down; start one of them\n"
     until(lambda: page(cluster, "/healthcheck") == failing, lambda: page(cluster, "/healthcheck"))
     assert put(cluster, "c/one") == 503
-    assert "well" not in cluster.ringstead("status", check=False).stdout
+    assert "ok" not in cluster.ringstead("status", check=False).stdout.split()
 
     cluster.kill("storage", 0, hold=True)
     done = cluster.ringstead("status", check=False)

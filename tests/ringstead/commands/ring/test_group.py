@@ -228,11 +228,11 @@ def test_lose_says_what_it_only_assumes(made: Run):
     assert guess.out.startswith("2 of 3 copies: do not stop ")
     assert "No device was asked" in guess.out
     assert " B" not in guess.out
-    assert "carries" not in guess.out
+    assert "CARRIES" not in guess.out
     found = data(made("lose z3 --json"))
     assert (found["down"], found["repair_bytes"]) == (None, None)
     assert data(made("lose z3 --json --data 256M"))["repair_bytes"] > 0
-    assert "carries" in made("lose z3 --data 256M").out
+    assert "CARRIES" in made("lose z3 --data 256M").out
 
 
 def test_draw(made: Run, tmp_path: Path):
