@@ -156,7 +156,7 @@ async def _note_on_keys(store: ObjectStore, project: str) -> str:
     if not with_keys or project in with_keys:
         return ""
     return (
-        f"note: no access key belongs to project {project}, so S3 clients won't list this bucket. "
+        f"note: no access key belongs to project {project}, so `aws s3 ls` won't show this bucket. "
         f"To choose a project, add --project {'admin' if 'admin' in with_keys else min(with_keys)} or set RINGSTEAD_PROJECT."
     )
 

@@ -38,7 +38,7 @@ def member_name(name: str) -> str:
 
 
 async def zipped(bucket: BucketClient, prefix: str, entries: Sequence[Entry]) -> AsyncGenerator[bytes, None]:
-    """An object that cannot be read raises, which breaks the download off: no archive lacks a file silently."""
+    """An unreadable object aborts the download, so that no file is silently missing."""
     sink = _Sink()
     with zipfile.ZipFile(sink, "w") as archive:
         for entry in entries:

@@ -23,7 +23,7 @@ def part_bytes_for(size_bytes: int) -> int:
 
 
 def condition(replace: bool) -> dict[str, str]:
-    """For a write that may, or may not, replace an object."""
+    """The parameters that allow or forbid overwriting an object."""
     return {} if replace else {"if-none-match": "*"}
 
 
@@ -34,7 +34,7 @@ async def begin(bucket: BucketClient, key: str, headers: Mapping[str, str]) -> s
 
 
 async def stored_parts(bucket: BucketClient, key: str, upload: str) -> dict[int, Part]:
-    """Those that have arrived, by number."""
+    """The uploaded parts, by number."""
     parts: dict[int, Part] = {}
     while True:
         root = (
@@ -50,7 +50,7 @@ async def stored_parts(bucket: BucketClient, key: str, upload: str) -> dict[int,
 
 
 async def complete(bucket: BucketClient, key: str, upload: str, parts: Iterable[Part], *, replace: bool) -> None:
-    """Make the object of parts 1, 2, 3 and so on."""
+    """Assemble the object from parts 1, 2, 3 and so on."""
     content = "".join(
         f"<Part><PartNumber>{number}</PartNumber>{element('ETag', etag)}{element('ChecksumCRC32', crc32)}</Part>"
         for number, (etag, crc32) in enumerate(parts, 1)

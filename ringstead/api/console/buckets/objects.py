@@ -79,7 +79,7 @@ def offers(bucket: Bucket, entry: Entry, path: str) -> bool:
 
 
 def query_of(bucket: Bucket, entry: Entry) -> dict[str, str]:
-    """What names an entry to its actions."""
+    """The query that names an entry in its actions."""
     return {**bucket.query, "key": entry.key, "version": entry.version, "folder": "1" * (entry.kind == "folder")}
 
 
@@ -238,7 +238,7 @@ async def view(visit: Visit) -> Response:
 _LIVES: Final = {"900": "15 minutes", "3600": "1 hour", "86400": "1 day", str(LIFE_S_MAX): "7 days"}
 _SHARE: Final = Form(
     [Field("life", "Valid for", "select", value="86400", choices=_LIVES)],
-    "Anyone with the link can download this object. The link ends early if you lose access or change your password.",
+    "Anyone with the link can download this object. The link stops working if you lose access or change your password.",
     submit="Create link",
 )
 
@@ -282,7 +282,7 @@ def _bypass(visit: Visit) -> dict[str, str]:
     return {"x-amz-bypass-governance-retention": "true"} if visit.flag("bypass") else {}
 
 
-_DELETE_VERSION: Final = Form([_BYPASS], "The version is deleted for good.")
+_DELETE_VERSION: Final = Form([_BYPASS], "The version is deleted permanently.")
 
 
 @routes.action("/buckets/object/delete-version", "Delete version", MEMBER, form=_DELETE_VERSION, danger=True, bulk=True)
@@ -294,7 +294,7 @@ async def delete_version(visit: Visit) -> Done:
 
 
 async def _rename_form(visit: Visit) -> Form:
-    help_text = "Change the folders to move it. Older versions keep the old name."
+    help_text = "To move the object, change the folders in its name. Older versions keep the old name."
     return Form([Field("to", "New name", value=visit.exact("key"), required=True, help=help_text)])
 
 

@@ -90,7 +90,7 @@ def _fields(link: Link) -> list[Field]:
     if len(link.rules) > 1:
         return [limit]
     (rule,) = link.rules
-    warning = "If permanent deletions follow, a mistake here also destroys the copy."
+    warning = "If permanent deletions are replicated, a mistake here also destroys the copy."
     return [
         Field("prefix", "Only keys that begin with", value=rule.prefix),
         Field(
@@ -99,7 +99,13 @@ def _fields(link: Link) -> list[Field]:
         limit,
         pairs_field("tags", "Only objects with these tags", dict(rule.tags), advanced=not rule.tags),
         Field("storage_class", "Storage class of the copies", value=rule.storage_class, advanced=True),
-        Field("kms_key", "KMS key at the target", value=rule.kms_key, help="Empty means the same name.", advanced=True),
+        Field(
+            "kms_key",
+            "KMS key at the target",
+            value=rule.kms_key,
+            help="Leave empty to use the key of the same name.",
+            advanced=True,
+        ),
     ]
 
 

@@ -52,7 +52,7 @@ async def _rule(visit: Visit, setting: str) -> Element:
 
 
 async def _replace(visit: Visit, setting: str, new: str) -> None:
-    """Put `new` in the place of the rule that the visit names, or behind all others."""
+    """Replace the rule that the visit names with `new`, or append `new`."""
     rules = await _rules(visit, setting)
     texts = {name: tostring(rule, "unicode").replace("\r", "&#xD;") for name, rule in rules.items()}
     content = "".join((texts | {visit.exact("rule", ""): new}).values())
@@ -316,7 +316,7 @@ async def _event_form(visit: Visit) -> Form:
         Field("suffix", "Suffix", value=suffix, help="Such as .jpg."),
         Field("Id", "Name", value=_text(rule, "Id"), advanced=True),
     ]
-    return Form(fields, "Saving takes five seconds. After that no event is missed.", submit="Save")
+    return Form(fields, "Saving takes five seconds. All later changes are reported.", submit="Save")
 
 
 @routes.action("/buckets/events/add", "Add rule", MEMBER, form=_event_form)

@@ -43,7 +43,7 @@ def tagging(tags: Mapping[str, str]) -> bytes:
 
 
 async def set_versioning(s3: BucketClient, on: bool) -> None:
-    """Turning it on takes five seconds."""
+    """Enable or suspend versioning. Enabling takes five seconds."""
     status = element("Status", ENABLED if on else SUSPENDED)
     await s3.ask("PUT", "", {"versioning": ""}, document("VersioningConfiguration", status))
 
@@ -127,7 +127,11 @@ async def _quota_form(visit: Visit) -> Form:
     bytes_max, count_max = (await bucket_of(visit)).require(Action.LIST_BUCKET).settings.quota or Quota()
     size = Field("size", "Size", value=exact_size(bytes_max), help="Such as 500 GiB.")
     count = Field("objects", "Objects", "number", value="" if count_max is None else str(count_max))
-    return Form([size, count], "Empty means no limit. Older versions and unfinished uploads count.", submit="Save")
+    return Form(
+        [size, count],
+        "Empty means no limit. Older versions and unfinished uploads count towards the quota.",
+        submit="Save",
+    )
 
 
 @routes.action("/buckets/quota", "Set quota", MEMBER, form=_quota_form)
@@ -219,7 +223,7 @@ async def _logging(visit: Visit) -> tuple[str, str, str]:
 async def _logging_form(visit: Visit) -> Form:
     to, prefix, _ = await _logging(visit)
     fields = [
-        Field("to", "Bucket for the log", value=to, help="Empty turns the log off."),
+        Field("to", "Bucket for the log", value=to, help="Leave empty to turn the log off."),
         Field("prefix", "Prefix", value=prefix if to else f"{visit.exact('bucket')}/"),
     ]
     return Form(fields, "The log has a line for each request to this bucket.", submit="Save")

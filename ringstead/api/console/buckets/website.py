@@ -38,7 +38,7 @@ def _address(bucket: Bucket) -> Cell:
 
 
 async def website_facts(bucket: Bucket) -> dict[str, Cell]:
-    """For the page of settings."""
+    """The website's card on the Settings tab."""
     visit, site = bucket.visit, await _site(bucket.visit)
     if not len(site):
         return {"State": Badge("off")}
