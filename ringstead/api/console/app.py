@@ -10,6 +10,7 @@ from starlette.routing import BaseRoute, Route
 from ringstead.api.console.admin import (
     access_keys,
     audit_log,
+    bucket_users,
     event_targets,
     policies,
     projects,
@@ -61,6 +62,7 @@ ROUTES: Final = (
     *roles.routes,
     *access_keys.routes,
     *policies.routes,
+    *bucket_users.routes,
     *audit_log.routes,
     *event_targets.routes,
     *remotes.routes,

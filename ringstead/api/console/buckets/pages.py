@@ -1,23 +1,12 @@
 """All routes of buckets and objects."""
 
-from ringstead.api.console.buckets import (
-    access,
-    browser,
-    bucket_users,
-    objects,
-    replication,
-    rules,
-    settings,
-    uploads,
-    website,
-)
+from ringstead.api.console.buckets import access, browser, objects, replication, rules, settings, uploads, website
 
 routes = (
     *browser.routes,
     *objects.routes,
     *uploads.routes,
     *access.routes,
-    *bucket_users.routes,
     *rules.routes,
     *replication.routes,
     *settings.routes,

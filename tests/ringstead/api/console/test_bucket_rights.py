@@ -15,6 +15,7 @@ from proxy.identity.users import BadCredentials
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.settings import POLICY, ContainerSettings
 from ring.layouts import Layout
+from ringstead.api.console.admin import bucket_users
 from ringstead.api.console.buckets import browser, pages
 from ringstead.api.console.buckets.bucket import client_of
 from ringstead.api.console.buckets.copies import copy_object
@@ -48,7 +49,7 @@ async def test_strangers_and_readers_get_what_s3_gives_them(tmp_path):
         reader = await new_visitor(api, "demo", "rita", role=ProjectRole.READER)
         await (await alices_client(api)).ask("PUT", "a", body=b"secret text")
         harmless = ("/buckets", "/buckets/create", "/buckets/upload/begin", "/buckets/upload/sign")  # S3 decides later
-        for route in pages.routes:
+        for route in (*pages.routes, *bucket_users.routes):
             send = stranger.get if route.kind == "page" else stranger.post
             assert route.path in harmless or (await send(route.path, **_FORM)).status_code == 403, route.path
             if route.kind != "page" and not route.path.endswith(("/share", "/open")):

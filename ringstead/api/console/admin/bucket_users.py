@@ -24,9 +24,9 @@ from proxy.iam.protocol import IamError
 from proxy.identity.users import IdentityError
 from proxy.store.model import StoreError
 from ringstead.api.console.admin.access_keys import new_key_blocks
+from ringstead.api.console.admin.client_settings import CA_FILE, ClientSettings
 from ringstead.api.console.admin.policies import OWNER, run_iam
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of
-from ringstead.api.console.buckets.client_settings import CA_FILE, ClientSettings
 from ringstead.api.console.frame.routes import Routes
 from ringstead.api.console.frame.view import Custom, Done, Field, Form, Refused
 from ringstead.api.console.frame.visit import Visit
