@@ -289,7 +289,7 @@ def test_what_makes_no_sense_is_one_clear_line(cloud: Cloud) -> None:
         (("flavor", "create", "f", "--memory", "1000", "--vcpus", "1", "--disk", "1G"), "no whole number of MiB"),
         (("flavor", "create", "tiny", "--memory", "1G", "--vcpus", "1", "--disk", "1G"), "already"),
         (("image", "create", "debian", __file__), "there is an image 'debian' already"),
-        (("image", "create", "i", __file__, "--format", "vhd"), "not vhd"),
+        (("image", "create", "i", __file__, "--format", "vhd"), "not VHD"),
         (("image", "create", "i"), "give a FILE, or --server"),
         (("zone", "show", "z9"), "no availability zone"),
         (("quota", "--servers", "-5"), "a quota is a number, or -1"),
