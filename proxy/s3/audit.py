@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from proxy.audit.requests import RequestAudit, Unchanged
 from proxy.http.message import Request, Response, parse_query
+from proxy.identity.users import User
 from proxy.s3.errors import S3Error
 from proxy.s3.request.imports import IMPORT, QUERY
 from proxy.s3.request.query_headers import split_query
@@ -22,7 +23,7 @@ def record_change(audit: RequestAudit, request: Request, bucket: bytes, response
         return
     if IMPORT in headers and QUERY in headers:  # these travel as CreateBucket, but create nothing
         operation = f"import {parse_query(headers[QUERY]).get('ask', '')}"
-    user = request.caller
+    user = request.caller if isinstance(request.caller, User) else None
     audit.record(
         request,
         user,
