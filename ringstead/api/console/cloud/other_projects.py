@@ -31,6 +31,6 @@ async def with_hint(
         names: Cell = (*(things.link(record, path) for record in newest), more)
         text = f"The command line's project, {DEFAULT_PROJECT}, has {plural}"
         return [Notice(text, "plain", [names], buttons), table]
-    if not table.items and await visit.ask(listing("")):
+    if not table.items and len(await visit.ask(listing(""))) > 0:
         return [Notice(f"Other projects have {plural}", buttons=buttons), table]
     return [table]

@@ -16,7 +16,7 @@ import trio
 
 from proxy.monitoring.health.forecast import rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
-from proxy.monitoring.health.verdict import Level
+from proxy.monitoring.health.verdict import Level, Verdict
 from proxy.sites.watch import trouble_text
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
@@ -123,17 +123,21 @@ async def _add(what: str, part: Callable[[Visit, _Parts], Awaitable[None]], visi
         parts.concerns.append(f"{what} can't be shown in full: {str(error) or 'no answer in time'}.")
 
 
+def headline(verdict: Verdict, *, has_concerns: bool) -> Notice:
+    """Green only if nothing below it says otherwise."""
+    if verdict.lost and verdict.level != Level.FAILING:
+        return Notice("Some objects are lost", "bad", buttons=[Button("/services")])
+    if verdict.level == Level.WELL and verdict.caveat:
+        return Notice("One disk failure can lose data", "warn", buttons=[Button("/devices")])
+    if verdict.level == Level.WELL and has_concerns:
+        return Notice("No object is missing a copy", buttons=[Button("/topology")])
+    return Notice(HEADLINES[verdict.level], TONES[verdict.level], buttons=[Button("/topology")])
+
+
 def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
     verdict, concerns = parts.survey.verdict, parts.concerns
-    details = [*map(sentence, (str(verdict), verdict.detail, verdict.caveat))] if visit.admin else []
-    if verdict.lost and verdict.level != Level.FAILING:
-        yield Notice("Some objects are lost", "bad", details, [Button("/services")])
-    elif verdict.level == Level.WELL and verdict.caveat:
-        yield Notice("One disk failure can lose data", "warn", details, [Button("/devices")])
-    elif verdict.level == Level.WELL and concerns:
-        yield Notice("No object is missing a copy", "plain", details, [Button("/topology")])
-    else:
-        yield Notice(HEADLINES[verdict.level], TONES[verdict.level], details, [Button("/topology")])
+    said = (str(verdict), verdict.detail, verdict.caveat) if visit.admin else (verdict.caveat,)
+    yield replace(headline(verdict, has_concerns=bool(concerns)), details=[*map(sentence, said)])
     if concerns:
         more = [f"And {len(concerns) - CONCERNS_SHOWN:,} more."] if concerns[CONCERNS_SHOWN:] else []
         yield Notice("Needs attention", "warn", [*concerns[:CONCERNS_SHOWN], *more])

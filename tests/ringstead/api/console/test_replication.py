@@ -148,7 +148,7 @@ async def test_trouble_is_shown_to_those_who_may_see_it(scene):
         assert "<b>plan the remote answers AccessDenied" in await visitor.read(page)
         first_page = await visitor.read("/")
         assert f"Replication of demo/photos to b/{name} fails for 1 key." in first_page
-        assert "No object is missing a copy" in first_page
+        assert "One disk failure can lose data" in first_page
     assert "photos" not in await (await new_visitor(scene.api, "other", "eve")).read("/")
     await scene.deny("ListBucket", "photos")
     assert "plan" not in await alice.read(PAGE)

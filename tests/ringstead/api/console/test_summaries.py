@@ -6,9 +6,18 @@ from pathlib import Path
 
 import pytest
 
+from proxy.monitoring.health.asking import ask_statistics
+from proxy.monitoring.health.availability import DeviceState
+from proxy.monitoring.health.census import CensusTaker
+from proxy.monitoring.health.verdict import judge
 from ringstead.api.console.cluster.backup_summary import backup_tile
+from ringstead.api.console.cluster.layouts import stored_bytes
+from ringstead.api.console.cluster.overview import headline
+from ringstead.api.console.cluster.survey import Disk, Survey
 from ringstead.api.console.frame.view import Badge
 from scheduler.service.volumes import AttachVolume, CreateVolume, DetachVolume
+from tests.proxy.monitoring.health.test_census import fill, small_cluster, verdict
+from tests.proxy.monitoring.health.test_stored import RING
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 
@@ -54,3 +63,27 @@ async def test_only_administrators_learn_of_other_projects(tmp_path: Path) -> No
         ):
             assert hint in await admin.read(page)
             assert hint not in await admin.read(f"{page}?all=1") + await eve.read(page)
+
+
+def test_the_headline_is_green_only_without_a_caveat_or_concern() -> None:
+    """Three copies on one file system are not safe."""
+    apart, together = (judge([RING], {n: DeviceState(disk=f"fs{n % count}") for n in range(6)}) for count in (6, 1))
+    assert headline(apart, has_concerns=False).tone == "good"
+    assert headline(apart, has_concerns=True).tone == "plain"
+    assert headline(together, has_concerns=False).tone == "warn"
+
+
+async def test_stored_stays_when_a_device_with_fragments_is_down() -> None:
+    """Erasure-coded objects are estimated by their own placement."""
+    async with small_cluster(local=False) as small:
+
+        async def stored() -> float:
+            answers, ring = await ask_statistics(small.cluster, 60), small.cluster.ring
+            census = await CensusTaker(small.store).take(answers, sizes=True, within_s=60)
+            disks = [Disk(one, "", answers.get(one.id), census.held_by(one.id)) for one in ring.disks]
+            return stored_bytes(Survey([ring], disks, {}, await verdict(small), {}, [], census))
+
+        await fill(small)
+        before = await stored()
+        await small.stop(small.nodes[0])
+        assert await stored() == pytest.approx(before, rel=0.02)
