@@ -30,7 +30,7 @@ class SizeType(click.ParamType[float]):
             return value
         size = parse_size(str(value), Base.DECIMAL)
         if not size:
-            self.fail(f"{value!r} is no size: write 120T, 1.5TiB or 100MB/s", param, ctx)
+            self.fail(f"{value!r} is not a size: write 120T, 1.5TiB or 100MB/s", param, ctx)
         return size
 
 

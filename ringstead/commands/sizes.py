@@ -24,7 +24,7 @@ class BinarySize(click.ParamType[int]):
             return -1
         size = parse_size(str(value), Base.BINARY)
         if size is None:
-            self.fail(f"{value!r} is no size: write 512M, 20G or 1.5T", param, ctx)
+            self.fail(f"{value!r} is not a size: write 512M, 20G or 1.5T", param, ctx)
         return int(size)
 
 

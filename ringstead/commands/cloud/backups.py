@@ -57,7 +57,7 @@ class Duration(click.ParamType[int]):
             return _WORDS_S[text.lower()]
         match = re.fullmatch(r"([0-9]{1,9}) ?(m|(?i:[wdhs]|weeks?|days?|hours?|min|minutes?))", text, re.ASCII)
         if match is None:
-            self.fail(f"{text[:40]!r} is no duration: write 30m, 6h, 1d or 2w", param, ctx)
+            self.fail(f"{text[:40]!r} is not a duration: write 30m, 6h, 1d or 2w", param, ctx)
         return int(match[1]) * _UNITS_S[match[2][0].lower()]
 
 
@@ -69,7 +69,7 @@ class TimeOfDay(click.ParamType[int]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         match = re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", str(value).strip())
         if match is None:
-            self.fail(f"{str(value)[:40]!r} is no time of day: write 02:30 or 22:00", param, ctx)
+            self.fail(f"{str(value)[:40]!r} is not a time of day: write 02:30 or 22:00", param, ctx)
         return int(match[1]) * 3600 + int(match[2]) * 60
 
 

@@ -85,7 +85,9 @@ def _check(wanted: Upload) -> Checksum | None:
     if is_url(wanted.source) and wanted.checksum is None:
         raise UsageError("an image from a URL needs --checksum sha256:HEX, as its publisher gives it")
     if not is_url(wanted.source) and not os.path.isfile(wanted.source):
-        raise UsageError(f"{public_part(wanted.source)!r} does not exist or is no file, and is no http or https URL")
+        raise UsageError(
+            f"{public_part(wanted.source)!r} does not exist or is not a file, and is not an http or https URL"
+        )
     try:
         check_name("image", wanted.name)
         return None if wanted.checksum is None else Checksum.parse(wanted.checksum)

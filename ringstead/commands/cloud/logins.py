@@ -26,7 +26,7 @@ def read_password(what: str, file: Path | None, variable: str, option: str) -> s
         try:
             password = content.decode().rstrip("\r\n")
         except UnicodeDecodeError:
-            raise UsageError(f"{file} is no text") from None
+            raise UsageError(f"{file} is not a text file") from None
         if not password or len(content) > PASSWORD_BYTES_MAX:
             raise UsageError(f"{file} holds no password")
         return password

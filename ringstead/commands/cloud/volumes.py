@@ -374,7 +374,7 @@ def flavor_create(name: str, memory_bytes: int, data: Path, config: Path | None,
     from scheduler.service.images import CreateFlavor
 
     if memory_bytes % (1 << 20):
-        raise UsageError(f"memory of {memory_bytes} bytes is no whole number of MiB; write 512M or 2G")
+        raise UsageError(f"memory of {memory_bytes} bytes is not a whole number of MiB; write 512M or 2G")
     answer = Controller(data, config).send(CreateFlavor(name, memory_bytes >> 20, **wanted))
     say(answer, f"flavor {name} is there", as_json=as_json)
 

@@ -82,7 +82,7 @@ def _origin(text: str) -> str:
     origin = text.lower().removesuffix("/")
     if not _ORIGIN.fullmatch(origin) or origin.count("*") > 1:
         raise UsageError(
-            f"{text[:80]!r} is no origin; write it like https://app.example.org, without a path and with at most one "
+            f"{text[:80]!r} is not an origin; write it like https://app.example.org, without a path and with at most one "
             "'*', in quotes"
         )
     return origin.removesuffix(_DEFAULT_PORTS.get(origin.partition(":")[0], ""))

@@ -59,7 +59,9 @@ def add(
     from proxy.store.events.targets import NAME, TARGETS_MAX
 
     if not NAME.fullmatch(name):
-        raise UsageError(f"{name!r} is no name for a target: use up to 80 letters, digits, dashes and underscores")
+        raise UsageError(
+            f"{name!r} is not a valid name for a target: use up to 80 letters, digits, dashes and underscores"
+        )
     if (exchange or routing_key) and not url.lower().startswith("amqp"):
         raise UsageError("--exchange and --routing-key are for amqp:// and amqps:// targets only")
     key = name if routing_key is None else routing_key

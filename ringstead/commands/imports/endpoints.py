@@ -143,7 +143,7 @@ def check_endpoint(url: str) -> str:
     """The address of a server without a slash at its end. Raises UsageError."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.username:
-        raise UsageError(f"{url!r} is no address of a server: write http://HOST:PORT or https://HOST")
+        raise UsageError(f"{url!r} is not the address of a server: write http://HOST:PORT or https://HOST")
     return url.rstrip("/")
 
 

@@ -426,7 +426,7 @@ class Survey:
             raise
         state = answer["ResponseMetadata"]["HTTPHeaders"].get(IMPORT.decode())
         if not state:
-            raise UsageError(f"{self._target.url} is no Ringstead of this version; upgrade its proxies first")
+            raise UsageError(f"{self._target.url} is not a Ringstead of this version; upgrade its proxies first")
         return str(state)
 
     def _plan_settings(self, plan: BucketPlan) -> None:

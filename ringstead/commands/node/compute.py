@@ -52,7 +52,7 @@ def remove_compute() -> None:
     """Stop being a host, and restart this node. It must run, and have no servers and no local disks."""
     node = this_node(stay_root=True)
     if not node.settings.config.run_compute:
-        raise UsageError(f"{node.member} is no host")
+        raise UsageError(f"{node.member} is not a host")
     if not node.member.disks and not node.settings.config.run_controller:
         raise UsageError(f"{node.member} has no disks either; use `ringstead node leave {node.member.name}`")
     run_command(lambda: host_report(node.compute())).check_empty(node.member)

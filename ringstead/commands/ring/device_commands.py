@@ -105,7 +105,7 @@ def add(
 def _entry(text: str) -> tuple[str, str]:
     key, equals, value = text.partition("=")
     if not equals or not key:
-        raise RingCommandError(f"{text!r} is no metadata: write KEY=VALUE")
+        raise RingCommandError(f"{text!r} is not valid metadata: write KEY=VALUE")
     return key, value
 
 
@@ -257,7 +257,7 @@ def _number_command(name: str) -> click.Command:
         pairs: list[tuple[Search, Callable[[Device], Device]]] = []
         for search, text in _pairs(words, options, name):
             if not text.isdecimal():
-                raise RingCommandError(f"{name} {text!r} is no whole number")
+                raise RingCommandError(f"{name} {text!r} is not a whole number")
             pairs.append((search, lambda device, number=int(text): replace(device, **{name: number})))  # type: ignore[misc]
         _change(operator, pairs, f"update the {name} for", yes, lambda old, new: f"d{old.id}{old} {name} set to {new}")
 

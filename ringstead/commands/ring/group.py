@@ -161,7 +161,7 @@ def set_overload(operator: Operator, overload: str) -> None:
     try:
         factor = float(overload.rstrip("%")) / (100 if percent else 1)
     except ValueError as error:
-        raise RingCommandError(f"overload {overload!r} is no number: write 0.1 or 10%") from error
+        raise RingCommandError(f"overload {overload!r} is not a number: write 0.1 or 10%") from error
     with operator.changing() as state:
         operator.write(state, with_settings(state.design, overload=factor), state.memory)
     lines = [f"The overload factor is now {factor * 100:.2f}% ({factor:.6f})"]

@@ -163,7 +163,7 @@ def dispersion(operator: Operator, tier_filter: str | None, verbose: bool, recal
     try:
         pattern = re.compile(tier_filter or "")
     except re.error as error:
-        raise RingCommandError(f"{tier_filter!r} is no regular expression: {error}") from error
+        raise RingCommandError(f"{tier_filter!r} is not a regular expression: {error}") from error
     by_id = {device.id: device for device in holders}
     tiers = [(_tier_text(entry.tier, by_id), entry) for entry in tier_dispersions(holders, ring.table)]
     tiers = [(name, entry) for name, entry in tiers if pattern.search(name)]

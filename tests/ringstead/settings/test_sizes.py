@@ -44,7 +44,7 @@ def test_options_keep_their_base() -> None:
 @pytest.mark.parametrize("kind", [SIZE, SizeType()])
 def test_a_number_beyond_a_float_is_refused(kind: click.ParamType[float]) -> None:
     """It gets the usual message instead of a traceback or an infinite size."""
-    with pytest.raises(click.BadParameter, match="is no size"):
+    with pytest.raises(click.BadParameter, match="is not a size"):
         kind.convert("9" * 400, None, None)
 
 

@@ -97,7 +97,7 @@ def read_export(path: Path) -> Export:
     except OSError as error:
         raise UsageError(f"cannot read {error.filename or path}: {error.strerror}; {_ADVICE}") from None
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, ValueError):
-        raise UsageError(f"{path} is no ZIP archive, or is damaged or encrypted; {_ADVICE}") from None
+        raise UsageError(f"{path} is not a ZIP archive, or is damaged or encrypted; {_ADVICE}") from None
 
     def entries(name: str, parse: Callable[[str, Any], T]) -> dict[str, T]:
         try:

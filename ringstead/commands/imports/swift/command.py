@@ -187,7 +187,7 @@ def _servers(data: Path, stop: threading.Event, options: Mapping[str, Any], stac
     if source.url == target.url:
         raise UsageError(f"{source.url} is both the old server and this one; name Swift's variables with --from-keys")
     if IMPORT.decode() not in (target.head(Place(target.account), None, AS_IMPORT) or {}):
-        raise UsageError(f"{target.url} is no Ringstead of this version; upgrade its proxies first")
+        raise UsageError(f"{target.url} is not a Ringstead of this version; upgrade its proxies first")
     return source, target
 
 
@@ -217,7 +217,7 @@ def _names(source: Server, target: Server, options: Mapping[str, Any]) -> Names:
     accounts = {old: new or names.account(old) or old for old, new in chosen.items()}
     for name in (*accounts, *accounts.values(), *projects.values()):
         if name.startswith(".") or set(name) & set("/,:*"):
-            raise UsageError(f"{name!r} is no name of an account or project")
+            raise UsageError(f"{name!r} is not the name of an account or project")
     if len(set(accounts.values())) < len(accounts):
         raise UsageError("several accounts would become one; give them different names")
     policies = _policies(source, target, _pairs("--map-policy", options["map_policy"]))

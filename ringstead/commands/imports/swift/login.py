@@ -131,7 +131,7 @@ def login_of(values: Mapping[str, str], origin: str, url: str | None = None) -> 
     try:
         url = check_endpoint(url)
     except ValueError as error:
-        raise UsageError(f"{url!r} is no address of a server: {error}") from error
+        raise UsageError(f"{url!r} is not the address of a server: {error}") from error
     if keystone and url.endswith("/v2.0"):
         raise UsageError(f"{url} is Keystone v2; name its v3 address")
     return Login(url, keystone, values)

@@ -98,7 +98,7 @@ def test_backup_and_restore_survive_a_killed_controller(operator: Operator) -> N
     for line, code, reason in (
         ("delete night", 1, "locked until"),
         ("create", 2, "name one of the two"),
-        ("create web --lock 1M", 2, "no duration"),
+        ("create web --lock 1M", 2, "not a duration"),
         ("restore night", 2, "give one of"),
         ("restore night --new-server web", 1, "already"),
         ("restore night --into-server web --zone z2", 2, "does not go with"),

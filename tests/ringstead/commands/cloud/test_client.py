@@ -70,9 +70,9 @@ def test_a_state_says_what_is_being_done() -> None:
 def test_a_limit_may_be_none() -> None:
     """-1 lifts a quota of bytes as it lifts one of servers; it is no size of a disk."""
     assert [LIMIT.convert(text, None, None) for text in ("-1", "0", "2G")] == [-1, 0, 2 << 30]
-    with pytest.raises(click.BadParameter, match="no size"):
+    with pytest.raises(click.BadParameter, match="not a size"):
         SIZE.convert("-1", None, None)
-    with pytest.raises(click.BadParameter, match="no size"):
+    with pytest.raises(click.BadParameter, match="not a size"):
         LIMIT.convert("-2", None, None)
 
 

@@ -179,7 +179,7 @@ def test_files_as_people_save_them(tmp_path: Path) -> None:
         with pytest.raises(UsageError, match=message):
             read_export(pack(path, bad))
     path.write_bytes(path.read_bytes()[:100])
-    with pytest.raises(UsageError, match="no ZIP archive"):
+    with pytest.raises(UsageError, match="not a ZIP archive"):
         read_export(path)
 
 

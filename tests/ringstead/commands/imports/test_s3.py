@@ -261,7 +261,7 @@ def test_what_makes_no_sense_is_one_line(old: Old) -> None:
     for words, complaint in (
         (("--bucket", "nowhere"), "no bucket 'nowhere'"),
         (("--rename", f"{old.bucket}=No"), "refuses the bucket names No"),
-        (("--from", "old:9000"), "no address"),
+        (("--from", "old:9000"), "not the address"),
         (("--limit", "fast"), "not a rate"),
     ):
         done = old.run(*words)

@@ -57,7 +57,7 @@ def test_an_account_acl_keeps_its_levels() -> None:
         ("ST_USER=a:b\nST_KEY=hush", "does not set ST_AUTH"),
         ("ST_AUTH=http://127.0.0.1:1\nST_USER=a:b", "does not set ST_KEY"),
         ("ST_AUTH=http://a:hush@127.0.0.1:1\nST_USER=a:b\nST_KEY=hush", "without a user or password"),
-        ("ST_AUTH=http://[\nST_USER=a:b\nST_KEY=hush", "no address"),
+        ("ST_AUTH=http://[\nST_USER=a:b\nST_KEY=hush", "not the address"),
         ("OS_AUTH_URL=http://127.0.0.1:1/v2.0\nOS_USERNAME=a\nOS_PASSWORD=hush", "Keystone v2"),
         ("OS_AUTH_URL=http://127.0.0.1:1\nOS_USERNAME=a\nOS_PASSWORD=$OS_PASSWORD_INPUT", "does not set OS_PASSWORD"),
     ],
