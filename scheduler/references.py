@@ -31,7 +31,7 @@ from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.errors import RequestError
 from scheduler.metadata import METADATA
 from scheduler.records import store
-from scheduler.records.backups import BACKUPS
+from scheduler.records.backups import BACKUPS, BackupState
 from scheduler.records.networks import NetworkRecord, SecurityGroupRecord, SubnetPoolRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
@@ -57,6 +57,17 @@ def owned(connection: Connection, kind: type[R], name: str, project: str, *, loc
     """The project's record of that name or id; with an empty project, anybody's. NoSuchRecord, AmbiguousName."""
     assert "project" in store.TABLES[kind].c, f"a {store.NOUNS[kind]} has no project"
     return store.named(connection, kind, name, project, lock=lock)
+
+
+def other_owners(connection: Connection, missing: store.NoSuchName) -> list[str]:
+    """The other projects that have a record of exactly this name or id. Only administrators may be told."""
+    found = {
+        getattr(record, "project", "")
+        for record in store.matching(connection, missing.kind, missing.name)
+        if missing.name in (record.id, getattr(record, "name", None))
+        and getattr(record, "state", None) is not BackupState.DELETED
+    }
+    return sorted(found - {"", missing.project})
 
 
 def find_flavor(connection: Connection, name: str, project: str | None) -> FlavorRecord:

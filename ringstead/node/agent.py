@@ -91,7 +91,8 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
         nursery.start_soon(agent.follow)
         serve = partial(agent.serve, server_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
-        await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), {"time": agreed_time})
+        operations = {"time": agreed_time, "names": agent.names}
+        await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), operations)
         ready()
         await stop.wait()
         nursery.cancel_scope.cancel()
@@ -110,6 +111,10 @@ class Agent:
         self._proof = protocol.member_proof(node.directory.key_file)
         self._version = installed_version()
         self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
+
+    async def names(self, _: Mapping[str, Any]) -> Answer:
+        """The nodes' names as last read, for shell completion."""
+        return {"names": [member.name for member in self._record.members] if self._record else []}
 
     async def follow(self) -> None:
         """Follow the record until cancelled."""

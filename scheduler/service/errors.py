@@ -23,7 +23,7 @@ from scheduler.networks.errors import SubnetExhausted
 from scheduler.postgresql import TIMEOUT_SQLSTATES
 from scheduler.records.schema import DatabaseUnusable
 from scheduler.records.secrets import SecretUnreadable
-from scheduler.records.store import AmbiguousName, NoSuchRecord
+from scheduler.records.store import AmbiguousName, NoSuchName, NoSuchRecord
 
 
 class ErrorKind(Enum):
@@ -73,6 +73,17 @@ _KINDS: Final[tuple[tuple[type[Exception], ErrorKind], ...]] = (
 )
 """The first that fits."""
 _LACKS: Final = {QUOTA: ErrorKind.QUOTA, CAPACITY: ErrorKind.CAPACITY}
+_PROJECTS_NAMED_MAX: Final = 3
+
+
+def in_other_projects(missing: NoSuchName, projects: list[str]) -> ServiceError:
+    """The error for an administrator who has asked for a name that only other projects have."""
+    names = ", ".join(projects[:_PROJECTS_NAMED_MAX])
+    if len(projects) > _PROJECTS_NAMED_MAX:
+        names += f" and {len(projects) - _PROJECTS_NAMED_MAX} more"
+    others = f"project {names} has one" if len(projects) == 1 else f"projects {names} have one"
+    without_advice = NoSuchName(missing.kind, missing.name, missing.project)
+    return ServiceError(ErrorKind.NOT_FOUND, f"{without_advice} in project {missing.project}, but {others}")
 
 
 def explain(error: Exception) -> ServiceError | None:

@@ -33,8 +33,8 @@ from scheduler.networks.errors import Unenforceable
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.store import NoSuchName
 from scheduler.records.types import PoolRecord
-from scheduler.service import other_projects
-from scheduler.service.errors import ErrorKind, ServiceError, explain
+from scheduler.references import other_owners
+from scheduler.service.errors import ErrorKind, ServiceError, explain, in_other_projects
 from scheduler.service.host_names import without_hosts
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
@@ -227,7 +227,7 @@ async def _perform(request: Request[A], context: Context) -> A:
         return await request.perform(context)
     except NoSuchName as missing:
         if context.caller.admin and missing.project:
-            projects = await context.controller.read(partial(other_projects.owners, missing=missing))
+            projects = await context.controller.read(partial(other_owners, missing=missing))
             if projects:
-                raise ServiceError(ErrorKind.NOT_FOUND, other_projects.hint(missing, projects)) from missing
+                raise in_other_projects(missing, projects) from missing
         raise

@@ -41,6 +41,8 @@ def test_the_readme_and_the_first_steps_work_word_for_word():
         for shell, line, token in zip(others, joins, tokens_in(first.run(init)), strict=True):
             shell.run(line.replace("TOKEN", token))
         assert "tiny" in first.run("ringstead flavor list")
+        completing = "_RINGSTEAD_COMPLETE=bash_complete COMP_WORDS='ringstead node drain n' COMP_CWORD=3 ringstead"
+        assert "n1" in first.run(completing)
         first.run(f"script -qec '{apply}' /dev/null", "y\n")
         others[0].run(add_compute)
         until(lambda: [host["state"] for host in json.loads(first.run("ringstead host list --json"))] == ["up"])

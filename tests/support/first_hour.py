@@ -33,7 +33,8 @@ def link_checkout(folder: Path) -> None:
     if not Path(sys.prefix, ".ringstead-libvirt-setup").exists():
         pytest.skip("real guests: run `make libvirt`")
     (folder / ".venv").symlink_to(sys.prefix)
-    (folder / "storage_node").symlink_to(ROOT / "storage_node")
+    for name in ("storage_node", "packaging"):
+        (folder / name).symlink_to(ROOT / name)
     for file in (ROOT / "Makefile", ROOT / "pyproject.toml", *ROOT.glob("requirements*.lock")):
         os.utime(shutil.copy(file, folder), (0, 0))
 
