@@ -32,6 +32,9 @@ _CLOUD_CONFIG_AND_TEXT: Final = re.compile(rb"#(?:cloud-config|[ \t]+cloud-confi
 _HEADERS: Final = (CLOUD_CONFIG, b"#!", b"## template:", b"#include", b"#cloud-boothook", b"#part-handler")
 _OTHER_AGENT: Final = re.compile(rb"#(?:ps1|(?!cloud)\w+-config)", re.IGNORECASE)
 """Such as cloudbase-init's #ps1_sysnative and tiny-cloud's #alpine-config."""
+_TITLE: Final = re.compile(rb"\s*+#++ ++cloud config\s*+", re.IGNORECASE)
+"""An ordinary comment, unless the text has keys of cloud-init."""
+_RARE_HEADER: Final = re.compile(rb"#(?:cloud-boothook|cloud-config-archive|include|include-once|part-handler)\s*+")
 _NO_CONTENT: Final = re.compile(rb"\s*+(?:#|%YAML|---\s*(?:#|$)|$)")
 _KEYS: Final = (
     rb"users|packages|package_update|package_upgrade|runcmd|bootcmd|write_files|ssh_authorized_keys|ssh_pwauth"
@@ -49,15 +52,20 @@ def with_header_first(text: bytes) -> bytes | None:
         return None
     first, newline, rest = repaired.partition(b"\n")
     if first.rstrip() == _JINJA:  # cloud-init renders the rest, then looks for a header again
-        return first + newline + (_move_header(rest) or rest)
+        if not rest.lstrip().lower().startswith(_HEADERS):
+            rest = _move_header(rest) or rest
+        return first + newline + rest
     return repaired
 
 
 def _move_header(text: bytes) -> bytes | None:
-    if _OTHER_AGENT.match(text):
-        return None
     lines = text.split(b"\n")
+    has_keys = re.search(rb"(?m)^(?:%b|%b):\s" % (_KEYS, _COMMON_KEYS), text)
     for index, line in enumerate(lines):
+        if _OTHER_AGENT.match(line) and (index == 0 or CLOUD_CONFIG not in text):
+            break
+        if _TITLE.fullmatch(line) and not has_keys:
+            continue
         if header := _header(line, is_first=index == 0):
             above = [each for each in lines[:index] if not each.lstrip().startswith((b"---", b"%"))]
             return b"\n".join([header, *above, *lines[index + 1 :]])
@@ -74,7 +82,7 @@ def _header(line: bytes, *, is_first: bool) -> bytes:
             return header + line[found.end() :]
     if is_first and (found := _CLOUD_CONFIG_AND_TEXT.match(line)):
         return CLOUD_CONFIG + line[found.end() :]
-    return line if is_first and line.lower().startswith(_HEADERS) else b""
+    return line if (is_first and line.lower().startswith(_HEADERS)) or _RARE_HEADER.fullmatch(line) else b""
 
 
 def _refuse_missing_header(content: bytes) -> None:

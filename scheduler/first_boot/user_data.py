@@ -48,7 +48,7 @@ def check_user_data(data: bytes) -> bytes:
     if text is None:
         _refuse_base64(plain)
         return data
-    if text.startswith(CLOUD_CONFIG) and not text.startswith((b"-archive", b"-jsonp"), len(CLOUD_CONFIG)):
+    if text.startswith(CLOUD_CONFIG) and not text.lower().startswith((b"-archive", b"-jsonp"), len(CLOUD_CONFIG)):
         _check_cloud_config(text, lines_removed=plain_utf8(data).count(b"\n") - text.count(b"\n"))
         return text.replace(b"\r\n", b"\n")
     # A script with LF line ends may carry a binary payload, so the first line decides.

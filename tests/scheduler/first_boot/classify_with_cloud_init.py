@@ -17,7 +17,11 @@ def main(packages: str, *samples: str) -> None:
         kind, text = part.get_content_type(), util.fully_decoded_payload(part)
         if kind == "text/jinja2":
             return handlers.type_from_starts_with(text.partition("\n")[2]) is not None
-        return bool(util.load_yaml(text)) if kind == "text/cloud-config" else kind == "text/x-shellscript"
+        return (
+            bool(util.load_yaml(text))
+            if kind == "text/cloud-config"
+            else kind in ("text/x-shellscript", "text/cloud-boothook")
+        )
 
     util.fetch_ssl_details = lambda _: {}  # would look into this machine's /var/lib/cloud
     print(json.dumps([is_used(bytes.fromhex(each)) for each in samples]))

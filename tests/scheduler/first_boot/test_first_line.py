@@ -35,6 +35,8 @@ REPAIRED = {
     b"##template:jinja\n" + CONFIG: JINJA + CONFIG,
     b"---\n" + JINJA + CONFIG: JINJA + CONFIG,
     JINJA + b"---\n" + CONFIG: JINJA + CONFIG,
+    b"# licence\n#cloud-boothook\n" + SCRIPT: b"#cloud-boothook\n# licence\n" + SCRIPT,
+    b"---\n" + ARCHIVE: ARCHIVE,
     b"\n" + MIME: MIME,
     MIME.replace(b"MIME-Version: 1.0\n", b""): MIME,
     b"\xef\xbb\xbf" + ARCHIVE: ARCHIVE,
@@ -69,6 +71,12 @@ UNCHANGED = (
     b"#!/bin/sh\n#cloud-config\n",
     b"#cloud-config\n---\na: !!binary eA==\nb: 2030-02-28\n",
     JINJA + b"{% set a = 1 %}\n" + CONFIG,
+    JINJA + b"\n#cloud-boothook\n" + SCRIPT,
+    JINJA + b"\n#cloud-config for web servers\n" + BODY,
+    ARCHIVE.replace(b"archive", b"ARCHIVE"),
+    b"# Cloud config\n[Global]\nregion = one\n",
+    b"# Cloud config\r\nversion: v1alpha1\r\nmachine: {}\r\n",
+    b"# licence\n#alpine-config\n" + BODY,
     base64.b64encode(b"any text"),
 )
 
