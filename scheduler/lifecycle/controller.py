@@ -31,6 +31,7 @@ from scheduler.errors import SchedulerError
 from scheduler.lifecycle import known_hosts, tasks
 from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.chooser import RingChooser
+from scheduler.lifecycle.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.fencing import Fencer
 from scheduler.lifecycle.image_transfers import ImageTransfers
@@ -152,6 +153,10 @@ class Controller:
                 nursery.start_soon(self.fencer.run)
             if self.tools.backups is not None:
                 nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked)
+
+    async def add_default_flavors(self) -> None:
+        """Give a new cloud its flavors. Like the other steps of the start, this waits for a database that fails."""
+        await self._until_answered(lambda: self.tools.database.transact(add_to_new_cloud))
 
     async def _until_answered(self, step: Callable[[], Awaitable[object]]) -> None:
         """Repeat a step of the start while the database fails, as when another controller holds a lock for too long."""

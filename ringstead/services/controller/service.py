@@ -63,7 +63,7 @@ from scheduler.libvirt.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
-from scheduler.lifecycle.default_flavors import DEFAULT_FLAVORS, add_to_new_cloud
+from scheduler.lifecycle.default_flavors import DEFAULT_FLAVORS
 from scheduler.lifecycle.executor import ExecutorSettings
 from scheduler.lifecycle.networking.subnets import VLAN_MAX
 from scheduler.lifecycle.pool_notes import DatabaseNotes
@@ -222,7 +222,7 @@ async def _control(
             nursery.start_soon(failover.replicate)
         await nursery.start(controller.run)
         if config.hosts_file is not None:
-            await controller.request(lambda transaction: add_to_new_cloud(transaction.connection))
+            await controller.add_default_flavors()
         nursery.start_soon(controller.monitor.run)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
         url = await nursery.start(ConsoleProxy(cloud.tools).run, config.console_address, config.console_port)

@@ -47,3 +47,18 @@ async def test_only_an_unchanged_and_unused_default_flavor_gives_way(tmp_path):
                 await cloud.ask(CreateFlavor(name, 32, 1, 0))
         sizes = {each.name: each.memory_mib for each in await cloud.ask(ListFlavors())}
         assert sizes == {"tiny": 64, "small": 256, "medium": 4096, "large": 8192}
+
+
+async def test_a_failing_database_does_not_end_the_start(tmp_path, monkeypatch):
+    """The controller tries again, as it must when another one holds a lock for too long."""
+    statements, lock_name = ["SELECT 1", "SELECT 1 FROM missing"], store.lock_name
+
+    def fail_once(connection, name):
+        if name == "default flavors":
+            connection.exec_driver_sql(statements.pop())
+        lock_name(connection, name)
+
+    async with served_cloud(tmp_path) as cloud:
+        monkeypatch.setattr(store, "lock_name", fail_once)
+        await cloud.controller.add_default_flavors()
+    assert not statements
