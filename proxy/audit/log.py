@@ -87,6 +87,7 @@ class AuditLog:
     def __init__(self, store: ObjectStore) -> None:
         self._catalogs = store.catalogs
         self._now_us = store.now_us
+        self._reached_us = store.reached_us
         self._table = RowTable(store.containers, AUDIT_LOG)
         self._waiting: deque[tuple[bytes, bytes]] = deque(maxlen=WAITING_MAX)
         self._none_old_at_s = -math.inf
@@ -101,12 +102,18 @@ class AuditLog:
             await self._trim(entry.time_s)
 
     async def store(self, entry: Entry, entry_id: str) -> None:
-        """Add an entry that has waited elsewhere. Repeating this adds no second one. Raises StoreError."""
+        """Add an entry that has waited elsewhere. Raises StoreError.
+
+        Repeating this adds no second one, unless the entry is too old to be kept and so gets the cluster's time.
+        """
+        if entry.time_s < (now_s := self._now_us() / 1e6) - KEPT_DAYS * 86_400:
+            message = f"{entry.message} The machine's clock said {entry.time_s:.0f} seconds since 1970."
+            entry = replace(entry, time_s=now_s, message=message.strip())
         entry = entry.shortened()
         await self._table.put(_name(entry.time_s) + entry_id.encode(), orjson.dumps(entry))
         log.info("audit", **asdict(entry))
         with suppress(StoreError):
-            await self._trim(self._now_us() / 1e6)  # not by the entry's time: one machine's clock may be wrong
+            await self._trim(now_s)
 
     async def search(self, words: str, marker: str, count: int) -> tuple[list[Entry], str]:
         """Entries before `marker`, newest first, and the marker to go on with, if any. Raises StoreError."""
@@ -125,6 +132,7 @@ class AuditLog:
         return found, marker if len(rows) == query.limit else ""
 
     async def _trim(self, now_s: float) -> None:
+        now_s = min(now_s, self._reached_us() / 1e6)
         if abs(now_s - self._none_old_at_s) < _TRIM_PAUSE_S:
             return
         old = [row for row in await self._table.page(_TRIM_ROWS) if row.name < _name(now_s - KEPT_DAYS * 86_400)]

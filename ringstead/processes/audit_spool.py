@@ -33,17 +33,25 @@ class SpoolFile:
 
     def __init__(self, folder: Path, entry: Mapping[str, object]) -> None:
         self.path = folder / f"{time.time_ns()}-{os.urandom(4).hex()}{SUFFIX}"
-        unfinished = self.path.with_suffix(".new")
-        self._descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = os.open(folder, os.O_PATH | os.O_DIRECTORY)
         try:
-            if os.geteuid() == 0 and (owner := folder.stat()).st_uid != 0:  # the services must be able to read it
+            self._create(descriptor, entry)
+        finally:
+            os.close(descriptor)
+
+    def _create(self, folder: int, entry: Mapping[str, object]) -> None:
+        """By descriptor: if the folder were replaced meanwhile, root could give away a file in a folder of root's."""
+        unfinished = f"{self.path.stem}.new"
+        self._descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)
+        try:
+            if os.geteuid() == 0 and (owner := os.fstat(folder)).st_uid != 0:  # the services must be able to read it
                 os.fchown(self._descriptor, owner.st_uid, owner.st_gid)
             fcntl.flock(self._descriptor, fcntl.LOCK_EX)
             self.write(entry)
-            unfinished.rename(self.path)
+            os.rename(unfinished, self.path.name, src_dir_fd=folder, dst_dir_fd=folder)
         except OSError:
             self.close()
-            unfinished.unlink(missing_ok=True)
+            os.unlink(unfinished, dir_fd=folder)
             raise
 
     def write(self, entry: Mapping[str, object]) -> None:

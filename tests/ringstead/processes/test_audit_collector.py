@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 from dataclasses import asdict, replace
 
+import pytest
 import trio
 from structlog.testing import capture_logs
 
@@ -68,3 +70,44 @@ async def test_odd_files_hold_nothing_up(tmp_path):
         [row] = await RowTable(small.store.containers, AUDIT_LOG).all()
     assert " ".join(json.loads(row.payload)) == "time_s user project client action target status message"
     assert [path.suffix for path in tmp_path.iterdir()] == [".unreadable"] * 4
+
+
+async def test_a_clock_that_is_years_ahead_removes_no_entry():
+    """Only the time that a majority has reached makes entries old."""
+    async with small_cluster(3) as small:
+        today = replace(ENTRY, time_s=small.store.now_us() / 1e6)
+        await AuditLog(small.store).record(today)
+        small.store.now_us = lambda: int(ENTRY.time_s * 1e6)
+        await AuditLog(small.store).store(ENTRY, "1")
+        await AuditLog(small.store).record(ENTRY)
+        assert await stored(small) == [ENTRY, ENTRY, today]
+
+
+async def test_a_command_on_a_machine_that_is_years_behind_stays_in_the_log():
+    """Its entry would be removed at once if it kept its time."""
+    async with small_cluster(3) as small:
+        small.store.now_us = small.store.reached_us = lambda: int(ENTRY.time_s * 1e6)
+        await AuditLog(small.store).store(replace(ENTRY, time_s=60), "1")
+        assert await stored(small) == [replace(ENTRY, message="The machine's clock said 60 seconds since 1970.")]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_gives_a_file_only_to_the_owner_of_the_folder_that_has_it(tmp_path, monkeypatch):
+    """The services' user can replace the run folder while a command runs."""
+    roots, theirs, run, real_open = tmp_path / "etc", tmp_path / "theirs", tmp_path / "run", os.open
+    roots.mkdir()
+    theirs.mkdir()
+    os.chown(theirs, 1000, 1000)
+    run.symlink_to(roots)
+
+    def open_and_replace(*args, **kwargs):
+        descriptor = real_open(*args, **kwargs)
+        run.unlink()
+        run.symlink_to(theirs)
+        return descriptor
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", open_and_replace)
+        SpoolFile(run, asdict(ENTRY)).close()
+    SpoolFile(run, asdict(ENTRY)).close()
+    assert [path.stat().st_uid for path in (*roots.iterdir(), *theirs.iterdir())] == [0, 1000]
