@@ -247,7 +247,7 @@ class Transfers:
             await trio.sleep(WATCH_S)
             if await self._has_succeeded(task, "export_raw_vdi"):
                 await trio.sleep(STALL_S)  # its bytes may still be on their way
-                raise NoAnswer(f"pool {self._context.name}: a transfer has stalled")
+                raise NoAnswer(f"pool {self._context.name}: a transfer stands still")
             if not await self._context.follower.answers_at(address):
                 raise NoAnswer(f"pool {self._context.name}: {address} stopped answering before it sent the disk")
 
@@ -351,10 +351,10 @@ class Transfers:
                 return await trio.to_thread.run_sync(step, *args, abandon_on_cancel=True, limiter=limit)
         except trio.TooSlowError:
             connection.abort()
-            raise NoAnswer(f"pool {self._context.name}: a transfer has stalled") from None
+            raise NoAnswer(f"pool {self._context.name}: a transfer stands still") from None
         except (OSError, http.client.HTTPException, ValueError) as error:
             what = without_secrets(f"{error!r:.200}")
-            raise NoAnswer(f"pool {self._context.name}: a transfer was interrupted: {what}") from None
+            raise NoAnswer(f"pool {self._context.name}: a transfer broke off: {what}") from None
         except trio.Cancelled:
             connection.abort()
             raise
