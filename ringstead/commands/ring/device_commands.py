@@ -20,7 +20,6 @@ from ring.builder.device_text import (
     normal_address,
     parse_change,
     parse_device,
-    parse_search,
     parse_weight,
 )
 from ring.builder.measure import balances, device_counts
@@ -37,6 +36,7 @@ from ringstead.commands.ring.devices import (
     refuse_options,
     search_of_options,
     search_options,
+    search_or_name,
     searches,
     yes_option,
 )
@@ -113,7 +113,7 @@ def _device_of_options(options: dict[str, Any], device_id: int, kind: Kind) -> D
     for name in ("zone", "ip", "port", "device", "weight"):
         if options[name] is None:
             raise RingCommandError(
-                f"--{name} is missing; a device by options needs --zone --ip --port --device --weight"
+                f"--{name} is missing; to add a device with options, give --zone --ip --port --device --weight"
             )
     if options["id_"] is not None:
         device_id = options["id_"]
@@ -143,7 +143,7 @@ def remove(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any
     with operator.changing() as state:
         if state.memory is not None and state.memory.ring.transition_power is not None:
             raise RingCommandError("a part power increase is under way: finish or cancel it before removing devices")
-        devices = find(state.design.topology, searches(words, options, names=True))
+        devices = find(state.design.topology, searches(words, options))
         gone = {device.id for device in devices}
         kind = state.design.settings.kind
         left = [device for device in state.design.topology if device.id not in gone]
@@ -165,7 +165,7 @@ def _pairs(words: tuple[str, ...], options: dict[str, Any], what: str) -> list[t
         return [(by_options, words[0])]
     if not words or len(words) % 2:
         raise RingCommandError(f"write SEARCH {what.upper()} for each change")
-    return [(parse_search(search), value) for search, value in zip(words[::2], words[1::2], strict=True)]
+    return [(search_or_name(search), value) for search, value in zip(words[::2], words[1::2], strict=True)]
 
 
 def _change(
@@ -215,10 +215,10 @@ def drain(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any)
 
     Examples: `drain z1`, `drain 10.0.0.1`, `drain d7`, `drain sdb`. It is the same as set_weight 0.
 
-    `rebalance` (of a running cluster: `ringstead rebalance start`) moves what they hold; `remove` them when they are empty.
+    `rebalance` (on a running cluster: `ringstead rebalance start`) moves what they hold; `remove` them when they are empty.
     """
     pairs: list[tuple[Search, Callable[[Device], Device]]] = [
-        (search, lambda device: with_weight(device, 0.0)) for search in searches(words, options, names=True)
+        (search, lambda device: with_weight(device, 0.0)) for search in searches(words, options)
     ]
     _change(operator, pairs, "drain", yes, lambda _, new: f"d{new.id}{new} will be emptied")
 
@@ -232,7 +232,7 @@ def drain(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any)
 def set_class(operator: Operator, words: tuple[str, ...], bodies_only: bool | None, yes: bool, **options: Any) -> None:
     """Set the class of disks to ssd, hdd or none. Examples: `set_class z1 ssd`, `set_class sdc hdd --bodies-only`.
 
-    It takes effect with the next `rebalance` (of a running cluster: `ringstead rebalance start`).
+    It takes effect with the next `rebalance` (on a running cluster: `ringstead rebalance start`).
     """
     refuse_options(words)
     if not words or words[-1].lower() not in DEVICE_CLASS.choices:
@@ -240,7 +240,7 @@ def set_class(operator: Operator, words: tuple[str, ...], bodies_only: bool | No
     name = DEVICE_CLASS.convert(words[-1], None, None)
     pairs: list[tuple[Search, Callable[[Device], Device]]] = [
         (search, lambda device: with_class(device, name, bodies_only=bodies_only))
-        for search in searches(words[:-1], options, names=True)
+        for search in searches(words[:-1], options)
     ]
     _change(
         operator, pairs, "set the class for", yes, lambda _, new: f"d{new.id}{new}: {class_text(new) or 'no class'}"
@@ -304,7 +304,7 @@ def set_info(operator: Operator, words: tuple[str, ...], entries: tuple[str, ...
     pairs: list[tuple[Search, Callable[[Device], Device]]] = []
     if by_options is not None or change != InfoChange():
         if by_options is None and len(words) == 1:
-            by_options, words = parse_search(words[0]), ()
+            by_options, words = search_or_name(words[0]), ()
         if words or by_options is None or change == InfoChange():
             raise RingCommandError("say which device, by one search or by options, and what to change")
         pairs.append((by_options, change.apply))
@@ -312,7 +312,7 @@ def set_info(operator: Operator, words: tuple[str, ...], entries: tuple[str, ...
         if not words or len(words) % 2:
             raise RingCommandError("write SEARCH CHANGE for each change")
         for search, text in zip(words[::2], words[1::2], strict=True):
-            pairs.append((parse_search(search), parse_change(text).apply))
+            pairs.append((search_or_name(search), parse_change(text).apply))
     _change(
         operator, pairs, "update the info for", yes, lambda old, new: f"Device d{old.id}{old} is now d{new.id}{new}"
     )

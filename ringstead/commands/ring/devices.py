@@ -68,7 +68,7 @@ def search_of_options(options: dict[str, Any]) -> Search | None:
     )
 
 
-def searches(words: Sequence[str], options: dict[str, Any], *, names: bool = False) -> list[Search]:
+def searches(words: Sequence[str], options: dict[str, Any], *, names: bool = True) -> list[Search]:
     """The searches of a command that takes texts or options, but not both. With `names` a text may be a device's name."""
     refuse_options(words)
     by_options = search_of_options(options)
@@ -78,10 +78,11 @@ def searches(words: Sequence[str], options: dict[str, Any], *, names: bool = Fal
         raise RingCommandError("say which devices: d0, r1z2, z2-10.0.0.1:6200/sdb, or by options")
     if by_options:
         return [by_options]
-    return [_search_or_name(word) if names else parse_search(word) for word in words]
+    return [search_or_name(word) if names else parse_search(word) for word in words]
 
 
-def _search_or_name(word: str) -> Search:
+def search_or_name(word: str) -> Search:
+    """A word that is not in Swift's search syntax is a device's name."""
     try:
         return parse_search(word)
     except DeviceTextError:
@@ -101,7 +102,10 @@ def find(topology: Topology, wanted: Sequence[Search]) -> list[Device]:
     for search in wanted:
         matches = search.find(topology)
         if not matches:
-            raise RingCommandError("Search value matched 0 devices; nothing was changed")
+            raise RingCommandError(
+                "Search value matched 0 devices; nothing was changed. "
+                "Give a device's name, or a search such as d0, z2 or z2-10.0.0.1:6200/sdb"
+            )
         found.update({device.id: device for device in matches})
     return [found[number] for number in sorted(found)]
 

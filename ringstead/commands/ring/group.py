@@ -67,8 +67,8 @@ BALANCE_WARNING = 5.0
 def ring(ctx: click.Context, file: str | None, as_json: bool) -> None:
     """Create and change rings: which devices hold which partitions.
 
-    A ring is a topology file that people read and edit, and what the builder remembers of it beside. Change the file or
-    use the commands, look at `plan`, then `rebalance`. Without a command: show the ring. The file may also stand first, as
+    A ring is a topology file that you can edit, with the builder's state in a file beside it. Change the file or
+    use the commands, look at `plan`, then `rebalance`. Without a command: show the ring. The file may also come first, as
     in `ringstead-ring FILE COMMAND`. Exit codes: 0 done, 1 nothing to do or a warning, 2 an error.
     """
     operator = ctx.obj = make_operator(ctx, file, as_json)
@@ -191,7 +191,7 @@ def rebalance_command(operator: Operator, seed: int | None, force: bool) -> None
     """Apply the plan's next step, and write the ring file.
 
     Moves at most one replica of a partition, and none of a partition that moved less than min_part_hours ago; what was on
-    removed devices is made again at once.
+    removed devices is recreated at once.
     """
     now_min = operator.now_min
     with operator.changing() as state:
@@ -305,7 +305,7 @@ for _index, (_name, _, _text) in enumerate(_STEPS):
 
 @ring.command()
 @click.option(
-    "--to", "number", type=int, metavar="VERSION", help="Bring back this version.  [that before the last change]"
+    "--to", "number", type=int, metavar="VERSION", help="Restore this version.  [the one before the last change]"
 )
 @pass_operator
 def undo(operator: Operator, number: int | None) -> None:

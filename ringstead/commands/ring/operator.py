@@ -31,6 +31,7 @@ from ring.builder.quota import QuotaError
 from ring.builder.rebalance import RebalanceError
 from ring.builder.swift_ring_file import SwiftFileError
 from ring.builder.topology_file import Design, TopologyFileError
+from ring.messages import short
 from ring.ring import SEED_MAX, RingError, RingFileError
 from ring.topology import TopologyError
 from ringstead.commands.groups import Group, canonical_name
@@ -103,7 +104,7 @@ class RingCommand(click.Command):
             raise RingCommandError(str(error)) from error
         except CheckError as error:
             raise RingCommandError(
-                f"a check of the result failed, so nothing was written ({error}): a defect"
+                f"a check of the result failed, so nothing was written ({error}); this is a bug"
             ) from error
         except MemoryError as error:
             raise RingCommandError("too little memory for so many partitions: choose a smaller part power") from error
@@ -198,7 +199,7 @@ def make_operator(ctx: click.Context, file: str | None, as_json: bool) -> Operat
     if named is None and not path.exists():
         path = _of_one_machine() or path
     files = builder_files(path.absolute())
-    words = shlex.join(ctx.meta.get("ringstead.ring.words", []))[:2000]
+    words = short(shlex.join(ctx.meta.get("ringstead.ring.words", [])), 2000)
     return Operator(files, words, as_json, file_named=file is not None or RING_VARIABLE in os.environ)
 
 

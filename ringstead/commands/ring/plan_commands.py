@@ -49,10 +49,12 @@ _LIST_MAX = 20
 
 @click.command(cls=RingCommand)
 @click.option("-s", "--seed", type=SeedType(), help="As for rebalance.")
-@click.option("--data", type=SizeType(), default=DATA_DEFAULT, help="User data in the ring, each byte once.  [1 TB]")
-@click.option("--rate", type=SizeType(), default=RATE_DEFAULT, help="Into and out of one device.  [50 MB/s]")
-@click.option("--zone-rate", type=SizeType(), help="From one zone to another.  [no limit]")
-@click.option("--all", "show_all", is_flag=True, help="All devices, not only those with most to do.")
+@click.option(
+    "--data", type=SizeType(), default=DATA_DEFAULT, help="User data in the ring, before replication.  [1 TB]"
+)
+@click.option("--rate", type=SizeType(), default=RATE_DEFAULT, help="Bandwidth into and out of one device.  [50 MB/s]")
+@click.option("--zone-rate", type=SizeType(), help="Bandwidth between two zones.  [no limit]")
+@click.option("--all", "show_all", is_flag=True, help="List all devices, not only the busiest.")
 @pass_operator
 def plan(
     operator: Operator, seed: int | None, data: float, rate: float, zone_rate: float | None, show_all: bool
@@ -170,7 +172,7 @@ def _print_flows(traffic: Traffic, show_all: bool) -> None:
 @click.command(cls=RingCommand)
 @click.argument("words", nargs=-1, metavar="[SEARCH]...")
 @search_options
-@click.option("--data", type=SizeType(), help="User data in the ring, each byte once.  [what its devices hold]")
+@click.option("--data", type=SizeType(), help="User data in the ring, before replication.  [what its devices hold]")
 @click.option("--list", "list_all", is_flag=True, help="List all partitions at risk.")
 @config_option
 @pass_operator
@@ -179,8 +181,8 @@ def lose(
 ) -> None:
     """Show the effect of losing a zone, node or device. Name it like `z2`, `10.0.0.1` or `d7`. Nothing is changed.
 
-    Devices that are down already are counted in where the cluster can be asked: that of `ringstead up` beside the topology
-    file, or the one that --config names. Exit code 1 if some partition would fall under a majority, or objects of a
+    Devices that are down already are included if the cluster answers: that of `ringstead up` beside the topology
+    file, or the one that --config names. Exit code 1 if some partition would lose its majority, or objects of a
     storage policy could not be read.
     """
     state = operator.files.read()
@@ -270,7 +272,7 @@ def _print_loss(loss: Loss, lost: list[Device], ring: Ring, replica_bytes: float
         ["keep all replicas", f"{loss.untouched:,}", f"{share * loss.untouched:.2f}", "nothing happens"],
         ["lose some, keep a majority", f"{loss.fewer:,}", f"{share * loss.fewer:.2f}", "reads and writes go on"],
         [
-            "fall under a majority",
+            "lose their majority",
             f"{len(loss.below):,}",
             f"{share * len(loss.below):.2f}",
             "writes need enough handoffs",
@@ -290,12 +292,12 @@ def _print_loss(loss: Loss, lost: list[Device], ring: Ring, replica_bytes: float
             click.echo(f"{what}: {' '.join(map(str, shown))}{more}")
     click.echo("")
     if loss.carried is None:
-        click.echo(f"The survivors can't make up for it: {loss.obstacle}")
+        click.echo(f"The remaining devices can't replace the lost replicas: {loss.obstacle}")
     else:
         assert loss.quality is not None
         size = "" if replica_bytes is None else f" ({decimal_size_text(loss.repairs * replica_bytes)})"
         click.echo(
-            f"To make up for it {count_text(loss.repairs, 'replica')} are made again or moved{size}; then balance is "
+            f"To recover, {count_text(loss.repairs, 'replica')} are recreated or moved{size}; then balance is "
             f"{loss.quality.balance:.2f}, dispersion {loss.quality.dispersion:.2f}."
         )
 

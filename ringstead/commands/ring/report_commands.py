@@ -147,7 +147,7 @@ def draw(operator: Operator, output: Path, partition: int | None, key: str | Non
 
 @click.command(cls=RingCommand)
 @click.argument("tier_filter", required=False, metavar="[REGEX]")
-@click.option("-v", "--verbose", is_flag=True, help="Each tier that matches.")
+@click.option("-v", "--verbose", is_flag=True, help="List each tier that matches.")
 @click.option("--recalculate", is_flag=True, hidden=True, help="Has no effect: dispersion is always recalculated.")
 @pass_operator
 def dispersion(operator: Operator, tier_filter: str | None, verbose: bool, recalculate: bool) -> None:
@@ -208,7 +208,7 @@ def _tier_text(tier: Tier, devices: dict[int, Device]) -> str:
 @click.command(cls=RingCommand)
 @pass_operator
 def validate(operator: Operator) -> None:
-    """Verify the ring's files. It checks the topology, the builder's memory and the ring, and that they match."""
+    """Verify the ring's files. It checks the topology, the builder's state and the ring, and that they match."""
     state = operator.files.read()
     ring = need_ring(state)
     check_table(ring)
@@ -218,7 +218,7 @@ def validate(operator: Operator) -> None:
         pending = make_plan(state.design, state.memory, operator.now_min).move_count
     if state.contents.ring is not None:
         Ring.loads(state.contents.ring)
-    lines = [f"{operator.files.path}: sound; {count_text(ring.part_count, 'partition')}, epoch {ring.epoch}"]
+    lines = [f"{operator.files.path}: valid; {count_text(ring.part_count, 'partition')}, epoch {ring.epoch}"]
     if pending:
         lines.append(f"{count_text(pending, 'replica')} are not yet where they should be: see plan")
     elif ring.transition_power is None:
@@ -246,7 +246,7 @@ def version(operator: Operator) -> None:
 @click.command(cls=RingCommand)
 @pass_operator
 def history(operator: Operator) -> None:
-    """List the versions that `undo --to` can bring back."""
+    """List the versions that `undo --to` can restore."""
     versions = operator.files.versions()
     if operator.as_json:
         operator.answer({"versions": [asdict(entry) for entry in versions]})

@@ -49,8 +49,8 @@ def import_command(operator: Operator, source: Path, min_part_hours: int, seed: 
 
     SOURCE is Swift's .builder or .ring.gz file, or a ring file whose builder was lost.
 
-    Devices and placement are taken over. Which name is in which partition is not: Swift hashes names otherwise, so data
-    is copied over HTTP.
+    Devices and placement are imported. Swift maps names to partitions differently, so the data
+    must be copied over HTTP.
     """
     chosen = secrets.randbits(63) if seed is None else seed
     try:
@@ -96,14 +96,14 @@ def export(operator: Operator, target: Path, format_version: int) -> None:
 @click.argument("min_part_hours", type=int, default=HOURS_DEFAULT)
 @pass_operator
 def write_builder(operator: Operator, min_part_hours: int) -> None:
-    """Recreate lost builder files from the ring file. These are the topology file and the builder's memory."""
+    """Recreate lost builder files from the ring file. These are the topology file and the builder's state."""
     path = operator.files.ring_path
     ring = Ring.load(path)
     design, memory = design_of(ring, min_part_hours)
     operator.files.create(design, operator.words, memory, from_ring=True)
     operator.answer(
         {"file": str(operator.files.path), "devices": len(design.topology)},
-        [f"{operator.files.path}: made from {path.name}; check min_part_hours and overload, which a ring doesn't know"],
+        [f"{operator.files.path}: made from {path.name}; check min_part_hours and overload, which ring files lack"],
     )
 
 

@@ -218,7 +218,7 @@ def test_lose(made: Run):
     two = made("lose z1 z3")
     assert two.code == 1
     assert "under a majority: 0 1 2" in two.out
-    assert "can't make up for it: 3 replicas need 3 devices" in two.out
+    assert "can't replace the lost replicas: 3 replicas need 3 devices" in two.out
     assert len(data(made("lose 10.0.0.1 d4 --json"))["partitions_below_majority"]) == 256
 
 
@@ -435,7 +435,7 @@ def test_a_reader_that_has_seen_enough_is_no_error(tmp_path: Path):
 
 
 def test_devices_are_drained_and_removed_by_name(run: Run) -> None:
-    """A name is a search where emptying and removing is concerned; what is neither name nor search is refused."""
+    """Devices are drained and removed by name, and an unknown name is refused."""
     assert run("create 4 3 0").code == 0
     assert run("add " + " ".join(f"r1z{zone}-10.0.0.{zone}:6200/z{zone}d1 100" for zone in (1, 2, 3, 4))).code == 0
     assert run("rebalance").code == 0
@@ -444,6 +444,28 @@ def test_devices_are_drained_and_removed_by_name(run: Run) -> None:
     assert run("remove z1d1").code == 0
     assert "matched 0 devices" in run("drain z9d9").error
     assert [device["name"] for device in json.loads(run("search z2 --json").out)["devices"]] == ["z2d1"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "set_weight {} 50",
+        "set_zone {} 7",
+        "set_region {} 2",
+        "set_info {} 10.0.0.9:6200",
+        "set_info {} --change-port 6201",
+        "search {}",
+        "list_parts {}",
+        "lose {}",
+    ],
+)
+def test_every_search_takes_a_device_name(run: Run, line: str) -> None:
+    """A name selects the same device as its id, and an unknown name is refused."""
+    devices = " ".join(f"r1z{zone}-10.0.0.{zone}:6200/z{zone}d1 100" for zone in (1, 2, 3, 4))
+    for step in ("create 4 3 0", f"add {devices}", "rebalance"):
+        assert run(step).code == 0
+    by_name, by_id, unknown = (run(f"{line.format(word)} --json") for word in ("z2d1", "d1", "z9d9"))
+    assert (by_name.code, by_name.out, unknown.code) == (0, by_id.out, 2)
 
 
 def test_a_ring_that_was_not_named_is_shown_before_it_changes(
