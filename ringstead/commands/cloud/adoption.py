@@ -19,9 +19,13 @@ from ringstead.commands.cloud.client import (
 @click.command()
 @click.argument("where", metavar="POOL")
 @click.argument("vm", metavar="VM")
-@click.option("--name", metavar="NAME", help="The server's name.  [as the VM]")
+@click.option("--name", metavar="NAME", help="The server's name.  [the VM's name]")
 @click.option(
-    "--address", "addresses", multiple=True, metavar="IP", help="An address that the guest has.  [as it reports]"
+    "--address",
+    "addresses",
+    multiple=True,
+    metavar="IP",
+    help="An address that the guest has.  [those that it reports]",
 )
 @click.option("--security-group", "security_groups", multiple=True, metavar="NAME", help="Put it into this group.")
 @owner_option
@@ -34,7 +38,7 @@ def adopt(
 
     VM is a UUID or name in POOL. It keeps its disks and networks, and is not restarted.
 
-    With a server's name in the place of POOL, that server goes on with VM, such as a copy that another tool has restored.
+    With a server's name in the place of POOL, that server switches to VM, such as a copy that another tool has restored.
     `ringstead reconcile` lists what is in the pools.
     """
     from scheduler.service.adoption import AdoptVm
@@ -69,7 +73,7 @@ def _means_pool(controller: Controller, where: str, project: str) -> bool:
 @wait_option
 @cloud_command
 def disown(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
-    """Stop managing a server and its volumes. The VM runs on, and nothing is deleted."""
+    """Stop managing a server and its volumes. The VM keeps running, and nothing is deleted."""
     from scheduler.service.adoption import DisownServer
 
     controller = Controller(data, config)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ring.messages import short
 from ringstead.commands.cloud.backup_replicate import fields_of, print_backups, surveyed, with_replicas
 from ringstead.commands.cloud.client import CONTROLLER, Controller, Progress, cloud_command
 from ringstead.commands.cluster.bucket_replicate import printable
@@ -29,10 +30,12 @@ POLL_S: Final = 0.5
 
 @click.command()
 @click.option("--from", "place", required=True, metavar="[REMOTE/]BUCKET", help="The bucket that has the backups.")
-@click.option("--into-project", metavar="NAME", help="This project gets all of them.")
+@click.option("--into-project", metavar="NAME", help="Put all backups into this project.")
 @click.option("--same-projects", is_flag=True, help="Put each backup into the project of its original name.")
-@click.option("--of", "sources", multiple=True, metavar="NAME", help="Only of this server or volume; can be repeated.")
-@click.option("--of-project", metavar="NAME", help="Only those that this project had.")
+@click.option(
+    "--of", "sources", multiple=True, metavar="NAME", help="Only backups of this server or volume; can be repeated."
+)
+@click.option("--of-project", metavar="NAME", help="Only backups from this project.")
 @click.option("--backup", "names", multiple=True, metavar="NAME", help="Only this backup; can be repeated.")
 @click.option("--newest", is_flag=True, help="Only the newest good backup of each server or volume.")
 @click.option("--dry-run", is_flag=True, help="Only list them, and whether they are complete.")
@@ -52,7 +55,7 @@ def recover(
 ) -> int:
     """Copy replicated backups into this cluster.
 
-    Every block is checked, and the bucket is only read. Repeat the command to go on after an interruption. Exits with 1 if
+    Every block is checked, and the bucket is only read. Repeat the command to resume after an interruption. Exits with 1 if
     a backup was skipped.
     """
     from ringstead.services.controller.replica_buckets import open_bucket, open_for_recovery
@@ -87,10 +90,10 @@ def _chosen(found: list[Found], place: str, sources: Sequence[str], names: Seque
     if not found:
         raise UsageError(f"{place} has no backups; name the bucket that `ringstead backup replicate` has filled")
     chosen = choose(found, sources, names, project)
-    unknown = [f"of {one[:64]!r}" for one in sources if not choose(found, [one], names, project)]
-    unknown += [repr(one[:64]) for one in names if not choose(found, sources, [one], project)]
+    unknown = [f"of {short(one)!r}" for one in sources if not choose(found, [one], names, project)]
+    unknown += [repr(short(one)) for one in names if not choose(found, sources, [one], project)]
     if unknown or not chosen:
-        which = " ".join(unknown[:1] + [f"in project {project[:64]!r}"] * bool(project))
+        which = " ".join(unknown[:1] + [f"in project {short(project)!r}"] * bool(project))
         raise UsageError(f"{place} has no backup {which}; --dry-run without filters lists all")
     return chosen
 
@@ -100,8 +103,8 @@ async def _check_projects(sites: Sites, projects: set[str]) -> None:
     from proxy.identity.user_store import UserStore
 
     users = UserStore(sites.store)
-    if missing := [repr(one[:64]) for one in sorted(projects) if not await users.has_project(one)]:
-        raise UsageError(f"this cluster has no project {', '.join(missing[:20])}; `ringstead project add` creates one")
+    if missing := [repr(short(one)) for one in sorted(projects) if not await users.has_project(one)]:
+        raise UsageError(f"this cluster has no project {', '.join(missing)}; `ringstead project add` creates one")
 
 
 def _owned_by(found: Found, project: str | None) -> Found:

@@ -32,11 +32,13 @@ T = TypeVar("T")
 @click.option(
     "--deletions", type=click.Choice(["none", "all"]), help="Whether deleted backups are deleted there too.  [none]"
 )
-@click.option("--limit", metavar="RATE", help="The most bandwidth, such as 50MB/s or 100Mbit/s; -1 is no limit.")
+@click.option("--limit", metavar="RATE", help="Bandwidth limit, such as 50MB/s or 100Mbit/s; -1 is no limit.")
 @click.option("--storage-class", metavar="CLASS", help="Storage class of the copies.  [the target's default]")
 @click.option("--resume/--pause", "enabled", default=None, help="Resume or pause copying.")
 @click.option("--stop", is_flag=True, help="Remove the rule. The copies stay.")
-@click.option("--wait", is_flag=True, help="Show the progress until nothing waits. Exits with 1 if copies have failed.")
+@click.option(
+    "--wait", is_flag=True, help="Show the progress until the backlog is empty. Exits with 1 if copies have failed."
+)
 @cloud_command
 def replicate(
     target: str | None,
@@ -80,7 +82,7 @@ def replicate(
 @click.option(
     "--objects", is_flag=True, help="Compare each object's ETag and lock instead, as `bucket compare --deep`."
 )
-@click.option("--repair", is_flag=True, help="As --objects, and have missing objects and locks sent again now.")
+@click.option("--repair", is_flag=True, help="Like --objects, and resend missing objects and locks now.")
 @cloud_command
 def compare(
     target: str | None, verify: bool, objects: bool, repair: bool, data: Path, config: Path | None, as_json: bool
@@ -92,7 +94,7 @@ def compare(
     from ringstead.services.controller.replica_buckets import LocalBucket, open_bucket
 
     if verify and (objects or repair):
-        raise UsageError("--verify does not go with --objects or --repair")
+        raise UsageError("--verify cannot be combined with --objects or --repair")
 
     async def run(sites: Sites) -> int:
         source = await _container(sites)
@@ -115,7 +117,7 @@ def _print_comparison(here: Sequence[Found], there: Sequence[Found], place: str,
     print_backups(rows, as_json)
     complete_count = sum(each.id in ours and not each.problem for each in there)
     if not as_json:
-        click.echo(f"{place} has {complete_count:,} of this cluster's {len(ours):,} backups completely")
+        click.echo(f"{place} has {complete_count:,} of this cluster's {len(ours):,} backups in full")
     return int(complete_count < len(ours))
 
 

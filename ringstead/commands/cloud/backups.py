@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ring.messages import short
 from ringstead.commands.cloud.backup_recover import recover
 from ringstead.commands.cloud.backup_replicate import compare, replicate
 from ringstead.commands.cloud.client import (
@@ -57,7 +58,7 @@ class Duration(click.ParamType[int]):
             return _WORDS_S[text.lower()]
         match = re.fullmatch(r"([0-9]{1,9}) ?(m|(?i:[wdhs]|weeks?|days?|hours?|min|minutes?))", text, re.ASCII)
         if match is None:
-            self.fail(f"{text[:40]!r} is not a duration: write 30m, 6h, 1d or 2w", param, ctx)
+            self.fail(f"{short(text)!r} is not a duration: write 30m, 6h, 1d or 2w", param, ctx)
         return int(match[1]) * _UNITS_S[match[2][0].lower()]
 
 
@@ -69,7 +70,7 @@ class TimeOfDay(click.ParamType[int]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         match = re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", str(value).strip())
         if match is None:
-            self.fail(f"{str(value)[:40]!r} is not a time of day: write 02:30 or 22:00", param, ctx)
+            self.fail(f"{short(str(value))!r} is not a time of day: write 02:30 or 22:00", param, ctx)
         return int(match[1]) * 3600 + int(match[2]) * 60
 
 
@@ -231,10 +232,10 @@ def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 
 @backup.command()
 @click.argument("name")
-@click.option("--new-server", metavar="NAME", help="As a new server, with new volumes.")
+@click.option("--new-server", metavar="NAME", help="Restore to a new server, with new volumes.")
 @click.option("--into-server", metavar="NAME", help="Replace this server's disks. What they hold now is lost.")
-@click.option("--new-volume", metavar="NAME", help="One disk, as a new volume.")
-@click.option("--into-volume", metavar="NAME", help="One disk, replacing what this detached volume holds.")
+@click.option("--new-volume", metavar="NAME", help="Restore one disk to a new volume.")
+@click.option("--into-volume", metavar="NAME", help="Restore one disk over this detached volume.")
 @click.option(
     "--disk", "disks", multiple=True, metavar="NAME", help="Only this disk: root, or a volume's name; may be repeated."
 )
@@ -255,7 +256,7 @@ def restore(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted
     flag, noun = target.replace("_", "-"), target.partition("_")[2]
     for option in sorted(set[str]().union(*_RESTORE_OPTIONS.values()) - _RESTORE_OPTIONS[target]):
         if wanted[option]:
-            raise UsageError(f"--{option} does not go with --{flag}")
+            raise UsageError(f"--{option} cannot be combined with --{flag}")
     if noun == "volume" and len(wanted["disks"]) > 1:
         raise UsageError("a volume holds one disk: give --disk once")
     controller = Controller(data, config)
@@ -319,7 +320,7 @@ def _schedule_options(function: Any) -> Any:
         click.option("--volume", "volumes", multiple=True, metavar="NAME", help="This volume; may be repeated."),
         click.option("--tag", "tags", multiple=True, metavar="TAG", help="Servers with this tag; may be repeated."),
         click.option("--every", "every_s", type=Duration(), help="How often, such as 6h or 1w.  [1d]"),
-        click.option("--at", "at_s", type=TimeOfDay(), help="Beginning at this time, in UTC.  [00:00]"),
+        click.option("--at", "at_s", type=TimeOfDay(), help="Start time, in UTC.  [00:00]"),
         click.option("--keep-last", type=int, metavar="N", help="Keep the newest N backups.  [7]"),
         click.option("--keep-daily", type=int, metavar="N", help="Also keep the last one of each of N days."),
         click.option("--keep-weekly", type=int, metavar="N", help="Also keep the last one of each of N weeks."),

@@ -68,9 +68,12 @@ _listener_options = _options(
     ),
     click.option("--allow", multiple=True, metavar="CIDR", help="Admit only these clients; `any` admits all.  [any]"),
     click.option("--forwarded/--no-forwarded", default=None, help="Add the X-Forwarded-For, -Port and -Proto headers."),
-    click.option("--connections", type=int, metavar="COUNT", help="The most connections at once; -1 is no limit."),
+    click.option("--connections", type=int, metavar="COUNT", help="Limit of concurrent connections; -1 is no limit."),
     click.option(
-        "--timeout", type=click.IntRange(0, 2_000_000), metavar="SECONDS", help="Close idle connections.  [50]"
+        "--timeout",
+        type=click.IntRange(0, 2_000_000),
+        metavar="SECONDS",
+        help="Close connections that are idle this long.  [50]",
     ),
 )
 _pool_options = _options(
@@ -95,7 +98,7 @@ _check_options = _options(
         help="tcp, http, https, tls-hello, ping, udp-connect, none, or a path such as /health.  [tcp, or udp-connect]",
     ),
     click.option("--check-every", type=int, metavar="SECONDS", help="The time between checks.  [5]"),
-    click.option("--check-codes", metavar="CODES", help="Good HTTP statuses, such as 200,204 or 200-399.  [200]"),
+    click.option("--check-codes", metavar="CODES", help="Healthy HTTP statuses, such as 200,204 or 200-399.  [200]"),
 )
 _new_listener_options = _options(
     click.option("--port", type=int, required=True, help="The port that it listens on."),
@@ -108,7 +111,9 @@ _new_listener_options = _options(
         "--member", "members", multiple=True, metavar="SERVER[:PORT]", help="A server or an address; may be repeated."
     ),
     click.option(
-        "--proxy-protocol", type=_choice("1", "2"), help="Tell members the client's address with this version."
+        "--proxy-protocol",
+        type=_choice("1", "2"),
+        help="PROXY protocol version that tells members the client's address.",
     ),
     _check_options,
     _pool_options,
@@ -130,7 +135,7 @@ _groups_option = click.option(
     "groups",
     multiple=True,
     metavar="NAME",
-    help="Filter its own port with it; may be repeated, or `none`.",
+    help="Security group for the balancer's port; may be repeated, or `none`.",
 )
 _common = _options(click.argument("name"), owner_option, cloud_command)
 
@@ -334,7 +339,7 @@ def set_listener(name: str, project: str, port: str, **options: Any) -> None:
 @_common
 @click.argument("port")
 def remove_listener(name: str, project: str, port: str, **options: Any) -> None:
-    """Remove a listener. Its members go too, unless another listener has them."""
+    """Remove a listener. Its members are removed too, unless another listener has them."""
     from scheduler.service.balancers import RemoveListener
 
     _change(RemoveListener(name, project, port, with_pool=True), options)

@@ -65,7 +65,7 @@ def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
     )
     return [
         ("addresses", ", ".join(server["addresses"])),
-        *(("network card", _card_text(card, runs)) for card in server["cards"]),
+        *(("NIC", _card_text(card, runs)) for card in server["cards"]),
         ("UNPROTECTED", server["filter_problem"]),
         *(("attached disk", each) for each in disks),
         ("guest tools", server["guest_tools"] or ("not detected" if runs else "")),
@@ -122,17 +122,17 @@ def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool
     finish(controller, answer, "server", wait=wait, as_json=as_json)
     for card in () if as_json else controller.send(ShowServer(answer["server"]["id"]))["server"]["cards"]:
         if card["mac"] == answer["mac"]:
-            click.echo(f"network card {_card_text(card, runs=False)}; configure it in the guest")
+            click.echo(f"NIC {_card_text(card, runs=False)}; configure it in the guest")
 
 
 @nic.command()
 @click.argument("name", metavar="SERVER")
-@click.argument("card")
+@click.argument("card", metavar="NIC")
 @owner_option
 @wait_option
 @cloud_command
 def remove(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
-    """Remove a NIC and free its addresses. CARD is its network, address or MAC."""
+    """Remove a NIC and free its addresses. Name it by its network, address or MAC."""
     from scheduler.service.networks import RemoveCard
 
     controller = Controller(data, config)

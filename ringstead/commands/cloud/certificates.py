@@ -37,7 +37,7 @@ def certificate() -> None:
     "--passphrase-file",
     type=click.File(errors="replace"),
     metavar="FILE",
-    help="Its first line is the key's passphrase; - is standard input.",
+    help="File with the key's passphrase on its first line; - is standard input.",
 )
 @owner_option
 @cloud_command

@@ -62,7 +62,9 @@ def _run(request: Request[Any], data: Path, config: Path | None, as_json: bool, 
 
 @click.command()
 @click.option("--flavor", metavar="NAME", help="Its new size.")
-@click.option("--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Its root disk.  [the flavor's, if larger]")
+@click.option(
+    "--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Size of its root disk.  [the flavor's, if larger]"
+)
 @_of_server
 def resize(name: str, project: str, flavor: str | None, disk_bytes: int | None, **options: Any) -> None:
     """Change a server's flavor, or grow its root disk. A running server is shut down and started again."""

@@ -186,7 +186,7 @@ class Controller:
                 f"task {task}, {state['verb']}, is not done: {state['error']}. It resumes automatically once that is fixed"
             )
         if state["state"] == "failed":
-            raise RingsteadError(f"task {task}, {state['verb']}, failed: {state['error'] or 'it does not say why'}")
+            raise RingsteadError(f"task {task}, {state['verb']}, failed: {state['error'] or 'no reason was given'}")
         for notice in () if quiet else state.get("notices", ()):
             click.echo(f"note: {notice}", err=True)
         return state
@@ -222,7 +222,7 @@ def _progress_line(task: dict[str, Any]) -> str:
         if 0 < task["progress"] < 1:
             line += f" {task['progress']:.0%}"
         if task["error"]:
-            line += f" (again, attempt {task['attempt'] + 1}: {task['error']})"
+            line += f" (retrying, attempt {task['attempt'] + 1}: {task['error']})"
     return line
 
 

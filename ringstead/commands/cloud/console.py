@@ -23,7 +23,7 @@ from ringstead.errors import UsageError
 @click.option(
     "--url", "only_url", is_flag=True, help="Print a WebSocket URL for noVNC; it works once, for two minutes."
 )
-@click.option("--serial", is_flag=True, help="Join this terminal to the serial console instead, until Ctrl-].")
+@click.option("--serial", is_flag=True, help="Connect this terminal to the serial console instead, until Ctrl-].")
 @owner_option
 @cloud_command
 def console(

@@ -40,7 +40,7 @@ def promote(keep_local: bool, data: Path, config: Path | None, as_json: bool) ->
     asked = Controller(data, config)
     first = role = _ask(asked, "controller.promote", keep_local=keep_local)
     if not role["active"] and not as_json:
-        click.echo(f"Waiting for the lease of {role['holder']} to run out.", err=True)
+        click.echo(f"Waiting for the lease of {role['holder']} to expire.", err=True)
     while not role["active"]:
         if role["token"] != first["token"]:
             raise RingsteadError(f"{role['holder']} is still running; stop it first")

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import click
 
 from old_imports import renamed_in
+from ring.messages import short
 from ringstead.commands.cloud.client import (
     Controller,
     F,
@@ -82,7 +83,8 @@ def _keys_of(written: str) -> str:
         if "AAAA" in written or "\n" in written:  # the base64 of every SSH key begins so
             return _checked_keys(os.fsencode(written), "--ssh-key")
         raise UsageError(
-            f"--ssh-key {written[:200]!r} is neither a key pair (`ringstead keypair list`) nor a file: {error.strerror}"
+            f"--ssh-key {short(written, 200)!r} is neither a key pair (`ringstead keypair list`) "
+            f"nor a file: {error.strerror}"
         ) from None
 
 

@@ -55,10 +55,12 @@ host.add_command(host_stats)
 )
 @click.option("--fingerprint", metavar="SHA256", help="Redfish: trust this certificate, as openssl prints it.")
 @click.option("--ca-file", type=FILE, help="Redfish: trust these authorities, instead of the system's.")
-@click.option("--insecure", is_flag=True, help="Redfish: do not verify. Anybody on the way can read the password.")
+@click.option("--insecure", is_flag=True, help="Redfish: do not verify. An eavesdropper can read the password.")
 @click.option("--system-ca", is_flag=True, help="Redfish: trust the system's authorities again.")
 @click.option("--no-bmc", is_flag=True, help="Forget its BMC.")
-@click.option("--fence-after", type=Duration(), help="Fence it after this silence, such as 5m, or never.  [never]")
+@click.option(
+    "--fence-after", type=Duration(), help="Fence it when unreachable this long, such as 5m, or never.  [never]"
+)
 @cloud_command
 def host_set(name: str, vcpu_ratio: float | None, data: Path, config: Path | None, as_json: bool, **bmc: Any) -> None:
     """Set a host's vCPU ratio and fencing. A BMC's login is tested before it is stored."""
@@ -112,7 +114,7 @@ def _bmc_request(
 
 def _fencing_text(bmc: BmcRecord | None) -> str:
     if bmc is None:
-        return "on your word only"
+        return "only with `host fence --is-off`"
     return f"through {bmc.url}, " + (
         f"after {bmc.fence_after_s:.0f} s of silence" if bmc.fence_after_s else "on request"
     )
@@ -257,7 +259,7 @@ def rebalance(zone: str | None, dry_run: bool, data: Path, config: Path | None, 
     if as_json:
         click.echo(json.dumps(answer))
     elif task is not None and wait:
-        click.echo(f"load is level: {count_text(answer['task']['moved'], 'server')} moved")
+        click.echo(f"load is balanced: {count_text(answer['task']['moved'], 'server')} moved")
     elif task is not None:
         click.echo(f"task {task} is running; follow it with `ringstead task wait {task}`")
 

@@ -17,7 +17,7 @@ from ringstead.errors import RingsteadError, UsageError
 if TYPE_CHECKING:
     from scheduler.records.types import ImageRecord
 
-name_option = click.option("--name", metavar="NAME", help="Call the image this instead.")
+name_option = click.option("--name", metavar="NAME", help="Another name for the image.")
 
 
 @click.command(name="demo")
@@ -62,7 +62,9 @@ def image_demo(name: str | None, file: str | None, data: Path, config: Path | No
 @click.option("--list", "listing", is_flag=True, help="List the catalogue.")
 @name_option
 @click.option("--mirror", metavar="URL", default="", help="Download from here instead of the SITE in the list.")
-@click.option("--checksum", metavar="sha256:HEX", help="Expect this one, instead of reading the site's checksum file.")
+@click.option(
+    "--checksum", metavar="sha256:HEX", help="Expect this checksum, instead of reading the site's checksum file."
+)
 @cloud_command
 def image_pull(
     entry: str | None,
@@ -128,4 +130,4 @@ def _imported(controller: Controller, name: str, source: str) -> ImageRecord | N
 def _say_present(controller: Controller, image: ImageRecord, as_json: bool) -> None:
     from scheduler.service.images import ShowImage
 
-    say(controller.send(ShowImage(image.id)), f"image {image.name} is there already", as_json=as_json)
+    say(controller.send(ShowImage(image.id)), f"image {image.name} already exists", as_json=as_json)

@@ -42,9 +42,9 @@ def verify_setting(pins: tuple[str, ...], ca_file: Path | None, insecure: bool, 
     """The certificate options as the service takes them; None if none is given. Raises UsageError for several."""
     given = sum((bool(pins), ca_file is not None, insecure))
     if given > 1:
-        raise UsageError("--fingerprint, --ca-file and --insecure: one of them")
+        raise UsageError("give only one of --fingerprint, --ca-file and --insecure")
     if given and system_ca:
-        raise UsageError("--fingerprint, --ca-file, --system-ca and --insecure: one of them")
+        raise UsageError("give only one of --fingerprint, --ca-file, --system-ca and --insecure")
     if pins:
         return f"pin:{','.join(pins)}"
     if ca_file is not None:

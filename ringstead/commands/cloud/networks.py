@@ -299,7 +299,7 @@ def subnet_set(name: str, project: str, data: Path, config: Path | None, as_json
     from scheduler.service.networks import UpdateSubnet
 
     if any(wanted[key] and wanted[f"no_{key}"] for key in ("dns", "routes")):
-        raise UsageError("--no-dns and --no-routes leave none: don't name new ones too")
+        raise UsageError("--no-dns cannot be combined with --dns, nor --no-routes with --route")
     dns, routes = (() if wanted[f"no_{key}"] else wanted[key] or None for key in ("dns", "routes"))
     change = SubnetChange(dns=dns, dhcp_asked=wanted["dhcp"], dhcp_required=bool(wanted["dhcp"]), routes=routes)
     if change == SubnetChange():

@@ -109,7 +109,7 @@ def _follow(controller: Controller, progress: ExerciseProgress, screen: _Screen)
         except KeyboardInterrupt:
             screen.status("")
             if stop:
-                click.echo(f"task {progress.task_id} goes on removing the scratch objects", err=True)
+                click.echo(f"task {progress.task_id} keeps removing the scratch objects", err=True)
                 raise
             stop = True
             click.echo("removing the scratch objects; press Ctrl-C again to stop waiting", err=True)

@@ -53,7 +53,7 @@ def _login_options(function: F) -> F:
         ),
         click.option("--ca-file", type=FILE, help="Trust these authorities, instead of the system's."),
         click.option(
-            "--insecure", is_flag=True, help="Do not verify its certificate. Anybody on the way can read the password."
+            "--insecure", is_flag=True, help="Do not verify its certificate. An eavesdropper can read the password."
         ),
     ]
     for option in reversed(options):
@@ -142,7 +142,7 @@ def pool_list(data: Path, config: Path | None, as_json: bool) -> None:
     "pairs",
     multiple=True,
     metavar="NAME=THERE",
-    help="The network that other pools call NAME is called THERE in this one; NAME= takes that back. May be repeated.",
+    help="The network that other pools call NAME is called THERE in this one; NAME= removes the mapping. May be repeated.",
 )
 @cloud_command
 def pool_set(
@@ -193,7 +193,7 @@ def pool_remove(name: str, data: Path, config: Path | None, as_json: bool) -> No
     from scheduler.service.pools import RemovePool
 
     answer = Controller(data, config).send(RemovePool(name))
-    say(answer, f"pool {name} is forgotten", as_json=as_json)
+    say(answer, f"pool {name} is removed", as_json=as_json)
 
 
 @click.command()

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from ring import messages
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
@@ -73,7 +74,9 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
     known = _ports(Controller(data, config), project)
     found = [each for each in known if name and name in (each["name"], each["id"], short(each["id"]))]
     if len(found) != 1:
-        raise UsageError(f"{len(found) or 'no'} ports are called {name[:60]!r}; `ringstead port list` shows their ids")
+        raise UsageError(
+            f"{len(found) or 'no'} ports are called {messages.short(name)!r}; `ringstead port list` shows their ids"
+        )
     [one] = found
     if as_json:
         click.echo(json.dumps(one))
@@ -111,7 +114,9 @@ def _replacement(values: tuple[str, ...], none: bool, option: str) -> tuple[str,
 @click.option("--security-group", multiple=True, metavar="NAME", help="Replaces its groups; may be repeated.")
 @click.option("--no-security-group", is_flag=True, help="Take it out of all groups.")
 @click.option(
-    "--port-security/--no-port-security", default=None, help="Without it, nothing is filtered. It then has no groups."
+    "--port-security/--no-port-security",
+    default=None,
+    help="Without port security, the port has no filter and no groups.",
 )
 @owner_option
 @cloud_command

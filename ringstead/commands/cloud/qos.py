@@ -47,7 +47,9 @@ def _limit(context: click.Context, parameter: click.Parameter, value: str | None
 
 def _policy_options(function: Any) -> Any:
     for option in (
-        click.option("--default/--no-default", "is_default", default=None, help="The project's new networks get it."),
+        click.option(
+            "--default/--no-default", "is_default", default=None, help="Apply it to the project's new networks."
+        ),
         click.option("--shared/--no-shared", default=None, help="All projects may use it."),
         click.option("--ingress", callback=_limit, metavar="RATE[:BURST]", help="Incoming limit of each port."),
         click.option(
@@ -174,7 +176,7 @@ def attach(name: str, data: Path, config: Path | None, as_json: bool, **target: 
 @owner_option
 @cloud_command
 def detach(data: Path, config: Path | None, as_json: bool, **target: Any) -> None:
-    """Take the QoS policy from a network or a port."""
+    """Detach the QoS policy from a network or a port."""
     _put(Controller(data, config), "", as_json, **target)
 
 

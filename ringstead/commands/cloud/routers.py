@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ring.messages import short
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
@@ -152,7 +153,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 @click.argument("name")
 @click.option("--name", "new_name", metavar="NAME", help="Rename it.")
 @click.option("--external", metavar="NETWORK", help="Move it to this external network.")
-@click.option("--no-external", is_flag=True, help="Take it off its external network.")
+@click.option("--no-external", is_flag=True, help="Disconnect it from its external network.")
 @click.option(
     "--address", "addresses", multiple=True, metavar="ADDRESS", help="With --external; one of each IP version."
 )
@@ -208,7 +209,7 @@ def add_subnet(**arguments: Any) -> None:
 @wait_option
 @cloud_command
 def remove_subnet(**arguments: Any) -> None:
-    """Take a router off a subnet."""
+    """Disconnect a router from a subnet."""
     from scheduler.service.routers import RemoveRouterSubnet
 
     _work(RemoveRouterSubnet, **arguments)
@@ -331,7 +332,7 @@ def _find_floating(controller: Controller, address: str, project: str | None) ->
     for each in controller.send(ListFloatingIps(project or ""))["floating_ips"]:
         if address in (each["name"], each["id"]):
             return dict(each)
-    raise RingsteadError(f"there is no floating address {address[:60]!r}; `ringstead floating-ip list` shows them")
+    raise RingsteadError(f"there is no floating address {short(address)!r}; `ringstead floating-ip list` shows them")
 
 
 def _forwarding_text(details: dict[str, Any]) -> str:

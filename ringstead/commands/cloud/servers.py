@@ -286,7 +286,9 @@ def _power_command(verb: str, action: str, help_text: str, hard: str = "") -> No
     run.__doc__ = help_text
     command: Any = cloud_command(wait_option(owner_option(run)))
     if hard:
-        command = click.option("--hard", "force", is_flag=True, help="Do not ask the guest.")(command)
+        command = click.option(
+            "--hard", "force", is_flag=True, help="Force it, without a clean shutdown of the guest."
+        )(command)
     server.command(name=verb)(click.argument("name")(command))
 
 
@@ -445,7 +447,7 @@ def group() -> None:
 @click.option(
     "--policy",
     type=ImportedChoice("scheduler.placement.request", "Policy"),
-    help="Together or apart; `soft`: if possible.  [default: anti-affinity]",
+    help="Place servers on one host or on different hosts; `soft` is best effort.  [default: anti-affinity]",
 )
 @owner_option
 @cloud_command

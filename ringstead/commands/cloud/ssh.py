@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from ring.messages import short
 from ringstead.commands.cloud.client import Controller, Progress, given, project_option
 from ringstead.commands.options import config_option, data_option
 from ringstead.errors import RingsteadError, UsageError
@@ -199,7 +200,9 @@ def _refuse_simulated(controller: Controller, data: Path, server: ServerDetails)
 @click.argument("command", nargs=-1, metavar="[-- COMMAND]")
 @click.option("--user", "-l", metavar="NAME", help="Log in as this user.  [the image's os_admin_user]")
 @click.option("--identity", "-i", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="A private key.")
-@click.option("--option", "-o", "options", multiple=True, metavar="NAME=VALUE", help="For ssh; may be repeated.")
+@click.option(
+    "--option", "-o", "options", multiple=True, metavar="NAME=VALUE", help="An option for ssh; may be repeated."
+)
 @click.option(
     "--timeout",
     "timeout_s",
@@ -227,7 +230,7 @@ def ssh(
     from scheduler.service.servers import ShowServer
 
     if user is not None and not _USER.fullmatch(user):
-        raise UsageError(f"{user[:80]!r} is not a user name")
+        raise UsageError(f"{short(user)!r} is not a user name")
     if (program := shutil.which("ssh")) is None:
         raise RingsteadError("ssh is missing: apt-get install openssh-client")
     controller, data = Controller(data, config), data.absolute()

@@ -32,7 +32,7 @@ from ringstead.settings.sizes import short_size_text, size_text
 @click.option("--zone", metavar="ZONE", help="Into this zone.")
 @click.option("--pool", metavar="POOL", help="Into this pool.")
 @click.option("--sr", metavar="SR", help="Onto this storage repository.")
-@click.option("--near", metavar="SERVER", help="Where this server's host can reach it.")
+@click.option("--near", metavar="SERVER", help="Move it to storage that this server's host can reach.")
 @click.option("--type", metavar="TYPE", help="Give it this type; an empty one means any storage.")
 @owner_option
 @wait_option

@@ -140,7 +140,7 @@ def set_(
 @click.argument("name")
 @cloud_command
 def remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Take a storage without disks away from its hosts. Nothing on it is deleted."""
+    """Remove unused storage from its hosts. Nothing on it is deleted."""
     from scheduler.service.storage import RemoveStorage
 
     _say(Controller(data, config).call(RemoveStorage(name)), "removed from", as_json)
@@ -149,7 +149,7 @@ def remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
 def _say(outcome: StorageOutcome, done: str, as_json: bool) -> None:
     text = f"storage {outcome.name}: {done} {', '.join(outcome.hosts) or 'no host yet'}"
     if outcome.absent_hosts:
-        text += f"\nnot answering, and told when they are back: {', '.join(outcome.absent_hosts)}"
+        text += f"\nthese hosts do not answer, and get the change when they return: {', '.join(outcome.absent_hosts)}"
     say(asdict(outcome), text, as_json=as_json)
 
 

@@ -68,13 +68,13 @@ class VncPort:
         except RingsteadError as error:
             self._tell(f"no console: {error}")
         except (HandshakeError, ConnectionClosed, EOFError, trio.BrokenResourceError, trio.TooSlowError):
-            self._tell("a connection broke off")
+            self._tell("a connection was interrupted")
 
     async def _authenticate(self, viewer: trio.SocketStream) -> None:
         await viewer.send_all(_VERSION_8)
         version = await _receive(viewer, len(_VERSION_8))
         if not version.startswith(b"RFB "):
-            raise RingsteadError("what connected is no VNC viewer")
+            raise RingsteadError("the client is not a VNC viewer")
         if version >= _VERSION_7:
             await viewer.send_all(bytes([1, _PASSWORD]))
             await _receive(viewer, 1)

@@ -56,10 +56,10 @@ for _command in storage.COMMANDS:
 @click.argument("name")
 @click.option("--size", "size_bytes", type=SIZE, metavar="SIZE", help="Such as 20G.  [the image's or source's]")
 @click.option("--zone", metavar="ZONE", help="Availability zone.  [any]")
-@click.option("--near", metavar="SERVER", help="Where this server's host can reach it.")
+@click.option("--near", metavar="SERVER", help="Put it where this server's host can reach it.")
 @click.option("--type", "volume_type", metavar="TYPE", help="A volume type, or a tag that its SR must have.")
 @storage_option
-@click.option("--image", metavar="NAME", help="With the content of an image.")
+@click.option("--image", metavar="NAME", help="Fill it from this image.")
 @click.option("--source", metavar="VOLUME", help="A copy of this volume, in its pool.")
 @owner_option
 @wait_option
@@ -376,7 +376,7 @@ def flavor_create(name: str, memory_bytes: int, data: Path, config: Path | None,
     if memory_bytes % (1 << 20):
         raise UsageError(f"memory of {memory_bytes} bytes is not a whole number of MiB; write 512M or 2G")
     answer = Controller(data, config).send(CreateFlavor(name, memory_bytes >> 20, **wanted))
-    say(answer, f"flavor {name} is there", as_json=as_json)
+    say(answer, f"flavor {name} is created", as_json=as_json)
 
 
 @flavor.command(name="list")

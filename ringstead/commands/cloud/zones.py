@@ -91,13 +91,13 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
     click.echo(f"  {lost['verdict']}")
     if lost["down"] is None:
         click.echo("  no device answers: this is from the ring alone, as if all other devices were up")
-        click.echo("  what would become of the objects of storage policies is unknown")
+        click.echo("  the effect on objects in storage policies is unknown")
     elif lost["down"]:
         click.echo(f"  including devices that are already down: {', '.join(lost['down'])}")
     if lost["gone"]:
         click.echo(f"  {lost['gone']:,} of {lost['partitions']:,} partitions would have no copy that answers")
     if lost["below_majority"]:
-        click.echo(f"  {lost['below_majority']:,} of {lost['partitions']:,} partitions would be under a majority")
+        click.echo(f"  {lost['below_majority']:,} of {lost['partitions']:,} partitions would lose their majority")
     if lost["one_fewer"]:
         click.echo(
             f"  {lost['one_fewer']:,} of {lost['partitions']:,} partitions would keep a majority with fewer replicas"
@@ -116,7 +116,7 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
     click.echo("servers")
     click.echo(f"  {len(running)} would stop" + (f": {', '.join(each['name'] for each in running)}" if running else ""))
     for group in compute["groups"]:
-        fate = "keeps a majority" if group["majority"] else "FALLS UNDER A MAJORITY"
+        fate = "keeps a majority" if group["majority"] else "LOSES ITS MAJORITY"
         click.echo(f"  group {group['name']} {fate}: {group['left']} of {group['members']} members left")
     room = compute["room"]
     enough = "have room" if room["enough"] else "DO NOT HAVE ROOM"
@@ -127,8 +127,7 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
     click.echo("volumes")
     size_bytes = sum(each["size_bytes"] for each in compute["volumes"])
     click.echo(
-        f"  {len(compute['volumes'])} would be out of reach"
-        + (f", {short_size_text(size_bytes)}" if size_bytes else "")
+        f"  {len(compute['volumes'])} would be unreachable" + (f", {short_size_text(size_bytes)}" if size_bytes else "")
     )
 
 
@@ -148,7 +147,7 @@ def drain(name: str, data: Path, config: Path | None, as_json: bool, wait: bool)
 @click.argument("name", metavar="ZONE")
 @cloud_command
 def enable(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Let the hosts of a zone take servers again."""
+    """Allow new servers in a zone again."""
     from scheduler.service.hosts import EnableZone
 
     answer = Controller(data, config).send(EnableZone(name))

@@ -202,6 +202,8 @@ def in_order(rows: Iterable[Row], server: str) -> Iterator[Row]:
     before = ""
     for row in rows:
         if row.key < before or (row.key == before and isinstance(row, Listed)):
-            raise RingsteadError(f"{server} does not list its objects in the order of their names: {row.key!r} is late")
+            raise RingsteadError(
+                f"{server} does not list its objects in the order of their names: {row.key!r} is out of order"
+            )
         before = row.key
         yield row

@@ -11,7 +11,7 @@ from ringstead.commands.imports.remarks import Remark, Topic, warning
 from ringstead.commands.imports.settings import Value
 
 USERS: Final = warning(
-    "applications need keys that Ringstead knows; `ringstead import iam` takes over MinIO's", Topic.USERS
+    "applications need keys that Ringstead knows; `ringstead import iam` imports MinIO's", Topic.USERS
 )
 VERSION_IDS: Final = warning(
     "versions get new ids; applications that have stored the old ones will not find them", Topic.VERSION_IDS
@@ -48,7 +48,7 @@ def of_rules(lifecycle: Value, *, versioned: bool, old_tags: bool) -> Iterator[R
     rules = [rule for rule in lifecycle.get("Rules", ()) if rule["Status"] == "Enabled"]
     filters = [rule.get("Filter", {}) for rule in rules]
     if old_tags and any(one.get("Tag") or one.get("And", {}).get("Tags") for one in filters):
-        yield warning("lifecycle rules go by tags, which may have changed; run with --tags before you switch")
+        yield warning("lifecycle rules filter by tags, which may have changed; run with --tags before you switch")
     actions = [action for rule in rules for action in (rule.get("Expiration", {}), *rule.get("Transitions", ()))]
     if not versioned and any(action.get("Days") for action in actions):
-        yield warning("lifecycle rules count an object's days from its copy, so it stays longer", Topic.TIMES)
+        yield warning("lifecycle rules count an object's age from when it was copied, so it stays longer", Topic.TIMES)

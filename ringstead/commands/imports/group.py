@@ -99,7 +99,7 @@ import_.add_command(iam)
 )
 @click.option("--accept", multiple=True, metavar="NAME", help=f"Accept this warning: {', '.join(Topic)}; repeatable.")
 @latest_only_option
-@click.option("--without-settings", is_flag=True, help="Copy no settings of buckets but their tags, and no locks.")
+@click.option("--without-settings", is_flag=True, help="Skip locks and all bucket settings except tags.")
 @click.option(
     "--skip-setting", multiple=True, metavar="NAME", help="A setting to leave out, such as lifecycle; repeatable."
 )
@@ -111,9 +111,7 @@ import_.add_command(iam)
 @click.option(
     "--no-copy", is_flag=True, help="Stop when the buckets have their settings and, if asked for, read-through."
 )
-@click.option(
-    "--skip-unreadable", is_flag=True, help="Go on without objects that the source does not give to these keys."
-)
+@click.option("--skip-unreadable", is_flag=True, help="Skip objects that these keys may not read at the source.")
 @click.option("--merge", is_flag=True, help="Copy into buckets that hold other objects; these stay as they are.")
 @overwrite_option
 @click.option("--tags", is_flag=True, help="Compare the tags and ACLs of objects that are there already.")
@@ -134,7 +132,7 @@ import_.add_command(iam)
 def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     """Copy buckets from an S3 server. Run it again to resume, or to copy what has changed.
 
-    Exit codes: 0 everything is copied, 1 some objects are not, 2 something cannot be taken over and no option accepts that.
+    Exit codes: 0 everything is copied, 1 some objects are not, 2 something cannot be imported and no option accepts that.
     """
     from ringstead.commands.imports.endpoints import S3Failure
     from ringstead.commands.imports.memory import Memory
@@ -191,7 +189,7 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     except S3Failure as error:
         raise RingsteadError(str(error)) from error
     except KeyboardInterrupt:
-        click.echo("stopped; the same command goes on from here", err=True)
+        click.echo("stopped; run the same command to resume", err=True)
         raise
     finally:
         memory.close()
@@ -210,7 +208,7 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
 @config_option
 @json_option
 def status(data: Path, config: Path | None, as_json: bool) -> None:
-    """List the buckets that read through to an old server, or did."""
+    """List buckets with active or finished read-through."""
     from ringstead.commands.access import Target, run_command
     from ringstead.commands.imports.read_through import open_migrations
 
@@ -234,7 +232,7 @@ def status(data: Path, config: Path | None, as_json: bool) -> None:
 
 @import_.command()
 @click.argument("buckets", nargs=-1, required=True)
-@click.option("--force", is_flag=True, help="Do not ask the old server; give up what only it has.")
+@click.option("--force", is_flag=True, help="Skip the comparison, and abandon objects that were not copied.")
 @data_option
 @config_option
 def finish(buckets: Sequence[str], force: bool, data: Path, config: Path | None) -> None:

@@ -8,14 +8,16 @@ from pathlib import Path
 
 import click
 
-dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what there is, and what cannot be taken over.")
+dry_run_option = click.option(
+    "--dry-run", is_flag=True, help="Only show what the source holds, and what cannot be imported."
+)
 latest_only_option = click.option("--latest-only", is_flag=True, help="Copy only the newest version of each object.")
 delete_option = click.option("--delete", is_flag=True, help="Delete copies whose source was deleted since.")
 overwrite_option = click.option(
     "--overwrite", is_flag=True, help="Replace objects and settings that differ and were not written by the import."
 )
 parallel_option = click.option(
-    "--parallel", type=click.IntRange(1, 256), default=16, show_default=True, help="Transfers at a time."
+    "--parallel", type=click.IntRange(1, 256), default=16, show_default=True, help="Concurrent transfers."
 )
 limit_option = click.option("--limit", metavar="RATE", help="Bandwidth limit, such as 50MB/s.")
 ca_option = click.option(
@@ -28,7 +30,7 @@ state_option = click.option(
     "--state",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="What was copied, for the next run.  [a file for each pair of servers in ~/.local/state/ringstead]",
+    help="File that records what was copied.  [a file for each pair of servers in ~/.local/state/ringstead]",
 )
 
 

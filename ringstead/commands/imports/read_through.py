@@ -59,7 +59,7 @@ class Migrations:
                 "--read-through works once all nodes are upgraded (see `ringstead upgrade finish`)"
             ) from error
         except IdentityError as error:
-            raise UsageError("the keys in --to are not of the cluster in --data or --config") from error
+            raise UsageError("the keys in --to do not belong to the cluster in --data or --config") from error
         return user.account
 
     async def start(self, account: str, server: SourceBucket, plans: Sequence[BucketPlan]) -> None:

@@ -31,7 +31,7 @@ def print_plans(plans: Sequence[BucketPlan]) -> None:
     print_sizes("bucket", names, plans)
     print_remarks(plans)
     if undone := sum(plan.undone for plan in plans):
-        click.echo(f"\nDeleted or covered by lifecycle rules here, and to be restored: {count_text(undone, 'object')}")
+        click.echo(f"\nDeleted or hidden by lifecycle rules here, and to be restored: {count_text(undone, 'object')}")
 
 
 def remarks_of(plans: Sequence[BucketPlan], accepted: Collection[str], *levels: Level) -> dict[Remark, list[str]]:
@@ -95,7 +95,7 @@ def print_remarks(plans: Sequence[BucketPlan], accepted: bool = False) -> None:
             click.echo(printable(f"  {plan.pair.source}: {texts} ({option})"))
     left = {
         Verdict.GONE: "Deleted at the source; --delete deletes the copies:",
-        Verdict.KEPT: "Changed or deleted in Ringstead since they were copied, and left so:",
+        Verdict.KEPT: "Changed or deleted in Ringstead since they were copied, and not overwritten:",
         Verdict.CONFLICT: "Other objects of the same names are in Ringstead; --overwrite replaces them:",
     }
     for verdict, text in left.items():
@@ -113,9 +113,7 @@ def missing_options(plans: Sequence[BucketPlan], options: dict[str, Any], skippe
 def check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: Collection[str]) -> None:
     """Raises UsageError for what would be lost without an option that accepts it."""
     if missing := missing_options(plans, options, skipped):
-        raise UsageError(
-            f"nothing was copied: not everything can be taken over; to go on without it, add {' '.join(missing)}"
-        )
+        raise UsageError(f"nothing was copied: some things cannot be imported; to skip them, add {' '.join(missing)}")
 
 
 def print_result(result: Result, took_s: float, failed_file: Path) -> None:
@@ -125,9 +123,9 @@ def print_result(result: Result, took_s: float, failed_file: Path) -> None:
         f" in {duration_text(took_s)}; {count_text(result.compared[Verdict.SAME], 'object')} the same on both servers"
     )
     for count, text in (
-        (result.restored, "restored, which lifecycle rules had deleted or covered here"),
+        (result.restored, "restored, which lifecycle rules had deleted or hidden here"),
         (result.deleted, "deleted in Ringstead, as at the source"),
-        (result.compared[Verdict.KEPT], "changed or deleted in Ringstead since they were copied, and left so"),
+        (result.compared[Verdict.KEPT], "changed or deleted in Ringstead since they were copied, and not overwritten"),
         (result.compared[Verdict.GONE], "deleted at the source, and still in Ringstead (--delete)"),
         (result.newer, "changed at the source meanwhile; run the import again to copy them"),
     ):

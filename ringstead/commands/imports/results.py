@@ -61,4 +61,4 @@ class Refusals:
         """It did not take one. Raises RingsteadError."""
         self._in_a_row += failure.again
         if self._in_a_row >= REFUSED_MAX:
-            raise RingsteadError(f"stopped, since Ringstead takes no objects: {failure}")
+            raise RingsteadError(f"stopped, because Ringstead keeps refusing objects: {failure}")

@@ -52,7 +52,7 @@ _FIRST: Final = ("object-lock", "encryption")
 """Settings without which copies would be stored wrongly."""
 _UNEQUAL: Final = {
     Verdict.COPY: warning("changed meanwhile, and not copied yet; run the import again"),
-    Verdict.OBSOLETE: warning("covered by a lifecycle rule meanwhile; run the import again"),
+    Verdict.OBSOLETE: warning("hidden by a lifecycle rule meanwhile; run the import again"),
     Verdict.KEPT: warning("changed or deleted in Ringstead, so the source's is not served (--overwrite copies it)"),
     Verdict.GONE: warning("deleted at the source, and still in Ringstead (--delete)"),
 }
@@ -216,7 +216,7 @@ class S3Import:
         except S3Failure as error:
             if error.ends_all:
                 raise
-            reason = f"{name}: {error}; {SKIP_SETTING} {name} goes on without it"
+            reason = f"{name}: {error}; {SKIP_SETTING} {name} skips it"
             if name == QUOTA:  # version 0.2 copied none, and its scripts must still succeed
                 plan.remarks.append(warning(reason))
             else:
@@ -339,7 +339,7 @@ class S3Import:
             others = [step.here_id for step in rest if step.verdict is Verdict.OTHER]
             is_covered = any(first.here_id == NULL or other > first.here_id for other in others)
             if is_covered and first.source is not None and not plan.read_through:
-                tally.add(warning("a version or delete marker in Ringstead covers the source's"), first.source.key)
+                tally.add(warning("a version or delete marker in Ringstead hides the source's"), first.source.key)
             yield from (first, *rest)
 
     def _compare(self, plan: BucketPlan, transfer: Transfer) -> None:

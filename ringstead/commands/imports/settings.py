@@ -76,7 +76,7 @@ SETTINGS: Final = {
 """In the order in which they are set: a public access block comes before what it blocks."""
 QUOTA: Final = "quota"
 """One more setting, which S3 has no operations for. Its value is {"Bytes": TEXT}."""
-CONFLICT: Final = "somebody has set it otherwise; --overwrite takes the source's"
+CONFLICT: Final = "it has a different value in Ringstead; --overwrite takes the source's"
 _NEVER: Final = {
     "notifications": "their targets are the old server's",
     "replication": "its targets are the old server's",

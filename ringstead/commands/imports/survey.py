@@ -187,7 +187,7 @@ def _versions(endpoint: Endpoint, bucket: str, headers: Mapping[str, str] | None
         try:
             page = parse_page(answer[DOCUMENT], versions=True)
         except MalformedDocument as error:
-            raise S3Failure(endpoint.name, "", f"its listing of versions is not S3's: {error}") from error
+            raise S3Failure(endpoint.name, "", f"its listing of versions is malformed: {error}") from error
         yield from page.rows
         if not page.next_query:
             return
@@ -426,7 +426,7 @@ class Survey:
             raise
         state = answer["ResponseMetadata"]["HTTPHeaders"].get(IMPORT.decode())
         if not state:
-            raise UsageError(f"{self._target.url} is not a Ringstead of this version; upgrade its proxies first")
+            raise UsageError(f"{self._target.url} does not run this version of Ringstead; upgrade its proxies first")
         return str(state)
 
     def _plan_settings(self, plan: BucketPlan) -> None:
@@ -479,7 +479,7 @@ def _with_refusals(steps: Sequence[Step]) -> Iterator[tuple[Step, str]]:
             if NULL in staying:
                 reason = "the key has a null version in Ringstead; --rename copies into another bucket"
             elif staying.get(newest) is Verdict.OTHER and newest < step.here_id:
-                reason = "it would cover a version that a client wrote; --rename copies into another bucket"
+                reason = "it would hide a version that a client wrote; --rename copies into another bucket"
         yield step, reason
 
 

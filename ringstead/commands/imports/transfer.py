@@ -58,7 +58,7 @@ _KEPT: Final = frozenset(
     | {"x-amz-website-redirect-location"}
 )
 _CHECKSUM: Final = re.compile(r"x-amz-checksum-(?!type$|algorithm$)([a-z0-9]+)")
-_UNSTEADY: Final = "the object arrives with other bytes each time"
+_UNSTEADY: Final = "the object arrives with different content each time"
 _NO_SUCH_PART: Final = (400, 416, 501)
 _MD5: Final = re.compile(r"[0-9a-f]{32}")
 

@@ -81,7 +81,7 @@ def apply(yes: bool, rate: str | None, wait: bool) -> None:
 @click.option("--undo", is_flag=True, help="Let it hold data again.")
 @_approval_options
 def drain(name: str, disk: str | None, undo: bool, yes: bool, rate: str | None, wait: bool) -> None:
-    """Move all data off a running NODE. It goes on serving clients."""
+    """Move all data off a running NODE. It keeps serving clients."""
     node = this_node()
     found = survey(node)
     member = found.record.member(name)

@@ -49,7 +49,7 @@ def add_compute(bridges: Sequence[str], assignments: Sequence[str]) -> None:
 
 @click.command("remove-compute")
 def remove_compute() -> None:
-    """Stop being a host, and restart this node. It must run, and have no servers and no local disks."""
+    """Stop using this node as a host, and restart it. It must run, and have no servers and no local disks."""
     node = this_node(stay_root=True)
     if not node.settings.config.run_compute:
         raise UsageError(f"{node.member} is not a host")

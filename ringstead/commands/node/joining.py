@@ -39,7 +39,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _PATH: Final = click.Path(path_type=Path, resolve_path=True)
 _TOKEN_BYTES_MAX: Final = 4096
 _APPLY: Final = "`ringstead node apply` on any node shows the plan and moves data."
-_folders_option = click.option("--allow-folders", is_flag=True, help="Accept folders that are not disks of their own.")
+_folders_option = click.option("--allow-folders", is_flag=True, help="Accept folders that are not on separate disks.")
 _class_option = click.option(
     "--device-class", type=DEVICE_CLASS, help="The class of these disks.  [as the kernel reports each]"
 )
@@ -96,7 +96,7 @@ def _machine_options(function: F) -> F:
 @click.argument("disks", nargs=-1, type=_PATH, metavar="DISK...")
 @_machine_options
 @click.option("--from", "data", type=_PATH, metavar="DIR", help="Convert the stopped cluster of `ringstead up` in DIR.")
-@click.option("--replicas", type=click.IntRange(1, 9), default=3, show_default=True, help="Copies of everything.")
+@click.option("--replicas", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of replicas.")
 @click.option("--part-power", type=click.IntRange(6, 14), help="2^N partitions; about 100 for each disk.  [12]")
 def init(
     data: Path | None, replicas: int, part_power: int | None, no_start: bool, as_json: bool, **options: Any

@@ -59,7 +59,7 @@ def start() -> None:
 
 @click.command()
 def stop() -> None:
-    """Stop this node. Ask `node may-stop` first."""
+    """Stop this node. Run `node may-stop` first."""
     node = Node.load(node_file())
     launch.stop(node)
     click.echo(f"{node.member} is stopped.")

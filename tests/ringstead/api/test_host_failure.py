@@ -78,7 +78,7 @@ async def test_the_command_line_fences(failure: Failure, monkeypatch) -> None:
     shown = await ringstead("host show h1 --json")
     assert json.loads(shown)["stranded"][0]["recovery"]["command"] == command
     assert "s3cret" not in shown
-    assert "on your word only" in await ringstead("host set h1 --no-bmc")
+    assert "only with `host fence --is-off`" in await ringstead("host set h1 --no-bmc")
 
 
 async def test_nova_forces_a_host_down_and_evacuates(failure: Failure) -> None:

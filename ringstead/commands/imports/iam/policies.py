@@ -61,7 +61,7 @@ def translate(statements: Sequence[Statement], name_key: str) -> Translation:
             differences.append("its Deny stops listings of versions; in MinIO the other list action could allow them")
         obstacles = list(_obstacles(statement, name_key))
         if obstacles:
-            outcome = "an Allow is left out" if statement.allows else "a Deny now holds regardless"
+            outcome = "an Allow is left out" if statement.allows else "a Deny now applies without it"
             differences.append(f"{', '.join(obstacles)} can't be translated, so {outcome}")
         if not (obstacles and statement.allows):
             written += _rewritten(statement if statement.allows else _widened(statement, name_key), name_key)

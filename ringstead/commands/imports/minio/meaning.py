@@ -34,7 +34,7 @@ def translate_policy(text: str, versioned: bool) -> tuple[str, list[str]]:
     if len(statements) < len(policy["Statement"]):
         notes.append("statements that name users are left out: MinIO ignores them")
     if any(one["Effect"] == "Deny" for one in statements):
-        notes.append("it has a Deny, and binds only anonymous callers at MinIO; a condition keeps it so")
+        notes.append("MinIO applies its Deny only to anonymous callers; a condition is added to preserve that")
         for one in statements:  # an Allow too, or any user would get it without the Deny's exceptions
             one.setdefault("Condition", {}).setdefault("StringEquals", {})["aws:PrincipalType"] = ["Anonymous"]
     sids = [one.get("Sid") for one in statements]

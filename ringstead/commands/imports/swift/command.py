@@ -50,14 +50,18 @@ _FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
     help="File with the ST_* or OS_* variables of Swift's client.  [the environment; a prompt for the password]",
 )
 @click.option(
-    "--to", "target_file", type=_FILE, metavar="FILE", help="The same for Ringstead.  [credentials.env in --data]"
+    "--to",
+    "target_file",
+    type=_FILE,
+    metavar="FILE",
+    help="File with the ST_* or OS_* variables for Ringstead.  [credentials.env in --data]",
 )
 @data_option
 @click.option(
     "--account",
     multiple=True,
     metavar="OLD[=NEW]",
-    help="Account to copy, such as AUTH_lab; repeatable, or @FILE with one a line.  [one user's own to the other's]",
+    help="Account to copy, such as AUTH_lab; repeatable, or @FILE with one per line.  [each login's own account]",
 )
 @click.option("--container", "wanted", multiple=True, metavar="NAME", help="Container or pattern; repeatable.  [all]")
 @click.option(
@@ -85,11 +89,11 @@ _FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 @click.option(
     "--skip-setting", multiple=True, metavar="NAME", help="A setting to leave out, such as quotas; repeatable."
 )
-@click.option("--skip-unmapped", is_flag=True, help="Go on without the entries of ACLs that no option maps.")
+@click.option("--skip-unmapped", is_flag=True, help="Skip ACL entries that no option maps.")
 @click.option(
     "--skip-unreadable",
     is_flag=True,
-    help="Go on without objects that the source refuses, or whose segments it has lost.",
+    help="Skip objects that the source refuses, or whose segments it has lost.",
 )
 @click.option("--merge", is_flag=True, help="Copy into accounts and containers that hold other data, which stays.")
 @overwrite_option
@@ -102,7 +106,7 @@ _FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 def swift(data: Path, as_json: bool, **options: Any) -> int:
     """Copy accounts from OpenStack Swift. Run it again to resume, or to copy what has changed.
 
-    Exit codes: 0 everything is copied, 1 some objects are not, 2 something cannot be taken over and no option accepts that.
+    Exit codes: 0 everything is copied, 1 some objects are not, 2 something cannot be imported and no option accepts that.
     """
     from ringstead.commands.imports.endpoints import Failure
     from ringstead.commands.imports.memory import Memory
@@ -140,7 +144,7 @@ def swift(data: Path, as_json: bool, **options: Any) -> int:
     except Failure as error:
         raise RingsteadError(str(error)) from error
     except KeyboardInterrupt:
-        click.echo("stopped; the same command goes on from here", err=True)
+        click.echo("stopped; run the same command to resume", err=True)
         raise
     if as_json:
         click.echo(json.dumps({**described, **describe_result(result), "only_listed": result.vanished}))
@@ -187,7 +191,7 @@ def _servers(data: Path, stop: threading.Event, options: Mapping[str, Any], stac
     if source.url == target.url:
         raise UsageError(f"{source.url} is both the old server and this one; name Swift's variables with --from-keys")
     if IMPORT.decode() not in (target.head(Place(target.account), None, AS_IMPORT) or {}):
-        raise UsageError(f"{target.url} is not a Ringstead of this version; upgrade its proxies first")
+        raise UsageError(f"{target.url} does not run this version of Ringstead; upgrade its proxies first")
     return source, target
 
 

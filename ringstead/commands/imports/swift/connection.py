@@ -23,6 +23,7 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnec
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
+from ring.messages import short
 from ringstead.commands.imports.endpoints import CONNECT_TIMEOUT_S, READ_TIMEOUT_S, Failure
 from ringstead.errors import UsageError
 
@@ -59,7 +60,7 @@ class _Response(HTTPResponse):
             lines.append(line)
             left -= len(line)
         if not line:
-            raise HTTPException("the connection ended before a whole answer")
+            raise HTTPException("the connection closed before the response was complete")
         self.fields = {}
         for line in lines[1:]:
             name, _, value = line.partition(b":")
@@ -191,4 +192,4 @@ class Connections:
 
 
 def _text(error: BaseException) -> str:
-    return " ".join(str(error).split())[:200] or type(error).__name__
+    return short(" ".join(str(error).split()), 200) or type(error).__name__

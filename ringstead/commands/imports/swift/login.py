@@ -51,7 +51,7 @@ class Login:
         self._check(answer, connections.server)
         token = answer.headers.get("x-subject-token" if self.keystone else "x-auth-token")
         if not token:
-            raise SwiftFailure(connections.server, LOGIN, f"{self.url} gives no token; is it the address to log in at?")
+            raise SwiftFailure(connections.server, LOGIN, f"{self.url} gives no token; is it the authentication URL?")
         found = self._endpoints(document) if self.keystone else {answer.headers.get("x-storage-url", "")}
         urls = {self.values["OS_STORAGE_URL"]} if self.values.get("OS_STORAGE_URL") else found
         if len(urls) != 1 or not min(urls).startswith(("http://", "https://")):

@@ -62,7 +62,7 @@ class Names:
             acl = json.loads(_text(header))
             levels = {level: [str(entry) for entry in acl.get(level, ())] for level in _LEVELS}
         except (ValueError, TypeError, AttributeError):
-            return "", ["an ACL that is no JSON"]
+            return "", ["an ACL that is not valid JSON"]
         kept = {level: list(filter(None, map(self._grantee, entries))) for level, entries in levels.items()}
         kept = {level: entries for level, entries in kept.items() if entries}
         lost = [entry for entries in levels.values() for entry in entries if not self._grantee(entry)]

@@ -138,7 +138,7 @@ class SwiftImport:
         except SwiftFailure as failure:
             if failure.ends_all:
                 raise
-            failed = Failed(plan.pair.source, "", f"{group}: {failure}; {SKIP_SETTING} {group} goes on without it")
+            failed = Failed(plan.pair.source, "", f"{group}: {failure}; {SKIP_SETTING} {group} skips it")
             with self._lock:
                 if group != "quotas" or failed not in self._result.failed:  # quotas may be tried twice
                     self._result.failed.append(failed)

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote, urlencode
 
+from ring.messages import short
 from ringstead.commands.imports.endpoints import Retries
 from ringstead.commands.imports.swift.connection import Answer, Connections, Readable, SwiftFailure
 from ringstead.commands.imports.swift.login import Login, Session
@@ -135,7 +136,7 @@ class Server:
         status, text = answer.status, ""
         with answer, suppress(SwiftFailure):
             text = answer.read(4096).decode(errors="replace")
-        text = " ".join(re.sub(r"<[^>]*>", " ", text.replace("</h1>", ":")).split())[:_MESSAGE_LETTERS_MAX]
+        text = short(" ".join(re.sub(r"<[^>]*>", " ", text.replace("</h1>", ":")).split()), _MESSAGE_LETTERS_MAX)
         again = status in (408, 499, *_THROTTLED) or (status >= 500 and status != 501)
         failure = SwiftFailure(self.name, str(status), text.rstrip(".") or "refused", status=status, again=again)
         if status in _THROTTLED:

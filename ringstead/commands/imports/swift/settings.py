@@ -127,7 +127,7 @@ def copy_group(target: Server, memory: Memory, place: Place, group: str, wanted:
     last |= {name: _digest(wanted.get(name, "")) for name in due if name not in conflicts}
     memory.note_setting(str(place), group, json.dumps({name: value for name, value in last.items() if value}), "")
     if conflicts:
-        message = f"somebody has set {_title(conflicts[0])} otherwise; --overwrite takes the source's"
+        message = f"somebody has set {_title(conflicts[0])} to a different value; --overwrite takes the source's"
         raise SwiftFailure(target.name, "", message)
 
 

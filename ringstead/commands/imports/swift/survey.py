@@ -214,8 +214,10 @@ def _rows(server: Server, container: Place, versions: bool) -> Iterator[tuple[Ro
             try:
                 row = row_of(item)
             except (ValueError, KeyError, TypeError) as error:
-                raise SwiftFailure(server.name, "", f"the listing of {container} is not Swift's: {error!r}") from error
+                raise SwiftFailure(server.name, "", f"the listing of {container} is malformed: {error!r}") from error
             if row.key < before:
-                raise SwiftFailure(server.name, "", f"the listing of {container} is not sorted: {row.key!r} is late")
+                raise SwiftFailure(
+                    server.name, "", f"the listing of {container} is not sorted: {row.key!r} is out of order"
+                )
             before = row.key
             yield row, number

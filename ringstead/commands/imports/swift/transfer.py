@@ -214,7 +214,7 @@ class Transfer:
     def _put_bytes(self, place: Place, headers: Fields, etag: str, answer: Answer, progress: Progress) -> None:
         length = answer.length
         sent = {**headers, "etag": etag} | ({} if length is None else {"content-length": str(length)})
-        damaged = SwiftFailure(self._source.name, "", "its bytes do not have the MD5 of its ETag", again=True)
+        damaged = SwiftFailure(self._source.name, "", "its content does not match its ETag", again=True)
         with Body(answer.read, answer.close, length, self._limit, progress) as body:
             content = body.read_all() if length is not None and length <= WHOLE_BYTES_MAX else body
             if body.complete and body.digest != etag:

@@ -101,7 +101,7 @@ def test_backup_and_restore_survive_a_killed_controller(operator: Operator) -> N
         ("create web --lock 1M", 2, "not a duration"),
         ("restore night", 2, "give one of"),
         ("restore night --new-server web", 1, "already"),
-        ("restore night --into-server web --zone z2", 2, "does not go with"),
+        ("restore night --into-server web --zone z2", 2, "cannot be combined with"),
         ("restore night --new-volume one --disk nothing", 2, "it has root"),
         ("schedule create empty", 2, "at least one"),
     ):

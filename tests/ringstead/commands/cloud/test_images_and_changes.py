@@ -165,4 +165,4 @@ def test_the_demo_image_is_imported_once(shell: Shell) -> None:
     image = shell(f"image demo --file {demo_image()}")["image"]
     assert (image["name"], image["visibility"], image["min_ram_mib"]) == ("demo", "public", 128)
     assert image["properties"]["os_admin_user"] == "root"
-    assert shell("image demo", as_json=False).strip() == "image demo is there already"
+    assert shell("image demo", as_json=False).strip() == "image demo already exists"

@@ -364,7 +364,7 @@ def test_a_pools_login_is_changed(cloud: Cloud, tmp_path: Path) -> None:
         for words, said in (
             (change, "nothing to set"),
             ((*change, "--password"), "RINGSTEAD_POOL_PASSWORD"),
-            ((*change, "--system-ca", "--insecure"), "one of them"),
+            ((*change, "--system-ca", "--insecure"), "give only one of"),
             ((*change, "--url", tls.urls[1]), "rejects user 'root'"),
         ):
             assert said in cloud.refusal(*words)

@@ -259,7 +259,7 @@ def test_a_failing_source_is_asked_again(move: Move, line: Line) -> None:
         return faults[counts[path] - 1] if counts[path] <= len(faults) and body else body
 
     line.harm = harm
-    assert move.failures() == {"rotten": "the source: its bytes do not have the MD5 of its ETag"}
+    assert move.failures() == {"rotten": "the source: its content does not match its ETag"}
     assert [move.new.ask("GET", f"c/{name}").body for name in ("large", "small")] == [LARGE, b"small"]
     assert move.new.ask("HEAD", "c/rotten").status == 404
     assert sum(path == "/auth/v1.0" for _, path in line.requests) > 1

@@ -47,7 +47,7 @@ def test_an_entry_is_kept_only_where_it_means_the_same_people(names: Names, entr
 def test_an_account_acl_keeps_its_levels() -> None:
     """A level without entries goes, and an ACL that is damaged grants nothing."""
     assert TEMPAUTH.account_acl('{"admin":["x"],"read-only":["p"]}') == ('{"read-only":["art:*"]}', ["x"])
-    assert TEMPAUTH.account_acl("[1]") == ("", ["an ACL that is no JSON"])
+    assert TEMPAUTH.account_acl("[1]") == ("", ["an ACL that is not valid JSON"])
 
 
 @pytest.mark.parametrize(
