@@ -32,6 +32,8 @@ _CLOUD_CONFIG_AND_TEXT: Final = re.compile(rb"#(?:cloud-config|[ \t]+cloud-confi
 _HEADERS: Final = (CLOUD_CONFIG, b"#!", b"## template:", b"#include", b"#cloud-boothook", b"#part-handler")
 _OTHER_AGENT: Final = re.compile(rb"#(?:ps1|(?!cloud)\w+-config)", re.IGNORECASE)
 """Such as cloudbase-init's #ps1_sysnative and tiny-cloud's #alpine-config."""
+_OTHER_FORMAT: Final = re.compile(rb"[{<]|rem cmd|.{0,4096}mime-version:|.*\0", re.IGNORECASE | re.DOTALL)
+"""Ignition's JSON, scripts for Windows, MIME, and binary data such as gzip."""
 _TITLE: Final = re.compile(rb"\s*+#++ ++cloud config\s*+", re.IGNORECASE)
 """An ordinary comment, unless the text has keys of cloud-init."""
 _RARE_HEADER: Final = re.compile(rb"#(?:cloud-boothook|cloud-config-archive|include|include-once|part-handler)\s*+")
@@ -56,6 +58,12 @@ def with_header_first(text: bytes) -> bytes | None:
             rest = _move_header(rest) or rest
         return first + newline + rest
     return repaired
+
+
+def lacks_header(data: bytes) -> bool:
+    """Whether checked user data is text in no known format. Only the user knows whether another program reads it."""
+    text = data.lstrip()
+    return not (text.lower().startswith(_HEADERS) or _OTHER_AGENT.match(text) or _OTHER_FORMAT.match(text))
 
 
 def _move_header(text: bytes) -> bytes | None:

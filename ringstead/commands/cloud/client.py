@@ -357,15 +357,17 @@ def show_list(
 
 
 def _note_project(everywhere: Callable[[], Sequence[dict[str, Any]]] | None) -> None:
-    """Say that $RINGSTEAD_PROJECT has narrowed the list, since the command line does not show it."""
+    """Name the projects that have entries. If they are unknown, only say that $RINGSTEAD_PROJECT narrowed the list."""
     ctx = click.get_current_context(silent=True)
-    if ctx is None or ctx.get_parameter_source("project") is not click.core.ParameterSource.ENVIRONMENT:
+    if ctx is None or not ctx.params.get("project"):
+        return
+    if everywhere is None and ctx.get_parameter_source("project") is not click.core.ParameterSource.ENVIRONMENT:
         return
     note = f"note: this list is for the project {ctx.params['project']}"
     if everywhere is not None:
         if not (others := sorted({each["project"] for each in everywhere()})):
             return
-        note += f"; there are some in {', '.join(others[:PROJECTS_NAMED_MAX])}"
+        note += f"; other projects have entries: {', '.join(others[:PROJECTS_NAMED_MAX])}"
         note += " and more" if len(others) > PROJECTS_NAMED_MAX else ""
     click.echo(f"{note}; --project '' lists all projects", err=True)
 

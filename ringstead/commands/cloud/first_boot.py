@@ -108,6 +108,7 @@ def _checked_keys(data: bytes, source: str) -> str:
 
 
 def _user_data(file: BinaryIO) -> bytes:
+    from scheduler.first_boot.first_line import lacks_header
     from scheduler.first_boot.user_data import USER_DATA_BYTES_MAX, check_user_data
 
     try:
@@ -116,6 +117,11 @@ def _user_data(file: BinaryIO) -> bytes:
         raise UsageError(f"{file.name}: {error}") from None
     if not data:
         raise UsageError(f"{file.name}: the user data is empty")
+    if lacks_header(data):
+        click.echo(
+            f"note: cloud-init ignores {file.name} unless it starts with #cloud-config or a line like #!/bin/sh",
+            err=True,
+        )
     return data
 
 

@@ -245,7 +245,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("volumes", ", ".join(f"{each['name']} ({each['device']})" for each in found["volumes"])),
             ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
             *status_pairs(found),
-            ("returns", f"{found['restart']}, order {found['start_order']}"),
+            ("restart", f"{found['restart']}, start order {found['start_order']}"),
             ("created", when_text(found["created_s"])),
         ]
     )

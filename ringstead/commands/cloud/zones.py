@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, say, table, wait_option
-from ringstead.commands.cloud.hosts import report_drain
+from ringstead.commands.cloud.hosts import az_list, report_drain
 from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
 from ringstead.commands.output import count_text, zone_text
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 @click.group(cls=Group)
 def zone() -> None:
     """Inspect and drain a zone, or preview its loss."""
+
+
+zone.add_command(az_list)
 
 
 @zone.command(name="show")
@@ -53,11 +56,11 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
     if compute is None:
         click.echo(f"servers  unknown: {answer['compute_problem']}")
         return
-    click.echo(f"hosts    {len(compute['hosts'])}, {sum(host['state'] == 'up' for host in compute['hosts'])} up")
+    click.echo(f"hosts    {len(compute['hosts'])} ({sum(host['state'] == 'up' for host in compute['hosts'])} up)")
     click.echo(f"servers  {len(compute['servers'])}")
-    click.echo(
-        f"volumes  {len(compute['volumes'])}, {short_size_text(sum(v['size_bytes'] for v in compute['volumes']))}"
-    )
+    total_bytes = sum(each["size_bytes"] for each in compute["volumes"])
+    total = f" ({short_size_text(total_bytes)} in total)" if total_bytes else ""
+    click.echo(f"volumes  {len(compute['volumes'])}{total}")
     if compute["servers"]:
         click.echo()
         rows = [

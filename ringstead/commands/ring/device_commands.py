@@ -256,9 +256,10 @@ def _number_command(name: str) -> click.Command:
     def command(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any) -> None:
         pairs: list[tuple[Search, Callable[[Device], Device]]] = []
         for search, text in _pairs(words, options, name):
-            if not text.isdecimal():
+            digits = text.removeprefix(name[0])  # z2 or r2
+            if not digits.isdecimal():
                 raise RingCommandError(f"{name} {text!r} is not a whole number")
-            pairs.append((search, lambda device, number=int(text): replace(device, **{name: number})))  # type: ignore[misc]
+            pairs.append((search, lambda device, number=int(digits): replace(device, **{name: number})))  # type: ignore[misc]
         _change(operator, pairs, f"update the {name} for", yes, lambda old, new: f"d{old.id}{old} {name} set to {new}")
 
     return command

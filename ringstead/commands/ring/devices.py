@@ -19,16 +19,27 @@ from ring.builder.device_text import (
 from ring.builder.files import State
 from ring.builder.rebalance import merged_devices
 from ring.ring import Ring
-from ring.topology import KINDS, Device, Topology
-from ringstead.commands.output import balance_cell, print_table
+from ring.topology import KINDS, Device, Topology, tier_name
+from ringstead.commands.output import balance_cell, print_table, zone_text
 from ringstead.commands.ring.operator import RingCommandError
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+
+class _ZoneNumber(click.types.IntParamType):
+    """A zone within its region: `z1`, or `1` as in Swift."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        try:
+            return int(str(value).removeprefix("z"))
+        except ValueError:
+            self.fail(f"{value!r} is not a zone: write z1 or 1, and give a region with --region", param, ctx)
+
+
 _SEARCH_OPTIONS = (
     click.option("-u", "--id", "id_", type=int, help="Device ID."),
     click.option("-r", "--region", type=int, help="Region."),
-    click.option("-z", "--zone", type=int, help="Zone."),
+    click.option("-z", "--zone", type=_ZoneNumber(), metavar="ZONE", help="Zone, such as z1."),
     click.option("-i", "--ip", help="Address or host name."),
     click.option("-p", "--port", type=int, help="Port of its service."),
     click.option("-j", "--replication-ip", help="Kept for Swift's ring files."),
@@ -151,8 +162,7 @@ def device_table(devices: Sequence[Device], counts: Any, share: dict[int, float]
         rows.append(
             [
                 device.id,
-                device.region,
-                device.zone,
+                zone_text(tier_name(device.tiers[1])),
                 f"{node}:{device.port}",
                 device.name,
                 device.kind,
@@ -165,7 +175,6 @@ def device_table(devices: Sequence[Device], counts: Any, share: dict[int, float]
         )
     columns = [
         "id",
-        "region",
         "zone",
         "address:port",
         "name",

@@ -200,7 +200,8 @@ def lose(
         operator.answer({**found, "down": down if now.asked else None, "verdict": verdict, "storage_policies": bodies})
     else:
         click.echo("\n".join([verdict, *bodies, ""]))
-        _print_loss(loss, lost, ring, replica_bytes, list_all)
+        holders = [device for device in lost if device.kind == state.design.settings.kind]
+        _print_loss(loss, holders, ring, replica_bytes, list_all)
         _print_survivors(loss, state.design, replica_bytes, now)
         if down:
             click.echo(f"Including devices that are already down: {', '.join(down)}.")
@@ -309,7 +310,7 @@ def _print_survivors(loss: Loss, design: Design, replica_bytes: float | None, cl
         now, then = entry["now"], entry["after_repair"]
         growth: object = "" if then is None or not now else balance_cell(100.0 * then / now - 100.0)
         after = "" if then is None else f"{then:,}"
-        name = str(by_id.get(entry["id"], "")) + (" (down)" if entry["id"] in cluster.down else "")
+        name = zone_text(str(by_id.get(entry["id"], ""))) + (" (down)" if entry["id"] in cluster.down else "")
         row = [entry["id"], name, f"{now:,}", after, growth]
         if replica_bytes is not None:
             row.append("" if then is None else decimal_size_text(then * replica_bytes))

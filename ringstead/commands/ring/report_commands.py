@@ -49,7 +49,7 @@ def show(operator: Operator) -> None:
     regions, zones = {d.tiers[0] for d in devices}, {d.tiers[1] for d in devices}
     settings = state.design.settings
     locked = facts["locked_partitions"]
-    rest = f" ({count_text(locked, 'partition')} rest now)" if locked else ""
+    rest = f" ({count_text(locked, 'partition')} cannot move yet)" if locked else ""
     lines = [
         f"{operator.files.path}, epoch {facts['epoch'] or 'none yet'}",
         (
@@ -77,7 +77,7 @@ def _facts(operator: Operator, state: State) -> dict[str, Any]:
         if state.contents.ring
         else "not there yet: rebalance"
     )
-    if state.ring_current and memory is not None and merged_devices(state.design, memory.ring) != memory.ring.devices:
+    if state.ring_current and memory is not None and _holders_changed(state, memory.ring):
         file = "older than the topology: rebalance, or write_ring for addresses alone"
     quality = None if memory is None else quality_of(state.design, memory.ring.table)
     locked = 0
@@ -94,6 +94,15 @@ def _facts(operator: Operator, state: State) -> dict[str, Any]:
         "locked_partitions": locked,
         "ring_file": file,
     }
+
+
+def _holders_changed(state: State, ring: Ring) -> bool:
+    """The controller adds hosts and SRs to the topology. They hold no partitions, so the ring file needs no update."""
+    wanted, written = (
+        [device for device in devices if device is not None and device.kind == state.design.settings.kind]
+        for devices in (merged_devices(state.design, ring), ring.devices)
+    )
+    return wanted != written
 
 
 def _holdings(state: State, devices: list[Device]) -> tuple[Any, dict[int, float], dict[int, str]]:

@@ -193,10 +193,16 @@ def test_user_list_is_the_same_without_a_proxy(node, monkeypatch):
     assert node.ringstead("user", "list", "--json").stdout == from_proxy
 
 
+def test_zones_are_listed_under_both_names(node):
+    """`zone list` is the same command as `az list`."""
+    assert node.ringstead("zone", "list").stdout == node.ringstead("az", "list").stdout
+
+
 def test_notes_point_to_other_projects(node, monkeypatch):
     """An empty list names the projects that have something, and a user without a project is told of the consequence."""
     monkeypatch.setenv("RINGSTEAD_PROJECT", "admin")
-    assert "project admin; there are some in shop" in call(cli, ["volume", "list"]).error
+    assert "project admin; other projects have entries: shop" in call(cli, ["volume", "list"]).error
+    assert "entries: shop" in call(cli, ["volume", "list", "--project", "default"]).error
     assert call(cli, ["volume", "list", "--json"]).error == call(cli, ["server", "list"]).error == ""
     assert {"disk", "z1"} <= set(call(cli, ["volume", "list", "--project", ""]).out.split())
     assert "user add bob --project admin" in call(cli, ["user", "add", "bob"]).error

@@ -122,7 +122,7 @@ def test_min_part_hours(made: Run):
     made("set_weight d0 100")
     assert made("rebalance").code == 1
     assert "min_part_hours (24) ago" in made("rebalance").out
-    assert "partitions rest now" in made("").out
+    assert "partitions cannot move yet" in made("").out
     assert made("pretend_min_part_hours_passed").code == 0
     assert data(made("rebalance --json"))["moved"] > 0
 
@@ -466,6 +466,21 @@ def test_every_search_takes_a_device_name(run: Run, line: str) -> None:
         assert run(step).code == 0
     by_name, by_id, unknown = (run(f"{line.format(word)} --json") for word in ("z2d1", "d1", "z9d9"))
     assert (by_name.code, by_name.out, unknown.code) == (0, by_id.out, 2)
+
+
+def test_zones_are_spelled_as_elsewhere(made: Run) -> None:
+    """Options and set_zone take z1 as well as 1, and tables print z1."""
+    found = made("search --zone z1").out
+    assert ("z1" in found.split(), found) == (True, made("search --zone 1").out)
+    assert "--region" in made("search --zone r2z1").error
+    assert data(made("set_zone d0 z7 --json"))["changed"][0]["zone"] == 7
+
+
+def test_hosts_do_not_count_as_disks(made: Run) -> None:
+    """A new host neither makes the ring file outdated nor counts as a lost device."""
+    assert made("add --kind host r1z1-10.0.0.50:443/h1 1").code == 0
+    assert "is up-to-date" in made("show").out
+    assert "Without 2 devices" in made("lose z1").out
 
 
 def test_a_ring_that_was_not_named_is_shown_before_it_changes(
