@@ -53,7 +53,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "usage": ("ringstead.commands.cloud.usage", "Server hours, storage, requests and traffic by project."),
     "volume": ("ringstead.commands.cloud.volumes", "Disks that outlive servers."),
     "zone": ("ringstead.commands.cloud.zones", "Inspect and drain a zone, or preview its loss."),
-    "bucket": ("ringstead.commands.cluster.buckets", "Buckets, their quotas, policies and replication."),
+    "bucket": ("ringstead.commands.cluster.buckets", "Buckets, their quotas and replication."),
     "storage-policy": ("ringstead.commands.cluster.storage_policies", "Erasure coding, replicas and device classes."),
     "remote": ("ringstead.commands.cluster.remotes", "Other S3 servers, to replicate buckets and backups to."),
     "notify": ("ringstead.commands.cluster.notify", "Webhooks and brokers for buckets' events."),

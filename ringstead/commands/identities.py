@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -63,3 +64,21 @@ async def user_id(identity: Identity, name: str, project: str | None = None) -> 
     if len(found) > 1:
         raise UsageError(f"several users are called {name}; write {' or '.join(found)}")
     return found[0] if found else guess
+
+
+@asynccontextmanager
+async def naming_namesakes(identity: Identity, full_name: str) -> AsyncIterator[None]:
+    """If the user is missing, the error names users of that name in other projects. Raises RingsteadError.
+
+    None of them is chosen: a repeated `user remove alice` must not remove another project's alice.
+    """
+    from proxy.identity.users import NoSuchUser
+
+    try:
+        yield
+    except NoSuchUser as error:
+        name = full_name.partition(":")[2]
+        found = {record.user.full_name for record in await identity.users.all() if record.user.name == name}
+        if others := sorted(found - {full_name}):
+            raise RingsteadError(f"{error}; did you mean {' or '.join(others[:3])}?") from None
+        raise

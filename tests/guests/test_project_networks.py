@@ -47,7 +47,7 @@ def ringstead(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
         cluster.release("controller")
         cluster.add_demo_image()
         operator = Operator(cluster)
-        for line in lines_of("docs/start/first-server.md", "A network of its own")[:-1]:
+        for line in lines_of("docs/start/first-server.md", "A private network")[:-1]:
             operator(line.removeprefix("ringstead ").replace("--flavor tiny", "--flavor demo"))
         operator.do(
             "server create web --flavor demo --image demo --network lan --security-group ssh --different-host app"

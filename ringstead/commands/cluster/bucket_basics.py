@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ring.messages import short
 from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.cluster.bucket_policies import describe_policy, policy_metadata
 from ringstead.commands.cluster.bucket_replicate import printable
@@ -114,7 +115,7 @@ def create(name: str, project: str | None, policy: str | None, data: Path, confi
         check_new_bucket(name.encode(errors="replace"))
     except S3Error:
         raise UsageError(
-            f"S3 does not allow the name {name[:64]!r}: use 3 to 63 lower-case letters and digits, with hyphens or "
+            f"S3 does not allow the name {short(name)!r}: use 3 to 63 lower-case letters and digits, with hyphens or "
             "single dots between them, and no IP address or prefix or suffix that AWS reserves"
         ) from None
 

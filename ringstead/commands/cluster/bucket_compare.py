@@ -38,7 +38,7 @@ PROGRESS_S: Final = 5.0
 def compare(
     name: str, target: str | None, project: str | None, data: Path, config: Path | None, **options: bool
 ) -> int:
-    """Compare the bucket NAME with its copy.
+    """Compare a bucket with its copy.
 
     Exits with 1 if a version is missing or differs there. Extra versions at the target are listed, but are not an error.
     """

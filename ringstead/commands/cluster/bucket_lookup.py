@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from ring.messages import short
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
@@ -29,6 +30,6 @@ async def lookup_bucket(store: ObjectStore, name: str, project: str | None) -> C
         if others := [one for one in await projects_with_bucket(store, container) if one != project]:
             advice = f"it is in project {' and in '.join(others[:3])}: add --project {others[0]}"
             if not project:
-                raise UsageError(f"{name[:64]!r} is a Swift container; {advice}")
-    subject = f"project {project[:64]!r} has" if project else "there is"
-    raise UsageError(f"{subject} no bucket {name[:64]!r}; {advice}")
+                raise UsageError(f"{short(name)!r} is a Swift container; {advice}")
+    subject = f"project {short(project)!r} has" if project else "there is"
+    raise UsageError(f"{subject} no bucket {short(name)!r}; {advice}")

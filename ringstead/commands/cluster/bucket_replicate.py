@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ring.messages import short
 from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.cluster.remotes import with_sites
 from ringstead.commands.options import config_option, data_option, json_option
@@ -123,7 +124,7 @@ async def set_link(
     else:
         remote, _, bucket = target.strip().rstrip("/").partition("/")
         if not remote or not bucket:
-            raise UsageError(f"--to {target[:80]!r}: write REMOTE/BUCKET")
+            raise UsageError(f"--to {short(target)!r}: write REMOTE/BUCKET")
         link = Link(remote, bucket)
     if len(link.rules) > 1 and changes:
         raise UsageError(f"{link.target} has several rules; change them with S3's PutBucketReplication")
@@ -234,7 +235,7 @@ def rate_of(text: str | None) -> int | None:
     if text is None or text.strip() == "-1":
         return None if text is None else 0
     if not (rate := parse_size(text, Base.DECIMAL)):
-        raise UsageError(f"--limit {text[:64]!r} is not a rate: write 50MB/s, 100Mbit/s, or -1 for no limit")
+        raise UsageError(f"--limit {short(text)!r} is not a rate: write 50MB/s, 100Mbit/s, or -1 for no limit")
     return max(1, int(rate))
 
 

@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 
 Described = Mapping[str, Any]
 """A daemon as `DaemonControl.describe` gives it."""
+_COUNTER_NAMES = {"rotten": "corrupt", "mended": "repaired"}
+"""Counters whose released names stay in JSON and metrics."""
 
 
 def state_of(described: Described, *, impeded: bool = False) -> tuple[str, str]:
@@ -39,7 +41,7 @@ def daemon_table(daemons: Mapping[str, Described], *, impeded: bool = False) -> 
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("DAEMON", "STATE", "BACKLOG", "OLDEST", "RATE"):
+    for heading in ("DAEMON", "STATE", "BACKLOG", "OLDEST", "RATE LIMITS"):
         table.add_column(heading, justify="right" if heading in ("BACKLOG", "OLDEST") else "left")
     for name, described in daemons.items():
         statistics = described["statistics"]
@@ -56,14 +58,14 @@ def daemon_lines(name: str, described: Described) -> list[str]:
     statistics.pop("paused")
     state, _ = state_of(described)
     waits = f"{backlog:,} {described['waits']}" + (f", the oldest for {age_text(oldest_s)}" if backlog else "")
-    lines = [f"{name} is {state}. {described['text']}", f"waits    {waits}"]
+    lines = [f"{name} is {state}. {described['text']}", f"backlog  {waits}"]
     if described["failures"]:
         lines.append(f"failed   {described['failures']} times and was restarted; last: {described['last_failure']}")
     for rate_name, rate in described["rates"].items():
         setting = f" (set by hand; {rate_text(rate_name, rate['setting'])} in the settings)" if rate["kept"] else ""
         lines.append(f"rate     {rate_name} {rate_text(rate_name, rate['value'])}{setting}: {rate['text']}")
         statistics.pop(rate_name, None)
-    lines += [f"         {field} {_figure(value)}" for field, value in statistics.items()]
+    lines += [f"         {_COUNTER_NAMES.get(field, field)} {_figure(value)}" for field, value in statistics.items()]
     return lines
 
 
@@ -74,9 +76,7 @@ def change_lines(name: str, action: str, described: Described) -> list[str]:
     lasts = ", even after a restart" if action == "pause" else ""
     rates = ", ".join(f"{rate} {rate_text(rate, found['value'])}" for rate, found in described["rates"].items())
     if action != "rate":
-        undo = (
-            f"`ringstead daemon {name} {'resume' if paused else 'pause'}` {'lets it go on' if paused else 'holds it'}"
-        )
+        undo = f"`ringstead daemon {name} {'resume' if paused else 'pause'}` {'resumes it' if paused else 'pauses it'}"
         return [f"{name} is {state}{lasts}", undo]
     by_hand = any(found["kept"] for found in described["rates"].values())
     undo = f"`ringstead daemon {name} rate default` restores the settings" if by_hand else "as the settings say"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from ring.messages import short
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.errors import UsageError
 
@@ -82,7 +83,7 @@ def _origin(text: str) -> str:
     origin = text.lower().removesuffix("/")
     if not _ORIGIN.fullmatch(origin) or origin.count("*") > 1:
         raise UsageError(
-            f"{text[:80]!r} is not an origin; write it like https://app.example.org, without a path and with at most one "
+            f"{short(text)!r} is not an origin; write it like https://app.example.org, without a path and with at most one "
             "'*', in quotes"
         )
     return origin.removesuffix(_DEFAULT_PORTS.get(origin.partition(":")[0], ""))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ring.messages import short
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
@@ -18,5 +19,5 @@ async def check_project(store: ObjectStore, project: str) -> None:
         await store.account_metadata(f"AUTH_{project}") is None and not await UserStore(store).has_project(project)
     ):
         raise UsageError(
-            f"there is no project {project[:64]!r}; `ringstead user list` shows PROJECT:NAME of every user"
+            f"there is no project {short(project)!r}; `ringstead user list` shows PROJECT:NAME of every user"
         )

@@ -17,6 +17,7 @@ import click
 
 from ringstead.commands.figures import parse_expiry
 from ringstead.commands.groups import Group
+from ringstead.commands.identities import naming_namesakes
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import UsageError
@@ -75,7 +76,7 @@ def add(
     settings = Target(data, config).settings()
 
     async def run() -> tuple[AccessKey, str, list[str]]:
-        async with open_identity(settings) as identity:
+        async with open_identity(settings) as identity, naming_namesakes(identity, full_name):
             made, secret = await identity.add_access_key(
                 full_name, access_key, secret_key, note=note, expires_us=expires_us, limits=limits, project=for_project
             )
@@ -116,7 +117,7 @@ def list_(name: str | None, project: str | None, data: Path, config: Path | None
     settings = Target(data, config).settings()
 
     async def run() -> list[tuple[User, AccessKey]]:
-        async with open_identity(settings) as identity:
+        async with open_identity(settings) as identity, naming_namesakes(identity, full_name or ""):
             return await identity.list_access_keys(full_name)
 
     now_s = time.time()

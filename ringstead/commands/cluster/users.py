@@ -19,7 +19,7 @@ from proxy.identity.descriptions import describe_all, describe_with_roles
 from ringstead.commands.cluster.user_keys import keys, split_name
 from ringstead.commands.cluster.user_openrc import openrc
 from ringstead.commands.groups import Group
-from ringstead.commands.identities import ROLES, user_id, with_identity
+from ringstead.commands.identities import ROLES, naming_namesakes, user_id, with_identity
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.commands.running import PROXY, ask_running
@@ -157,7 +157,12 @@ def remove(name: str, project: str | None, data: Path, config: Path | None) -> N
     from proxy.identity.members import Members
 
     full_name = ":".join(split_name(name, project))
-    with_identity(data, config, lambda identity: Members(identity).delete_user(full_name))
+
+    async def delete(identity: Identity) -> None:
+        async with naming_namesakes(identity, full_name):
+            await Members(identity).delete_user(full_name)
+
+    with_identity(data, config, delete)
     click.echo(f"removed {full_name}; proxies notice within seconds")
 
 
@@ -202,7 +207,7 @@ def reset_second_factor(name: str, project: str | None, data: Path, config: Path
     settings = Target(data, config).settings()
 
     async def run() -> None:
-        async with open_identity(settings) as identity:
+        async with open_identity(settings) as identity, naming_namesakes(identity, full_name):
             profiles = ConsoleProfiles(identity.store, load_cluster_key(settings.cluster_key_file))
             await profiles.change(await identity.show_user(full_name), ConsoleProfile.reset)
 

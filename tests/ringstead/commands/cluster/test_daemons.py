@@ -59,7 +59,7 @@ def test_pause_and_rate_survive_the_death_of_the_process(make_cluster: ClusterFa
     cluster = make_cluster("--devices-per-zone", "1", "--workers", "1")
     assert cluster.ringstead("daemon", "auditor", "pause").stdout.splitlines() == [
         "auditor is paused, even after a restart",
-        "`ringstead daemon auditor resume` lets it go on",
+        "`ringstead daemon auditor resume` resumes it",
     ]
     cluster.ringstead("daemon", "auditor", "rate", "entries_per_s", "1.5k")
     try:

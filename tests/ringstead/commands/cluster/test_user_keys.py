@@ -42,6 +42,16 @@ def test_a_key_comes_and_goes(cluster: TestCluster) -> None:
 
 
 @pytest.mark.cluster
+def test_a_user_of_another_project_is_named_but_not_chosen(cluster: TestCluster) -> None:
+    """A bare name means the project of that name."""
+    data = ("--data", str(cluster.data))
+    call(user, ("add", "team:cleo", *data))
+    for words in (("key", "add"), ("key", "list"), ("reset-second-factor",), ("remove",)):
+        answer = call(user, (*words, "cleo", *data))
+        assert (answer.code, "did you mean team:cleo?" in answer.error) == (1, True)
+    assert call(user, ("remove", "team:cleo", *data)).code == 0
+
+
 def test_a_key_for_a_bucket_out_of_reach_gets_a_warning(cluster: TestCluster) -> None:
     """The warning names the bucket's project, and stays out of the JSON."""
     data = ("--data", str(cluster.data))
