@@ -63,7 +63,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "project": ("ringstead.commands.cloud.projects", "Add, list, disable and remove projects."),
     "role": ("ringstead.commands.cluster.roles", "Roles of users and groups in projects."),
     "key": ("ringstead.commands.cluster.keys", "Keys that encrypt objects."),
-    "node": ("ringstead.commands.node.group", "Clusters of several machines: join, list, replace, remove."),
+    "node": ("ringstead.commands.node.group", "Clusters of several machines: join, list, replace, leave."),
     "upgrade": ("ringstead.commands.cluster.upgrade", "Finish an upgrade, or prepare a rollback."),
     "ring": ("ringstead.commands.ring.group", "Create and change rings."),
     "rebalance": ("ringstead.commands.cluster.rebalance", "Move data after a change of the ring."),

@@ -71,7 +71,9 @@ class Entry:
 
     @property
     def outcome(self) -> str:
-        """`done`, `denied` or `failed`."""
+        """`done`, `denied`, `interrupted` or `failed`."""
+        if self.status == 499:
+            return "interrupted"
         return "done" if self.status < 400 else "denied" if self.status in (401, 403, 429) else "failed"
 
     def matches(self, words: str) -> bool:

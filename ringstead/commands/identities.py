@@ -72,11 +72,11 @@ async def naming_namesakes(identity: Identity, full_name: str) -> AsyncIterator[
 
     None of them is chosen: a repeated `user remove alice` must not remove another project's alice.
     """
-    from proxy.identity.users import NoSuchUser
+    from proxy.identity.users import UnknownUser
 
     try:
         yield
-    except NoSuchUser as error:
+    except UnknownUser as error:
         name = full_name.partition(":")[2]
         found = {record.user.full_name for record in await identity.users.all() if record.user.name == name}
         if others := sorted(found - {full_name}):

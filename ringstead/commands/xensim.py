@@ -21,7 +21,7 @@ from ringstead.processes.life import one_failure, take_ready_pipe, tie_to_superv
 @click.option("--port", type=click.IntRange(0, 65535), help="Port of every host; 0 finds a free one.  [9080, TLS 9443]")
 @click.option("--address", default="127.0.0.1", show_default=True, help="Address of the first host; others follow it.")
 @click.option("--one-address", is_flag=True, help="All hosts at one address, at ports that follow each other.")
-@click.option("--pools", type=click.IntRange(1, 50), default=1, show_default=True, help="Pools.")
+@click.option("--pools", type=click.IntRange(1, 50), default=1, show_default=True, help="Number of pools.")
 @click.option("--hosts", type=click.IntRange(1, 64), default=3, show_default=True, help="Hosts of each pool.")
 @click.option("--memory-gib", type=click.IntRange(4), default=64, show_default=True, help="Memory of a host.")
 @click.option("--cpus", type=click.IntRange(1, 512), default=16, show_default=True, help="CPUs of a host.")
@@ -32,7 +32,7 @@ from ringstead.processes.life import one_failure, take_ready_pipe, tie_to_superv
 @click.option("--local-type", type=click.Choice(["ext", "lvm"]), default="ext", show_default=True,
               help="Local SRs: thin (ext) or thick (lvm).")  # fmt: skip
 @click.option("--brand", type=click.Choice(["XCP-ng", "XenServer"], case_sensitive=False), default="XCP-ng",
-              show_default=True, help="What the hosts run; XenServer has no plug-in for rules of traffic.")  # fmt: skip
+              show_default=True, help="What the hosts run; XenServer has no plug-in for traffic rules.")  # fmt: skip
 @click.option("--user", default="root", show_default=True, help="The user name for logins.")
 @click.option("--password", default="root", show_default=True, envvar="RINGSTEAD_XENSIM_PASSWORD",
               help="The password; also from $RINGSTEAD_XENSIM_PASSWORD.")  # fmt: skip
@@ -42,12 +42,12 @@ from ringstead.processes.life import one_failure, take_ready_pipe, tie_to_superv
 )
 @click.option("--key", type=click.Path(path_type=Path, exists=True, dir_okay=False), help="Its private key.")
 @click.option("--latency", type=click.FloatRange(0), default=0.1, show_default=True,
-              help="How long things take: 0 nothing, 1 as on real servers.")  # fmt: skip
+              help="Duration of operations: 0 is instant, 1 is as on real hosts.")  # fmt: skip
 @click.option("--live-lag", type=click.FloatRange(0), default=600.0, show_default=True,
-              help="Seconds for which a dead host is still called live.")  # fmt: skip
+              help="Seconds until a dead host is reported as dead.")  # fmt: skip
 @click.option("--seed", default=None, help="Same seed, same UUIDs and references.  [random]")
 @click.option("--state", type=click.Path(path_type=Path, file_okay=False), metavar="DIR",
-              help="Keep pools and disks there.  [forgotten at the end]")  # fmt: skip
+              help="Keep pools and disks in this folder.  [discarded at exit]")  # fmt: skip
 def xensim(**options: object) -> None:
     """Simulate XenAPI pools.
 

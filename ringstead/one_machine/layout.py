@@ -275,7 +275,8 @@ def load_shape(directory: DataDirectory) -> Shape:
         document = toml_document(text_of(path.read_bytes()))
     except FileNotFoundError:
         raise RingsteadError(
-            f"{directory.path} holds no cluster; `ringstead up --data {directory.path}` makes one"
+            f"{directory.path} holds no cluster; name yours with --data or $RINGSTEAD_DATA, or create one with "
+            f"`ringstead up --data {directory.path}`"
         ) from None
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror or error}") from error

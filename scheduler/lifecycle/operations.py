@@ -144,7 +144,9 @@ def check_zone(desk: TransactionContext, text: str) -> str:
         return ""
     # A controller that has just started has not heard from the hosts yet.
     if zone not in desk.zones and zone not in (zones := desk.zones | RecordedZones(desk.connection).all()):
-        known = ", ".join(zone_label(zone_name(known)) for known in sorted(zones)) or "none: add a pool first"
+        known = (
+            ", ".join(zone_label(zone_name(known)) for known in sorted(zones)) or "none until you add a host or a pool"
+        )
         raise RequestError(f"there is no availability zone {text}; there are {known}")
     return zone_name(zone)
 
@@ -156,7 +158,7 @@ def known_zone(connection: Connection, text: str) -> str:
         return ""
     known = sorted(RecordedZones(connection).all())
     if zone not in known:
-        listed = ", ".join(zone_label(zone_name(each)) for each in known) or "none: add a pool first"
+        listed = ", ".join(zone_label(zone_name(each)) for each in known) or "none until you add a host or a pool"
         raise RequestError(f"there is no availability zone {text!r}; there are {listed}")
     return zone_name(zone)
 

@@ -32,6 +32,8 @@ from scheduler.public_names import zone_label
 
 DEFAULTS = PlacementSettings()
 
+_NO_HOSTS = "there are none yet: add a host with `ringstead node add-compute` or `ringstead pool add`"
+
 
 def place(
     inventory: Inventory, request: ServerRequest, settings: PlacementSettings = DEFAULTS, *, seed: int = 0
@@ -138,7 +140,7 @@ def no_valid_host(inventory: Inventory, request: ServerRequest) -> NoValidHost:
     where = f" in zone {zone_label(zone_name(request.zone))}" if request.zone is not None else ""
     return NoValidHost(
         f"no host{where} can take server {request.server_id} ({size}); "
-        f"of {len(inventory.hosts)} hosts in the way: {listed or 'there are none'}",
+        + (f"hosts ruled out, by reason: {listed}" if listed else _NO_HOSTS),
         counts,
     )
 
@@ -191,7 +193,6 @@ def _weighed_verdict(
 def _no_sr_message(inventory: Inventory, request: VolumeRequest, counts: dict[str, int]) -> str:
     listed = ", ".join(f"{kind} {count}" for kind, count in sorted(counts.items(), key=lambda item: -item[1]))
     size = f"{-(-request.disk.size_bytes // MIB)} MiB"
-    return (
-        f"no SR can take volume {request.disk.disk_id} ({size}); "
-        f"of {len(inventory.srs)} SRs in the way: {listed or 'there are none'}"
+    return f"no SR can take volume {request.disk.disk_id} ({size}); " + (
+        f"SRs ruled out, by reason: {listed}" if listed else _NO_HOSTS
     )

@@ -228,7 +228,7 @@ class Protection:
 
 @dataclass(frozen=True)
 class ShowProtection(Request[tuple[Protection, ...]]):
-    """Of every server, and of every volume that is detached or has backups or a schedule of its own."""
+    """Of every server, and of every volume that is detached, missing from its server's backup, or backed up by itself."""
 
     action: ClassVar[str] = "backup.status"
     project: str = ""
@@ -243,10 +243,22 @@ class ShowProtection(Request[tuple[Protection, ...]]):
                     covering.setdefault(source.id, []).append(schedule)
             volumes = context.visible("volume", store.all_of(connection, VolumeRecord, **where))
             sources: list[Source] = [*context.visible("server", store.all_of(connection, ServerRecord, **where))]
-            sources += [each for each in volumes if not each.server_id or each.id in backups or each.id in covering]
+            sources += [
+                each
+                for each in volumes
+                if each.id in backups
+                or each.id in covering
+                or not _shares_protection(each, backups.get(each.server_id or "", []), now_s)
+            ]
             return tuple(_protection(s, covering.get(s.id, []), backups.get(s.id, []), now_s) for s in sources)
 
         return await context.controller.read(read)
+
+
+def _shares_protection(volume: VolumeRecord, of_server: list[BackupRecord], now_s: float) -> bool:
+    """Whether its server's row speaks for the volume too. It doesn't if the volume was attached after the last backup."""
+    newest = next(iter(policy.good(of_server, now_s)), None)
+    return bool(volume.server_id) and (newest is None or any(disk.disk_id == volume.id for disk in newest.disks))
 
 
 def _protection(

@@ -122,16 +122,28 @@ def judge(
     readable = not (service.silent or service.unsure) and all(one.readable for one in layouts)
     room = room_of(rings[0], states)
     return Verdict(
-        level, text, remedy, case.detail(level), copies, wanted, room, readable, layouts, _caveat(service, states)
+        level,
+        text,
+        remedy,
+        case.detail(level),
+        copies,
+        wanted,
+        room,
+        readable,
+        layouts,
+        _caveat(service, rings[0], states),
     )
 
 
-def _caveat(service: Service, states: Mapping[int, DeviceState]) -> str:
+def _caveat(service: Service, ring: Ring, states: Mapping[int, DeviceState]) -> str:
     if service.wanted.min() == 1:
         return "with only one copy, a failing disk loses data"
     file_systems = {state.disk for state in states.values()}
     if len(file_systems) == 1 and all(file_systems):
         return "all devices share one file system; if it fails, every copy is lost"
+    nodes = {device.node for device in ring.disks}
+    if len(nodes) > 1 and all(node.startswith("127.") for node in nodes):
+        return "all nodes are on one machine, and may share a disk; if it fails, every copy is lost"
     return ""
 
 

@@ -67,6 +67,21 @@ async def test_no_bios_backup_is_restored_into_a_server_with_a_tpm(site: Site) -
     assert site.read("web") == later
 
 
+async def test_a_volume_attached_after_its_servers_backup_shows_as_unprotected(site: Site) -> None:
+    """The server's next backup covers it."""
+
+    async def rows() -> dict[str, str]:
+        return {one.name: one.backup for one in await site.ask(backups.ShowProtection())}
+
+    await site.volume("data")
+    await site.server("web")
+    await site.backup("first", server="web")
+    await site.do(volumes.AttachVolume("data", "demo", "web"))
+    assert await rows() == {"web": "first", "data": ""}
+    await site.backup("second", server="web")
+    assert await rows() == {"web": "second"}
+
+
 async def test_interrupted_tracking_loses_nothing(site: Site) -> None:
     """What was written while another tool had tracking switched off is in the next backup."""
     site.serve_nbd()

@@ -221,14 +221,14 @@ def test_no_valid_host_counts_what_is_in_the_way():
     """The error names the server, its size and how many hosts each thing keeps it from."""
     hosts = [host(0, memory_mib=1024), host(1, memory_mib=2048), host(2, enabled=False)]
     with pytest.raises(
-        NoValidHost, match=r"server s \(4096 MiB, 2 vCPUs\); of 3 hosts in the way: memory 2, disabled 1"
+        NoValidHost, match=r"server s \(4096 MiB, 2 vCPUs\); hosts ruled out, by reason: memory 2, disabled 1"
     ):
         place(inventory_of(hosts, [], claims_of(hosts, [])), ServerRequest("s", "p", flavor()))
 
 
 def test_no_hosts_at_all():
     """An empty cloud says so."""
-    with pytest.raises(NoValidHost, match="there are none"):
+    with pytest.raises(NoValidHost, match=r"there are none yet.*add-compute"):
         place(inventory_of([], [], claims_of([], [])), ServerRequest("s", "p", flavor()))
     assert explain(inventory_of([], [], claims_of([], [])), ServerRequest("s", "p", flavor())).verdicts == ()
 
@@ -274,7 +274,7 @@ def test_volume_alone():
     near = place_volume(inventory, VolumeRequest(volume, "p", zone=(1, 1)), PlacementSettings(choice_count=1))
     assert (near.sr_id, near.alternates) == ("sr0", ("sr1",))
     assert place_volume(inventory, VolumeRequest(volume, "p", host_id="h1")).sr_id == "sr2"
-    with pytest.raises(NoValidSr, match=r"volume v \(102400 MiB\); of 3 SRs in the way: sr-space 2, zone 1"):
+    with pytest.raises(NoValidSr, match=r"volume v \(102400 MiB\); SRs ruled out, by reason: sr-space 2, zone 1"):
         place_volume(inventory, VolumeRequest(replace(volume, size_bytes=100 * GIB), "p", zone=(1, 1)))
 
 

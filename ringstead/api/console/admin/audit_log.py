@@ -18,7 +18,7 @@ routes = Routes()
 
 EXPORT_ROWS: Final = 2000
 _MARKER_CHARS_MAX: Final = 64
-_TONES: Final[Mapping[str, Tone]] = {"done": "good", "failed": "warn", "denied": "bad"}
+_TONES: Final[Mapping[str, Tone]] = {"done": "good", "failed": "warn", "interrupted": "warn", "denied": "bad"}
 
 
 @routes.page("/audit", "Audit log", ADMIN, menu=Menu("Administration", "clipboard-document-list", 60))

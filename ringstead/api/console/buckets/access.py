@@ -269,7 +269,7 @@ async def preview_acl(visit: Visit) -> Sequence[Block]:
 
 _ACL: Final = Form(
     [Field("acl", "ACL", "select", choices=_CANNED)],
-    "This replaces all grants of the bucket.",
+    "This replaces the bucket's S3 ACL. Its policy stays.",
     preview="/buckets/access/acl/preview",
 )
 

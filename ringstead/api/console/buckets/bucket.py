@@ -179,7 +179,7 @@ async def bucket_of(visit: Visit, other: str = "") -> Bucket:
     owners = await projects_with_bucket(visit.backend.store, name) if visit.admin else []
     if others := [project for project in owners if project != visit.project]:
         raise S3Error("NoSuchBucket", f"This bucket is in project {others[0]}. Switch to that project to open it.")
-    raise S3Error("NoSuchBucket")
+    raise S3Error("NoSuchBucket", f"The bucket {name.decode()} does not exist. The page Buckets lists yours.")
 
 
 async def find_bucket(visit: Visit, name: bytes) -> Bucket | None:

@@ -250,7 +250,7 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
     }
     settings: dict[str, Cell] = {
         "Starts automatically": RESTARTS[record.restart.value],
-        "SSH keys": ", ".join(server.key_pairs),
+        "Key pairs": ", ".join(server.key_pairs),
         "Server group": server.group,
         "Tags": ", ".join(record.tags),
         "Metadata": ", ".join(f"{name} = {value}" for name, value in record.metadata.items()),

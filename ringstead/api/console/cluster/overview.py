@@ -136,7 +136,8 @@ def headline(verdict: Verdict, *, has_concerns: bool) -> Notice:
 
 def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
     verdict, concerns = parts.survey.verdict, parts.concerns
-    said = (str(verdict), verdict.detail, verdict.caveat) if visit.admin else (verdict.caveat,)
+    said = [str(verdict), verdict.detail] if visit.admin else []
+    said.insert(0 if verdict.level == Level.WELL else len(said), verdict.caveat)  # first the reason for the headline
     yield replace(headline(verdict, has_concerns=bool(concerns)), details=[*map(sentence, said)])
     if concerns:
         more = [f"And {len(concerns) - CONCERNS_SHOWN:,} more."] if concerns[CONCERNS_SHOWN:] else []
@@ -192,7 +193,7 @@ async def _capacity(visit: Visit, parts: _Parts) -> None:
         return
     history, layouts = RoomHistory(visit.backend.store), parts.survey.verdict.layouts
     samples = await history.samples()
-    ahead, note = await history.soonest(room, layouts), "A forecast needs 6 hours"
+    ahead, note = await history.soonest(room, layouts), "Forecast after 6 hours of data"
     if ahead is not None:
         note = "Not filling up" if ahead.full_in_s is None else f"Full in about {rough_duration(ahead.full_in_s)}"
         if ahead.soon:
