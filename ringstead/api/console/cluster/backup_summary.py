@@ -3,6 +3,7 @@
 Problem: working it out reads every server, volume and backup, and the first page must not wait for that.
 
 Idea: it is worked out in the background. A page shows the last result, and the next live update brings the new one.
+A small cloud is counted for each page, so that its first server or backup shows at once.
 
 Invariant: no result older than SHOWN_S_MAX is shown.
 """
@@ -26,6 +27,8 @@ FRESH_S: Final = 30.0
 SHOWN_S_MAX: Final = 90.0
 WAIT_S: Final = 0.03
 """Enough for a small cloud's first result."""
+SMALL_COUNT_MAX: Final = 30
+SMALL_WAIT_S: Final = 0.5
 Load: TypeAlias = Callable[[], Awaitable[Sequence[Protection]]]
 
 
@@ -58,11 +61,13 @@ class BackupSummaries:
 
     async def get(self, project: str, load: Load) -> BackupSummary | None:
         """None while there is no recent one."""
-        if not self._within(project, FRESH_S) and project not in self._loading:
+        known = self._known.get(project)
+        small = known is not None and known.count is not None and known.count <= SMALL_COUNT_MAX
+        if (small or not self._within(project, FRESH_S)) and project not in self._loading:
             assert self._nursery is not None
             loaded = self._loading[project] = trio.Event()
             self._nursery.start_soon(self._load, project, load)
-            with trio.move_on_after(0 if self._within(project, SHOWN_S_MAX) else WAIT_S):
+            with trio.move_on_after(SMALL_WAIT_S if small else 0 if self._within(project, SHOWN_S_MAX) else WAIT_S):
                 await loaded.wait()
         return self._within(project, SHOWN_S_MAX)
 

@@ -193,7 +193,7 @@ async def _capacity(visit: Visit, parts: _Parts) -> None:
         return
     history, layouts = RoomHistory(visit.backend.store), parts.survey.verdict.layouts
     samples = await history.samples()
-    ahead, note = await history.soonest(room, layouts), "Forecast after 6 hours of data"
+    ahead, note = await history.soonest(room, layouts), "No forecast yet"
     if ahead is not None:
         note = "Not filling up" if ahead.full_in_s is None else f"Full in about {rough_duration(ahead.full_in_s)}"
         if ahead.soon:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,7 +12,8 @@ from proxy.monitoring.health.asking import ask_statistics
 from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.verdict import judge
-from ringstead.api.console.cluster.backup_summary import backup_tile
+from ring.ring import Ring
+from ringstead.api.console.cluster.backup_summary import SMALL_COUNT_MAX, BackupSummaries, backup_tile
 from ringstead.api.console.cluster.layouts import stored_bytes
 from ringstead.api.console.cluster.overview import headline
 from ringstead.api.console.cluster.survey import Disk, Survey
@@ -71,6 +74,21 @@ def test_the_headline_is_green_only_without_a_caveat_or_concern() -> None:
     assert headline(apart, has_concerns=False).tone == "good"
     assert headline(apart, has_concerns=True).tone == "plain"
     assert headline(together, has_concerns=False).tone == "warn"
+    devices = [replace(one, node=f"127.0.0.1{one.zone}") for one in RING.disks]
+    on_loopback = Ring(part_power=1, seed=0, epoch=1, devices=devices, table=RING.table)
+    assert "one machine" in judge([on_loopback], {n: DeviceState() for n in range(6)}).caveat
+
+
+async def test_only_a_large_clouds_backup_count_is_cached(nursery, autojump_clock) -> None:
+    """The overview does not say "Nothing to back up" beside a first server."""
+    summaries, found = BackupSummaries(SimpleNamespace(cluster=SimpleNamespace(background=nursery))), []
+
+    async def load():
+        return found
+
+    for count, shown in ((0, 0), (1, 1), (SMALL_COUNT_MAX + 1,) * 2, (100, SMALL_COUNT_MAX + 1)):
+        found[:] = [SimpleNamespace(problem="", age_s=None)] * count
+        assert (await summaries.get("demo", load)).count == shown
 
 
 async def test_stored_stays_when_a_device_with_fragments_is_down() -> None:
