@@ -134,10 +134,10 @@ class AuditLog:
         return found, marker if len(rows) == query.limit else ""
 
     async def _trim(self, now_s: float) -> None:
-        now_s = min(now_s, self._reached_us() / 1e6)
         if abs(now_s - self._none_old_at_s) < _TRIM_PAUSE_S:
             return
-        old = [row for row in await self._table.page(_TRIM_ROWS) if row.name < _name(now_s - KEPT_DAYS * 86_400)]
+        first_kept = _name(min(now_s, self._reached_us() / 1e6) - KEPT_DAYS * 86_400)
+        old = [row for row in await self._table.page(_TRIM_ROWS) if row.name < first_kept]
         for row in old:
             await self._table.remove(row)
         if not old:
