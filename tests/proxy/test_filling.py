@@ -141,9 +141,14 @@ async def test_a_new_cluster_is_certain_from_the_first_second() -> None:
         assert await names(cluster) == ([NAME], False)
 
 
-@pytest.mark.parametrize("local", [True, False], ids=["local", "wire"])
-async def test_a_device_that_was_put_back_shows_nothing_that_was_deleted(local: bool) -> None:
-    """Its directory is of a time when the object was there; the notes of its deletion were reclaimed since."""
+@pytest.mark.parametrize(
+    ("local", "seen_absent"), [(True, False), (True, True), (False, False)], ids=["local", "seen absent", "wire"]
+)
+async def test_a_device_that_was_put_back_shows_nothing_that_was_deleted(local: bool, seen_absent: bool) -> None:
+    """Its directory is of a time when the object was there; the tombstones were reclaimed since.
+
+    `seen_absent`: the restore takes so long that the proxy sees the directory go and return.
+    """
     async with small_cluster(3, local=local) as cluster:
         await cluster.store.create_container(ACCOUNT, CONTAINER, {})
         await put(cluster)
@@ -169,6 +174,12 @@ async def test_a_device_that_was_put_back_shows_nothing_that_was_deleted(local: 
         await old.stop()
         shutil.rmtree(old.path)
         old.path.with_suffix(".copy").rename(old.path)
+        if seen_absent:
+            before = cluster.cluster.replicas[old.ring_device.id]
+            for absent in (old, None):
+                present = {node.ring_device.id: node.path for node in cluster.nodes.values() if node is not absent}
+                cluster.cluster.adopt(cluster.cluster.rings, present)
+            before.let_go()  # as after RETIRE_S
         for started in (False, True):
             if started:
                 await old.start()

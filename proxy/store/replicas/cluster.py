@@ -281,7 +281,8 @@ class Cluster:
             for device in ring.devices:
                 if device is not None and device.kind == "disk":
                     devices.setdefault(device.id, device)
-        for number, replica in list(self.replicas.items()):
+        before = dict(self.replicas)
+        for number, replica in before.items():
             wanted = devices.get(number)
             if wanted is None or wanted.place != replica.device.place or local_devices.get(number) != replica.path:
                 self._retire(self.replicas.pop(number))
@@ -290,12 +291,7 @@ class Cluster:
             if present is not None:
                 present.device = device
                 continue
-            client = DeviceClient(
-                self._address_of(device), device.name, self._cluster_key, hub=self._hub, **self._client_options
-            )
-            path = local_devices.get(number)
-            reader = self._open_reader(path) if path is not None else None
-            replica = self.replicas[number] = Replica(device, client, reader, path)
+            replica = self.replicas[number] = self._new_replica(device, local_devices.get(number), before.get(number))
             if self.background is not None:
                 self.background.start_soon(replica.run)
         self.rings = tuple(rings)
@@ -309,6 +305,18 @@ class Cluster:
         self.changes += 1
         self.connectivity.notify()
         self.all_local = all(replica.reader is not None for replica in self.replicas.values())
+
+    def _new_replica(self, device: Device, path: Path | None, previous: Replica | None) -> Replica:
+        client = DeviceClient(
+            self._address_of(device), device.name, self._cluster_key, hub=self._hub, **self._client_options
+        )
+        reader = self._open_reader(path) if path is not None else None
+        if previous is not None and previous.device.place == device.place:
+            # Only its directory has gone or returned, as during a restore. Its known progress reveals an old copy.
+            client.remembered = previous.client.remembered
+            if reader is not None:
+                reader.require_check()
+        return Replica(device, client, reader, path)
 
     def _retire(self, replica: Replica) -> None:
         if self.background is None:

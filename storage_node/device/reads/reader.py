@@ -143,7 +143,12 @@ class LocalReader:
         """Whether the device's process has said what its files are."""
         self.problem = ""
         """Why a device that is there can't be read, and what to do about it."""
-        self._known_files: tuple[tuple[int, int], ...] | None = None
+        self._known_files = self._files()
+        """Those that may be read without `vouched()`. None: the first that appear."""
+
+    def require_check(self) -> None:
+        """Open nothing until `vouched()`: the directory was absent, so it may have been restored."""
+        self._known_files = ()
 
     def read(self, operation: ReadOperation) -> Answer:
         """Answer as the device would; UNREACHABLE when there is no readable device (made, wiped or being re-created).

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import errno
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 from storage_node.device.device import Device
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.progress import OPENINGS_NAME
-from storage_node.wire.operations import CheckProgress, MarkFilled, PutObject, Status
+from storage_node.device.reads.reader import LocalReader
+from storage_node.wire.operations import CheckProgress, GetObject, MarkFilled, PutObject, Status
 from storage_node.wire.remembered import Remembered, is_old_copy
 from tests.storage_node.devices import die, hash_of, make_device, open_device
 
@@ -69,6 +71,21 @@ def test_an_older_copy_is_noticed_once(memory_path: Path) -> None:
     assert check(device, peer) == check(device, other) == Status.APPLIED
     assert not device.filling
     device.close()
+
+
+def test_an_unused_reader_waits_for_the_check_of_a_copy(memory_path: Path) -> None:
+    """The directory is replaced between the reader's creation and its first read."""
+    device = make_device(memory_path / "d")
+    put(device, 1)
+    device.close()
+    question = GetObject(hash_of(1), b"/a/c/1", False)
+    with closing(LocalReader(memory_path / "d")) as reader:
+        reader.vouched = lambda: False
+        (memory_path / "d").rename(memory_path / "original")
+        shutil.copytree(memory_path / "original", memory_path / "d")
+        assert reader.read(question).status == Status.UNREACHABLE
+        reader.vouched = lambda: True
+        assert reader.read(question).status == Status.FOUND
 
 
 def test_every_peer_is_told_of_an_older_copy(memory_path: Path) -> None:
