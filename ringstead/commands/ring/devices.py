@@ -188,7 +188,7 @@ def device_table(devices: Sequence[Device], counts: Any, share: dict[int, float]
     # What is the same everywhere, or nowhere, only makes lines long.
     dull = {"kind": {"disk"}, "flags": {""}, "meta": {""}}
     shown = [i for i, name in enumerate(columns) if {row[i] for row in rows} - dull.get(name, set())]
-    left = ("address:port", "name", "kind", "flags", "meta")
+    left = ("zone", "address:port", "name", "kind", "flags", "meta")
     print_table([columns[i] for i in shown], [[row[i] for i in shown] for row in rows], left=left)
 
 
