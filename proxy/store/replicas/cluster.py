@@ -312,7 +312,7 @@ class Cluster:
         )
         reader = self._open_reader(path) if path is not None else None
         if previous is not None and previous.device.place == device.place:
-            # Only its directory has gone or returned, as during a restore. Its known progress reveals an old copy.
+            # The directory has gone or returned. Keep the last known progress, to detect a restored copy.
             client.remembered = previous.client.remembered
             if reader is not None:
                 reader.require_check()

@@ -144,7 +144,7 @@ class LocalReader:
         self.problem = ""
         """Why a device that is there can't be read, and what to do about it."""
         self._known_files = self._files()
-        """Those that may be read without `vouched()`. None: the first that appear."""
+        """The files that may be read without `vouched()`. If None, the first files to appear are trusted."""
 
     def require_check(self) -> None:
         """Open nothing until `vouched()`: the directory was absent, so it may have been restored."""
