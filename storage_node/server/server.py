@@ -205,9 +205,9 @@ class StorageServer:
         """Begin the orderly close; serve() returns when it is done."""
         self._stop.set()
 
-    def has_earlier_clients(self) -> bool:
-        """Whether a process of an earlier release is connected."""
-        return any(version < VERSION_MAX for version in self._control.values())
+    def has_earlier_clients(self, protocol: int = VERSION_MAX) -> bool:
+        """Whether a connected process is of a release that does not know this version of the protocol."""
+        return any(version < protocol for version in self._control.values())
 
     def statistics(self) -> ServerStatistics:
         """The server's figures."""

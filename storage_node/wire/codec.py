@@ -96,8 +96,10 @@ if TYPE_CHECKING:
 else:
     _compiled = extensions.load("storage_node.wire._codec")
 
-VERSION: Final = 5
+VERSION: Final = 6
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
+PROTOCOL_OF_BALLOTS: Final = 6
+"""The first version whose devices keep ballots. Only devices of data format 4 speak it."""
 
 _EMPTY_BIN, _BIN_32 = b"\xc4\x00", b"\xc6"
 

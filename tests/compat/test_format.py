@@ -18,7 +18,7 @@ from ringstead.cli import cli
 from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
 from scheduler.records.schema import open_database
-from storage_node.device.files.old_format import enable_format_2, enable_format_3, format_of, is_format_1
+from storage_node.device.files.old_format import enable_format, enable_format_2, format_of, is_format_1
 from storage_node.wire.operations import PutObject
 from tests.nodes.site import long
 from tests.support.cluster import TestCluster
@@ -60,7 +60,7 @@ def test_rollback_to_the_last_release_works_until_format_3_is_enabled(tmp_path: 
     rollback = ["upgrade", "rollback", "--data", str(second)]
     assert call(cli, rollback).out.count("is ready for release 0.2") == 3
     assert "has format 2, which release 0.1 can't read" in call(cli, [*rollback, "--to", "0.1"]).error
-    enable_format_3(second / "devices" / "z3d1")
+    enable_format(second / "devices" / "z3d1", 3)
     assert "has format 3, which release 0.2 can't read" in call(cli, rollback).error
 
 
@@ -72,23 +72,25 @@ def test_a_device_of_format_2_keeps_it_without_its_list_of_openings(tmp_path: Pa
         assert device.format == 2
 
 
-@pytest.mark.parametrize(("number", "finished", "expected"), [(1, 0, 2), (2, 0, 2), (2, 1, 3), (2, 2, 3)])
+@pytest.mark.parametrize(
+    ("number", "finished", "expected"), [(1, 0, 2), (2, 0, 2), (2, 1, 4), (2, 2, 4), (3, 0, 3), (3, 2, 3), (3, 3, 4)]
+)
 def test_an_emptied_disk_follows_the_other_devices(number: int, finished: int, expected: int, tmp_path: Path) -> None:
-    """It serves release 0.2 as long as most others do."""
+    """It serves the earlier release as long as most others do."""
     config = StorageConfig(devices_dir=sample(number, tmp_path) / "devices")
     emptied, *others = sorted(config.devices_dir.iterdir())
     shutil.rmtree(emptied)
     for path in others[:finished]:
-        enable_format_3(path)
+        enable_format(path)
     open_device(config, emptied.name).close()
     assert format_of(emptied) == expected
 
 
-def test_a_new_cluster_has_format_3(tmp_path: Path) -> None:
+def test_a_new_cluster_has_format_4(tmp_path: Path) -> None:
     """Its first device has nobody to ask."""
     for name in ("first", "second"):
         with closing(open_device(StorageConfig(devices_dir=tmp_path), name)) as device:
-            assert device.format == 3
+            assert device.format == 4
 
 
 @pytest.mark.slow
@@ -107,7 +109,7 @@ def test_the_last_release_opens_a_device_until_it_has_format_3(tmp_path: Path) -
         )
 
     assert check().stdout == "[[], []]\n"
-    enable_format_3(paths[0])
+    enable_format(paths[0], 3)
     assert "is of format ringstead-device 3" in check().stderr
 
 
@@ -140,7 +142,7 @@ def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> N
             s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
         create = ["storage-policy", "create", "pair", "--ec", "2+1", "--data", str(cluster.data)]
         assert "ringstead upgrade finish" in call(cli, create).error
-        assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 3") >= 3
+        assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 4") >= 3
         s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
         assert call(cli, create).code == 0
     finally:

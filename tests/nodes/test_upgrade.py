@@ -89,7 +89,7 @@ def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None
                 assert "ringstead upgrade finish" in host.run(*CREATE_POLICY, code=1)
                 host.run("upgrade", "finish")
                 checker.until_written(3)
-        assert formats(one) == [("upgraded", 3)] * 3
+        assert formats(one) == [("upgraded", 4)] * 3
         one.until_well()
         one.run(*CREATE_POLICY)
         features.write_coded(two)
@@ -188,5 +188,5 @@ def test_rolling_upgrade_and_downgrade_under_load(tmp_path: Path) -> None:
             enable_versioning()
             checker.until_written()
         running[first].close()
-        assert "has format 3" in first.run("upgrade", "rollback", *CONFIG, code=1)
+        assert "has format 4" in first.run("upgrade", "rollback", *CONFIG, code=1)
         checker.verify(endpoints[hosts[1]])

@@ -25,7 +25,14 @@ from storage_node.wire.handshake import VERSION_MAX, Agreed
 
 _RECONNECT_S: Final = 1.0
 """Clients are back at one device by then, before the next one closes its connections."""
-_FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2}
+_FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2, "0.3": 3}
+"""The earlier releases, and the newest format that each reads."""
+_WAITING_FEATURES: Final = {
+    1: "Versioning, locks, encryption and storage policies work",
+    2: "Storage policies work",
+    3: "The safeguards against failed writes and lost disks work",
+}
+"""What a cluster lacks while a device has this format."""
 
 
 @click.group(cls=Group)
@@ -45,7 +52,7 @@ def status(data: Path, config: Path | None, as_json: bool) -> None:
         return
     columns = ("node", "device", "state", "format")
     print_table(columns, [[device[name] or "" for name in columns] for device in devices], left=columns)
-    click.echo(f"Next: {_obstacle(devices)}." if _obstacle(devices) else _progress(devices))
+    click.echo(_progress(devices))
 
 
 @upgrade.command()
@@ -74,7 +81,7 @@ def finish(data: Path, config: Path | None) -> None:
     "--to",
     "release",
     type=click.Choice(list(_FORMAT_OF_RELEASE)),
-    help="The release to go back to.  [0.1 if a device has format 1, else 0.2]",
+    help="The release to go back to.  [the one that brought the devices' oldest format]",
 )
 def rollback(data: Path, config: Path | None, release: str | None) -> None:
     """Prepare this machine's devices for an earlier release. Stop its services first."""
@@ -84,7 +91,7 @@ def rollback(data: Path, config: Path | None, release: str | None) -> None:
         raise RingsteadError(f"the ring has no device at {settings.node}")
     try:
         formats = {path: _format_of_stopped(path) for path in paths}
-        release = release or ("0.1" if 1 in formats.values() else "0.2")
+        release = release or _first_release_for(min(formats.values()))
         for path, number in formats.items():
             if number > _FORMAT_OF_RELEASE[release]:
                 raise RingsteadError(
@@ -104,6 +111,12 @@ def rollback(data: Path, config: Path | None, release: str | None) -> None:
         click.echo(
             f"The controller of 0.1 needs its database as it was before the upgrade: {copy} (docs/operation/upgrade.md)."
         )
+
+
+def _first_release_for(number: int) -> str:
+    """The first release that reads a format, or the last release if none does."""
+    releases = list(_FORMAT_OF_RELEASE)
+    return next((release for release in releases if _FORMAT_OF_RELEASE[release] >= number), releases[-1])
 
 
 def _format_of_stopped(path: Path) -> int:
@@ -137,11 +150,11 @@ def _obstacle(devices: list[dict[str, Any]]) -> str:
 
 
 def _progress(devices: list[dict[str, Any]]) -> str:
+    if obstacle := _obstacle(devices):
+        return f"Next: {obstacle}."
     if nodes := sorted({device["node"] for device in devices if device["format"] != old_format.FORMAT}):
-        features = "Storage policies"
-        if any(device["format"] == 1 for device in devices):
-            features = "Versioning, locks, encryption and storage policies"
-        return f"{features} work after `ringstead upgrade finish` on {', '.join(nodes)}."
+        features = _WAITING_FEATURES[min(device["format"] for device in devices)]
+        return f"{features} after `ringstead upgrade finish` on {', '.join(nodes)}."
     return f"The upgrade is finished: all devices have format {old_format.FORMAT}."
 
 

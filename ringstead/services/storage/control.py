@@ -38,7 +38,7 @@ import trio
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused
 from storage_node.device.device import NO_ROOM_TO_PUBLISH, Device
-from storage_node.device.files.old_format import enable_format_2, enable_format_3
+from storage_node.device.files import old_format
 from storage_node.device.files.suspects import take_disk_error
 from storage_node.errors import DeviceError, DeviceFenced
 from storage_node.polling import next_poll
@@ -75,7 +75,7 @@ class DeviceControl:
         server: DeviceServer,
         open_device: Callable[[str], Device],
         failed: Mapping[str, RingsteadError] = {},
-        has_earlier_clients: Callable[[], bool] = lambda: False,
+        has_earlier_clients: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self._has_earlier_clients = has_earlier_clients
         self._devices = devices
@@ -176,14 +176,16 @@ class DeviceControl:
             return await self.release(str(request["name"]))
 
         async def enable_format(request: Mapping[str, Any]) -> Answer:
-            # The command of release 0.2 names no format, and has not checked that all nodes know format 3.
-            enable = enable_format_3 if request.get("format") == 3 else enable_format_2
-            if enable is enable_format_3 and self._has_earlier_clients():  # they would misread what is stored then
+            # The command names the format that it found all nodes to know. That of release 0.2 names none.
+            number = request.get("format", 2)
+            if number not in range(2, old_format.FORMAT + 1):
+                raise Refused(f"this service does not know format {number}; restart it with the new release first")
+            if self._has_earlier_clients(old_format.PROTOCOLS[number]):  # they would misread what is stored then
                 raise Refused(
                     f"{request['name']} keeps its format: a service of an earlier release still uses this machine's "
                     "devices; restart all proxies, daemons and controllers with this release first"
                 )
-            return await self._change_format(str(request["name"]), enable)
+            return await self._change_format(str(request["name"]), number)
 
         return {"status": status, "fence": fence, "release": release, "enable_format": enable_format}
 
@@ -227,14 +229,14 @@ class DeviceControl:
             self._say(name, device)
             return self.describe(name)
 
-    async def _change_format(self, name: str, enable: Callable[[Path], None]) -> Answer:
+    async def _change_format(self, name: str, number: int) -> Answer:
         """The device is closed meanwhile, so its clients agree on a protocol version anew. Raises Refused."""
         async with self.turn:
             path = self._device(name).path
             try:
                 await self._close(name)
                 try:
-                    await trio.to_thread.run_sync(enable, path)
+                    await trio.to_thread.run_sync(old_format.enable_format, path, number)
                 finally:
                     await self._open(name)
             except (OSError, DeviceError, RingsteadError) as error:

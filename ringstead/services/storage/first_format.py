@@ -1,13 +1,15 @@
 """Chooses the data format of a device that is opened for the first time.
 
-Problem: release 0.2 can't open a device of format 3. A disk that is added or emptied during an upgrade must not take
+Problem: a release can't open a device of a later format. A disk that is added or emptied during an upgrade must not take
 away the way back. But its empty directory looks the same as one of a new cluster.
 
-Idea: ask the other devices, those beside it and those of other nodes. It gets format 2 if most that answer have an older
-format than 3. A majority, because a retired device's directory may be left over, or one device may have guessed wrong.
+Idea: ask the other devices, those beside it and those of other nodes. It gets the newest format that at least half of
+those that answer have reached, and at least format 2. Half, because a retired device's directory may be left over, or one
+device may have guessed wrong.
 
-Neither wrong guess harms data. Format 2 in a finished cluster takes no fragments until `upgrade finish` is run again.
-Format 3 in an unfinished one serves the nodes of 0.2, but must be emptied before its own node can go back.
+Neither wrong guess harms data. An old format in a finished cluster turns the newer features off until `upgrade finish` is
+run again. A new format in an unfinished one may refuse the earlier release's services, and the device must be emptied
+before its own node can go back.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ ASK_TIMEOUT_S: Final = 3.0
 def first_format(config: StorageConfig) -> int:
     """The format for a new device of this node. Blocks for up to ASK_TIMEOUT_S."""
     formats = _formats_here(config) + _formats_elsewhere(config)
-    return 2 if 2 * formats.count(FORMAT) < len(formats) else FORMAT
+    return max(2, sorted(formats)[len(formats) // 2]) if formats else FORMAT
 
 
 def _formats_here(config: StorageConfig) -> list[int]:

@@ -43,7 +43,7 @@ from storage_node.device.files.identity import is_vacant
 from storage_node.device.files.old_format import (
     FORMAT,
     PROTOCOLS,
-    begin_in_format_2,
+    begin_in_format,
     format_of,
     is_unused,
     mark_if_format_1,
@@ -53,6 +53,7 @@ from storage_node.errors import DeviceError
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
 from storage_node.polling import next_poll
 from storage_node.server.server import StorageServer
+from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
 
 if TYPE_CHECKING:
     from ring.ring import Ring
@@ -85,7 +86,7 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
             ssl_context=server_context(config.cluster_key_file),
             ring_epoch=files.epoch,
             rings=files.answer,
-            version_min=lambda name: PROTOCOL_OF_FRAGMENTS if name in devices and devices[name].has_fragments else None,
+            version_min=lambda name: _protocol_min(devices[name]) if name in devices else None,
             version_max=lambda name: PROTOCOLS[devices[name].format] if name in devices else None,
             on_peer_epoch=(lambda _: None) if following is None else following.hear,
             owns_process=True,
@@ -104,6 +105,13 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
     finally:
         for device in devices.values():
             device.close()
+
+
+def _protocol_min(device: Device) -> int | None:
+    """The oldest protocol version whose clients can't harm what the device holds."""
+    if device.format >= 4:
+        return PROTOCOL_OF_BALLOTS
+    return PROTOCOL_OF_FRAGMENTS if device.has_fragments else None
 
 
 def _open_all(config: StorageConfig, names: Iterable[str]) -> tuple[dict[str, Device], dict[str, RingsteadError]]:
@@ -317,8 +325,8 @@ def open_device(config: StorageConfig, name: str) -> Device:
             # Whether one of this name held data before, nobody here knows: it is filled once the replicator says so.
             Device.create(path, name, filling=True)
         mark_if_format_1(path)
-        if format_of(path) == FORMAT and is_unused(path) and first_format(config) != FORMAT:
-            begin_in_format_2(path)
+        if format_of(path) == FORMAT and is_unused(path) and (number := first_format(config)) != FORMAT:
+            begin_in_format(path, number)
         return Device.open(path, settings=settings)
     except RingsteadError:
         raise

@@ -28,10 +28,11 @@ from storage_node.device.files.log import Position
 from storage_node.errors import DeviceDamaged, DeviceInUse, NotADevice
 
 MAGIC = "ringstead-device"
-VERSION = 3
-"""Of device.json in format 3. Releases 0.1 and 0.2 refuse such a device."""
+VERSION = 4
+"""The version of device.json in a new device. From format 3 on, it is the number of the data format."""
 OLD_VERSION = 1
-"""The same in formats 1 and 2."""
+"""The version of device.json in formats 1 and 2."""
+_VERSIONS = (OLD_VERSION, 3, VERSION)
 NAME_BYTES_MAX = 255
 FILLING_BYTES = 8
 """Random bytes that tell one filling of a device from the next."""
@@ -209,7 +210,7 @@ def read_identity(disk: Disk, path: str) -> Identity:
         content = unsealed(raw, f"{path}/device.json")
     except DeviceDamaged as error:
         raise DeviceDamaged(f"{error}; empty the folder, and the device fills again from its replicas") from error
-    if content.get("magic") != MAGIC or content.get("version") not in (OLD_VERSION, VERSION):
+    if content.get("magic") != MAGIC or content.get("version") not in _VERSIONS:
         raise NotADevice(f"{path} is of format {content.get('magic')} {content.get('version')}, not {MAGIC} {VERSION}")
     try:
         return Identity(bytes.fromhex(content["uuid"]), str(content["name"]), content["version"])

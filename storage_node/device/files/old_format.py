@@ -1,21 +1,25 @@
 """A device of an earlier release keeps its format until the operator says otherwise, so that release can have it back.
 
-Problem: release 0.1 would misread versions, locks and encrypted objects (format 2), and release 0.2 fragments and
-their records (format 3). Once a client has stored one, there is no way back, and that must be the operator's decision.
+Problem: release 0.1 would misread versions, locks and encrypted objects (format 2), release 0.2 fragments and their
+records (format 3), and release 0.3 ballots (format 4). Once a client has stored one, there is no way back, and that must be
+the operator's decision.
 
 Idea: a device offers only the protocol version of its format, and proxies refuse a feature while a device offers too little.
 
     format  on the disk                 protocol versions
     1       the marker file `format-1`  1 to 2
     2       neither                     1 to 3
-    3       version 3 in device.json    1 to 4; only 4 while it holds fragments
+    3       version 3 in device.json    1 to 5; 4 to 5 while it holds fragments
+    4       version 4 in device.json    6
 
 Earlier releases can't open or read the directory of a device of format 3, but they can connect to it until it holds
 fragments. From then on they could end a ring move without moving those. They never get the empty data of a record that
 names a body, which they would take for the bytes from before a transition.
 
+A device of format 4 refuses every earlier release. Their proxies change objects without a ballot.
+
 The index of format 1 is converted at once all the same. It is derived, so going back removes it and 0.1 builds its own from
-the log. Format 3 only adds keys to the index, so going back to 0.2 changes no file.
+the log. Later formats only add to the log and the index, so going back to 0.2 or 0.3 changes no file.
 
 Rejected: keeping both index layouts (a second path through every listing); a flag in the store (a device could not tell by
 itself whether going back is safe); a marker file for format 3 (release 0.2 would not look at it).
@@ -44,12 +48,12 @@ from storage_node.device.files.identity import (
 )
 from storage_node.device.files.index import STATE_KEY
 from storage_node.device.files.progress import OPENINGS_NAME
-from storage_node.wire.handshake import VERSION_MAX
+from storage_node.wire.codec import PROTOCOL_OF_BALLOTS
 
-FORMAT: Final = 3
+FORMAT: Final = VERSION
 """The newest."""
 PROTOCOL_OF_FORMAT_1: Final = 2
-PROTOCOLS: Final = {1: PROTOCOL_OF_FORMAT_1, 2: 3, 3: VERSION_MAX}
+PROTOCOLS: Final = {1: PROTOCOL_OF_FORMAT_1, 2: 3, 3: 5, 4: PROTOCOL_OF_BALLOTS}
 """Format -> the newest protocol version that its devices offer."""
 
 
@@ -60,8 +64,8 @@ def format_of(path: Path) -> int:
 
 def format_with(path: Path, identity: Identity) -> int:
     """The format of a device whose identity was read already."""
-    if identity.version == VERSION:
-        return FORMAT
+    if identity.version != OLD_VERSION:
+        return identity.version
     return 1 if is_format_1(path) else 2
 
 
@@ -85,7 +89,7 @@ def is_format_1(path: Path) -> bool:
 def mark_if_format_1(path: Path) -> None:
     """To be called before a device is opened. Raises DeviceError, OSError."""
     # Release 0.1 does not count its openings.
-    if not (path / OPENINGS_NAME).exists() and _has_old_index(path) and format_of(path) != FORMAT:
+    if not (path / OPENINGS_NAME).exists() and _has_old_index(path) and format_of(path) <= 2:
         (path / FORMAT_1_NAME).touch()
         RealDisk().sync_directory(str(path))
 
@@ -96,20 +100,22 @@ def enable_format_2(path: Path) -> None:
     RealDisk().sync_directory(str(path))
 
 
-def enable_format_3(path: Path) -> None:
-    """Give a closed device of any format the newest. It may be repeated. Raises DeviceError, OSError."""
+def enable_format(path: Path, number: int = FORMAT) -> None:
+    """Raise a closed device to a format, unless it has that or a newer one. Raises DeviceError, OSError."""
     enable_format_2(path)
-    _set_version(path, VERSION)
+    if format_of(path) < number:
+        _set_format(path, number)
 
 
-def begin_in_format_2(path: Path) -> None:
-    """Let an unused device serve release 0.2. Raises DeviceError, OSError."""
+def begin_in_format(path: Path, number: int) -> None:
+    """Give an unused device an older format, so that it serves an earlier release. Raises DeviceError, OSError."""
     assert is_unused(path)
-    _set_version(path, OLD_VERSION)
+    _set_format(path, number)
 
 
-def _set_version(path: Path, version: int) -> None:
-    disk = RealDisk()
+def _set_format(path: Path, number: int) -> None:
+    assert 2 <= number <= FORMAT
+    disk, version = RealDisk(), OLD_VERSION if number == 2 else number
     lock = take_lock(disk, str(path))
     try:
         write_identity(disk, str(path), read_identity(disk, str(path))._replace(version=version))
