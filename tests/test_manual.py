@@ -128,6 +128,13 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_table_rows_close_their_code_marks(page: Path) -> None:
+    """No row of a table has a stray backtick, which an edit leaves when it cuts a sentence."""
+    rows = [line for line in FENCE.sub("", page.read_text()).splitlines() if line.startswith("|")]
+    assert [row for row in rows if "`" in CODE.sub("", row)] == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_commands_exist(page: Path) -> None:
     """Each `ringstead …` line of a page names a command that exists, and options that it has."""
     problems = {line: problem_of(line) for line in command_lines(page.read_text())}
