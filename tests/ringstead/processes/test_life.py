@@ -11,6 +11,7 @@ import sys
 import pytest
 
 PROGRAM = """
+import signal
 from ringstead.processes.life import run_until_stopped
 
 async def main(stop):
@@ -19,14 +20,15 @@ async def main(stop):
     await stop.wait()
     print("stopped", flush=True)
 
+signal.signal(signal.SIGHUP, signal.{inherited})  # not that of pytest, which may itself run under nohup
 run_until_stopped(main)
 """
 READS_AGAIN = 'stop.on_hangup = lambda: print("again", flush=True)'
 
 
-def start(hook: str, terminal: int | None = None) -> subprocess.Popen[str]:
+def start(hook: str, terminal: int | None = None, *, nohup: bool = False) -> subprocess.Popen[str]:
     """A service in a session of its own, with a terminal if one is given; returns when it is ready."""
-    command = [sys.executable, "-c", PROGRAM.format(hook=hook)]
+    command = [sys.executable, "-c", PROGRAM.format(hook=hook, inherited="SIG_IGN" if nohup else "SIG_DFL")]
     if terminal is not None:  # the first terminal that a session's leader opens is the session's
         command = ["sh", "-c", f'exec 3<>{os.ttyname(terminal)}; exec "$@"', "sh", *command]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
@@ -74,3 +76,15 @@ def test_a_closed_terminal_ends_what_ran_in_it(closed: bool) -> None:
     assert rest(process) == "stopped\n"
     if not closed:
         os.close(ours)
+
+
+def test_a_service_under_nohup_outlives_its_terminal() -> None:
+    """The signal of the closed terminal only makes it read its files again."""
+    ours, theirs = pty.openpty()
+    process = start(READS_AGAIN, theirs, nohup=True)
+    os.close(theirs)
+    os.close(ours)
+    assert process.stdout is not None
+    assert process.stdout.readline() == "again\n"
+    process.terminate()
+    assert rest(process) == "stopped\n"
