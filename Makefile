@@ -115,14 +115,13 @@ as-user:
 	@.ci/as-user $(ARGS)
 
 boot: $(DEV_STAMP) build/debian/.complete
-	RINGSTEAD_DEBIAN=$(CURDIR)/build/debian RINGSTEAD_CLOUD_INIT=$(CURDIR)/build/debian \
-		$(BIN)/python -m pytest tests/scheduler/first_boot tests/ringstead/commands/cloud/test_week.py $(ARGS)
+	RINGSTEAD_FULL_SIZE=1 $(BIN)/python -m pytest tests/scheduler/first_boot tests/ringstead/commands/cloud/test_week.py $(ARGS)
 
 # The user `nobody` must be able to read this folder.
 PACKAGES_FOLDER ?= /var/tmp/ringstead-packages
 packages: $(DEV_STAMP) build/kubernetes/installed
 	$(BIN)/python tests/packages/prepare.py $(PACKAGES_FOLDER)
-	RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) PATH="$$PATH:$(CURDIR)/build/kubernetes/bin" $(BIN)/python -m pytest -ra tests/packages $(ARGS)
+	RINGSTEAD_FULL_SIZE=1 RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) PATH="$$PATH:$(CURDIR)/build/kubernetes/bin" $(BIN)/python -m pytest -ra tests/packages $(ARGS)
 
 # The guest of the tests with real hypervisors. Its builder needs only the standard library.
 build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/guest/*)
@@ -147,7 +146,7 @@ build/kubernetes-clients/providers: $(wildcard tests/clients/kubernetes/go.* tes
 
 .PHONY: kubernetes
 kubernetes: $(DEV_STAMP) libvirt build/demo.qcow2 build/kubernetes-clients/providers
-	RINGSTEAD_LIBVIRT_TESTS=all .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_kubernetes.py $(ARGS)
+	RINGSTEAD_FULL_SIZE=1 .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_kubernetes.py $(ARGS)
 
 # The plugin's go.mod replaces a module, so `go install` refuses it.
 build/packer/installed: PLUGIN = github.com/hashicorp/packer-plugin-openstack@v1.1.2
@@ -162,7 +161,7 @@ build/packer/installed:
 
 .PHONY: packer
 packer: $(DEV_STAMP) libvirt build/demo.qcow2 build/packer/installed
-	RINGSTEAD_LIBVIRT_TESTS=all .ci/offline $(BIN)/python -m pytest -n 0 tests/guests/test_packer.py $(ARGS)
+	RINGSTEAD_FULL_SIZE=1 .ci/offline $(BIN)/python -m pytest -n 0 tests/guests/test_packer.py $(ARGS)
 
 build/terraform/installed:
 	rm -rf $(@D)
@@ -178,7 +177,7 @@ build/terraform/openstack: build/terraform/installed
 
 .PHONY: terraform
 terraform: $(DEV_STAMP) build/terraform/openstack
-	RINGSTEAD_TERRAFORM=$(CURDIR)/build/terraform .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_terraform.py $(ARGS)
+	RINGSTEAD_FULL_SIZE=1 .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_terraform.py $(ARGS)
 
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
@@ -236,17 +235,12 @@ ceph:
 long: $(DEV_STAMP) libvirt swift ceph clang ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
 		build/kubernetes-clients/providers build/packer/installed build/terraform/openstack
-	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible RINGSTEAD_TERRAFORM=$(CURDIR)/build/terraform \
-		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
-		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \
-		RINGSTEAD_LIBVIRT_TESTS=all RINGSTEAD_ALERTS=1 RINGSTEAD_CONSOLE_ACTIONS=1 RINGSTEAD_BENCH_RUN=1 RINGSTEAD_NEW_EXAMPLES=1 \
-		RINGSTEAD_ACCESS_TESTS=all RINGSTEAD_IMPORT_SEEDS=1-40 RINGSTEAD_SEQUENCES=1-200 $(BIN)/python -m pytest $(ARGS)
-	[ "$$(id -u)" != 0 ] || LIBVIRT=yes RINGSTEAD_LIBVIRT_TESTS=all .ci/as-user tests/guests/test_first_server.py
+	RINGSTEAD_FULL_SIZE=1 $(BIN)/python -m pytest $(ARGS)
+	[ "$$(id -u)" != 0 ] || LIBVIRT=yes RINGSTEAD_FULL_SIZE=1 .ci/as-user tests/guests/test_first_server.py
 	$(MAKE) fuzz ARGS=
 	$(MAKE) interop ARGS=
 	$(MAKE) sim SEED=1 COUNT=1000 PROCESSES=$(JOBS)
 	$(MAKE) sim SEED=1001 COUNT=100 PROCESSES=$(JOBS) ARGS="--seconds 200"
-	RINGSTEAD_OPERATOR_STEPS=10000 $(BIN)/python -m pytest --timeout=0 tests/scheduler/xen/test_operators.py $(ARGS)
 
 fuzz: $(DEV_STAMP)
 	$(BIN)/python -m tests.native.fuzz $(ARGS)

@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, settings
 from tests.support.cluster import TestCluster
 from tests.support.memory import memory_folder
 from tests.support.selection import is_costly
+from tests.support.sizes import FULL_SIZE
 
 ClusterFactory = Callable[..., TestCluster]
 
@@ -27,13 +28,13 @@ os.environ["RINGSTEAD_NODE"] = "/nonexistent/node.toml"
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # Nothing here fails for being slow: how long an example takes says how busy the machine is.
-# Examples are the same in every run, unless `make long` asks for new ones.
+# Examples are the same in every run, except at full size.
 settings.register_profile(
     "ringstead",
     settings.default,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
-    derandomize=not os.environ.get("RINGSTEAD_NEW_EXAMPLES"),
+    derandomize=not FULL_SIZE,
 )
 settings.load_profile("ringstead")
 

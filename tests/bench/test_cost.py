@@ -13,6 +13,7 @@ import pytest
 from bench.cost import meters, tables
 from bench.cost.meters import C_CALLS, CPU, PYTHON_CALLS, SYNCS, SYSTEM_CALLS, Key, ProfiledRingstead, Work
 from bench.systems.base import SystemFailed
+from tests.support.sizes import full_size_only
 
 SERVICE = """
 import os, select, signal, sys
@@ -67,7 +68,7 @@ def test_cpu_time_is_finer_than_a_tick(service: Service) -> None:
     assert meters.scheduling(*service)[Key(CPU, "storage")] > 0
 
 
-@pytest.mark.skipif(not os.environ.get("RINGSTEAD_BENCH_RUN"), reason="a real run: set RINGSTEAD_BENCH_RUN=1")
+@full_size_only
 def test_perf_sees_all_threads(service: Service) -> None:
     """A tracepoint stands in for the instruction counter, which virtual machines lack."""
     assert meters.system_calls(*service)[Key(SYNCS, "storage")] == 2

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import signal
 import subprocess
@@ -11,6 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +60,7 @@ def test_a_folder_that_cannot_be_written_to(tmp_path: Path, option: str) -> None
 
 
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed (Debian: wrk)")
-@pytest.mark.skipif(not os.environ.get("RINGSTEAD_BENCH_RUN"), reason="a real run: set RINGSTEAD_BENCH_RUN=1")
+@full_size_only
 @pytest.mark.timeout(600)
 def test_an_interrupted_run_keeps_its_results(tmp_path: Path) -> None:
     """The runs that had ended are in the report, which says that it is incomplete."""

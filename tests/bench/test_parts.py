@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
 ROOT = Path(__file__).resolve().parents[2]
 RUN_S = 120
@@ -56,7 +56,7 @@ def test_the_command_is_the_module() -> None:
 @pytest.mark.slow
 @pytest.mark.cluster
 @needs_hosts
-@long_libvirt
+@full_size_only
 def test_the_first_server() -> None:
     """All three ways start a domain. One round on a busy machine may miss a target, so the exit code is left out."""
     command = [sys.executable, "-m", "bench.first_server", "--rounds", "1", "--idle-seconds", "1"]
@@ -68,7 +68,7 @@ def test_the_first_server() -> None:
 @pytest.mark.slow
 @pytest.mark.cluster
 @needs_hosts
-@long_libvirt
+@full_size_only
 def test_project_networks() -> None:
     """Both paths carry traffic, and a rule decides what arrives. A busy machine may miss a target."""
     options = ["--ports", "5", "--unrelated", "2", "--rounds", "1", "--seconds", "1"]

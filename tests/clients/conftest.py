@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
-TREE_FILES = int(os.environ.get("RINGSTEAD_TREE_FILES", "300"))
-"""`make long` takes 5,000: command lines written in Python need minutes for that many on two cores."""
+from tests.support.sizes import FULL_SIZE
+
+TREE_FILES = 5000 if FULL_SIZE else 300
+"""Command lines written in Python need minutes for 5,000 files on two cores."""
 
 
 def _sources() -> list[tuple[Path, Path]]:

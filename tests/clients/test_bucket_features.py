@@ -1,6 +1,6 @@
 """Versions, locks, lifecycle rules, policies and encryption, through the clients that people use.
 
-These clients are slow to start, so most tests run only with RINGSTEAD_ALL_CLIENTS=1.
+These clients are slow to start, so most tests run only at full size.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ import requests
 from tests.clients.conftest import digest_tree, program
 from tests.support.cluster import TestCluster
 from tests.support.minio import s3_client
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
-long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALL_CLIENTS"), reason="set RINGSTEAD_ALL_CLIENTS=1 (make long)")
 Run = Callable[..., str]
 HERE = Path(__file__).parent
 LOCK = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}}
@@ -104,7 +104,7 @@ def test_mc_extensions(mc: Run, s3: Any, bucket_name: str, tmp_path: Path) -> No
     assert bucket_name not in mc("ls", "rs")
 
 
-@long
+@full_size_only
 def test_mc(mc: Run, cluster: TestCluster, bucket_name: str, files: Path, tmp_path: Path) -> None:
     """mc sets and shows each feature, undoes a deletion, and is stopped by locks."""
     bucket = f"rs/{bucket_name}"
@@ -146,7 +146,7 @@ def test_mc(mc: Run, cluster: TestCluster, bucket_name: str, files: Path, tmp_pa
     mc("rb", bucket)
 
 
-@long
+@full_size_only
 def test_awscli(run: Run, cluster: TestCluster, bucket_name: str, files: Path, tmp_path: Path) -> None:
     """The AWS command line sets each feature, and its uploads follow them."""
     aws = program("aws")
@@ -171,7 +171,7 @@ def test_awscli(run: Run, cluster: TestCluster, bucket_name: str, files: Path, t
     assert (tmp_path / "back").read_bytes() == (files / "large").read_bytes()
 
 
-@long
+@full_size_only
 def test_rclone(run: Run, s3: Any, cluster: TestCluster, bucket_name: str, files: Path) -> None:
     """rclone enables versioning, uploads with encryption, reads old versions, and removes all but a held one."""
     rclone = partial(run, program("rclone"), "--retries=1", "--s3-upload-cutoff=5M")
@@ -194,7 +194,7 @@ def test_rclone(run: Run, s3: Any, cluster: TestCluster, bucket_name: str, files
     assert [row["Size"] for row in s3.list_object_versions(Bucket=bucket_name)["Versions"]] == [len("second")]
 
 
-@long
+@full_size_only
 def test_restic(
     run: Run,
     s3: Any,
@@ -224,7 +224,7 @@ def test_restic(
     assert (len(snapshots["Versions"]), len(snapshots["DeleteMarkers"])) == (2, 1)
 
 
-@long
+@full_size_only
 def test_aws_sdk_for_javascript(run: Run, bucket_name: str) -> None:
     """The assertions in `aws_js/session.mjs` hold."""
     if not (HERE / "aws_js/node_modules").exists():
@@ -232,7 +232,7 @@ def test_aws_sdk_for_javascript(run: Run, bucket_name: str) -> None:
     assert run(program("node"), str(HERE / "aws_js/session.mjs"), bucket_name).endswith("done\n")
 
 
-@long
+@full_size_only
 def test_aws_sdk_for_java(run: Run, bucket_name: str) -> None:
     """The assertions in `aws_java/Session.java` hold."""
     jars = HERE / "aws_java/target/dependency"

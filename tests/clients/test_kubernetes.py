@@ -31,11 +31,11 @@ from tests.support.balancers import certificate_pem
 from tests.support.cluster import GuestCluster
 from tests.support.guest import built, demo_image
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), needs_hosts, full_size_only]
 
 PROGRAMS = built("kubernetes-clients")
 MACHINE = page_file("machine.yaml").replace("flavor: medium", "flavor: demo")

@@ -14,9 +14,9 @@ import pytest
 
 from tests.ringstead.api.identity.openstack import Openstack, openstack
 from tests.support.cluster import TestCluster
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(1800)]
-long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALL_CLIENTS"), reason="set RINGSTEAD_ALL_CLIENTS=1 (make long)")
 
 HERE = Path(__file__).parent
 DISK = bytes(range(256)) * 8192
@@ -118,7 +118,7 @@ def test_openstackclient(admin: Openstack, tmp_path: Path) -> None:
     admin("project delete cli")
 
 
-@long
+@full_size_only
 def test_terraform(admin: Openstack, tmp_path: Path) -> None:
     """`terraform_openstack/main.tf` applies, shows no drift, changes in place, and is destroyed."""
     program, provider = shutil.which("terraform"), shutil.which("terraform-provider-openstack")
@@ -138,7 +138,7 @@ def test_terraform(admin: Openstack, tmp_path: Path) -> None:
     admin("project delete tf")
 
 
-@long
+@full_size_only
 def test_gophercloud(admin: Openstack, tmp_path: Path) -> None:
     """`gophercloud/main.go` discovers the endpoints, follows pages, and reads back what it has made."""
     source, offline = HERE / "gophercloud", os.environ | {"GOPROXY": "off", "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}

@@ -1,6 +1,6 @@
 """Swift's clients, each with v1 auth and with Keystone, as a member of a project.
 
-The slow ones run only with RINGSTEAD_ALL_CLIENTS=1.
+The slow ones run only at full size.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ import pytest
 
 from tests.clients.conftest import digest_tree, program
 from tests.support.cluster import TestCluster
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
-long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALL_CLIENTS"), reason="set RINGSTEAD_ALL_CLIENTS=1 (make long)")
 
 PROJECT, USER, PASSWORD = "science", "ada", "opensesame"
 MIB = 1024 * 1024
@@ -78,7 +78,7 @@ def files(tmp_path: Path) -> dict[str, str]:
     return digest_tree(tmp_path / "files")
 
 
-@long
+@full_size_only
 def test_swiftclient(run: Run, files: dict[str, str], bucket_name: str, tmp_path: Path) -> None:
     """It uploads in segments, sees that nothing has changed, downloads and deletes."""
     upload = ("upload", "--use-slo", "--segment-size", str(MIB), "--skip-identical", bucket_name, "files")
@@ -92,7 +92,7 @@ def test_swiftclient(run: Run, files: dict[str, str], bucket_name: str, tmp_path
     assert run("swift", "list", f"{bucket_name}_segments") == ""
 
 
-@long
+@full_size_only
 def test_openstack(run: Run, login: dict[str, str], files: dict[str, str], bucket_name: str, tmp_path: Path) -> None:
     """`openstack container` and `openstack object`; v1 auth is python-swiftclient's plugin."""
     plugin = {"OS_AUTH_TYPE": "v1password", "OS_USERNAME": f"{PROJECT}:{USER}", "OS_PASSWORD": PASSWORD}
@@ -124,7 +124,7 @@ def test_rclone(run: Run, files: dict[str, str], bucket_name: str, tmp_path: Pat
     assert bucket_name + "/" not in run("rclone", "lsf", ":swift,env_auth:").split()
 
 
-@long
+@full_size_only
 def test_restic(run: Run, files: dict[str, str], bucket_name: str, tmp_path: Path) -> None:
     """Two backups, of which one is pruned; the other is checked and restored."""
 
@@ -142,7 +142,7 @@ def test_restic(run: Run, files: dict[str, str], bucket_name: str, tmp_path: Pat
     assert digest_tree(tmp_path / "back/files") == files
 
 
-@long
+@full_size_only
 def test_duplicity(run: Run, login: dict[str, str], files: dict[str, str], bucket_name: str, tmp_path: Path) -> None:
     """A full backup in several volumes and an incremental one, restored together."""
     if "ST_AUTH" in login:

@@ -19,14 +19,17 @@ import requests
 from tests.clients.recipes import Reader, files_of
 from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
+from tests.support.guest import built
 from tests.support.minio import s3_client
+from tests.support.sizes import full_size_only
 
-INSTALLED = os.environ.get("RINGSTEAD_TERRAFORM", "")
+INSTALLED = built("terraform")
 """A conda environment with OpenTofu and both providers."""
 HERE = Path(__file__).parent
 pytestmark = [
     pytest.mark.timeout(900),
-    pytest.mark.skipif(not INSTALLED, reason="set RINGSTEAD_TERRAFORM (make terraform)"),
+    full_size_only,
+    pytest.mark.skipif(not INSTALLED.exists(), reason="OpenTofu and its providers are missing: `make terraform`"),
 ]
 
 

@@ -20,10 +20,10 @@ from ringstead.settings.config import StorageConfig
 from scheduler.records.schema import open_database
 from storage_node.device.files.old_format import enable_format, enable_format_2, format_of, is_format_1
 from storage_node.wire.operations import PutObject
-from tests.nodes.site import long
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
 from tests.support.releases import LAST_RELEASE, source_of
+from tests.support.sizes import full_size_only
 
 
 def sample(number: int, folder: Path) -> Path:
@@ -126,7 +126,7 @@ def test_the_database_is_copied_before_its_schema_changes(tmp_path: Path) -> Non
         ]
 
 
-@long
+@full_size_only
 @pytest.mark.cluster
 def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> None:
     """From format 1, versioning and policies are refused until it was run, and work without a restart afterwards."""

@@ -1,7 +1,7 @@
 """Seeded random sequences that combine versions, archives, links, large objects, copies, ACLs and signed URLs.
 
 Few names make the features meet. A sequence ends at its first difference, because the servers' states may differ from then
-on. Requests that the manual lists as different are left out. RINGSTEAD_SEQUENCES=FIRST-LAST chooses other seeds.
+on. Requests that the manual lists as different are left out.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ import base64
 import hashlib
 import hmac
 import json
-import os
 import random
 
 import pytest
 
 from tests.differential.both import Both
+from tests.support.sizes import FULL_SIZE
 
-FIRST, LAST = map(int, os.environ.get("RINGSTEAD_SEQUENCES", "1-6").split("-"))
+SEED_COUNT = 200 if FULL_SIZE else 6
 STEP_COUNT = 80
 KINDS = {
     "plain": {},
@@ -189,7 +189,7 @@ class Sequence:
             self.ask("POST", "versioned", x_versions_enabled=self.random.choice(("true", "false")))
 
 
-@pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
+@pytest.mark.parametrize("seed", range(1, SEED_COUNT + 1))
 def test_a_random_sequence(both, seed):
     """Every answer is Swift's."""
     sequence = Sequence(both, seed)

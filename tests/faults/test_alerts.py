@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import signal
@@ -19,6 +18,7 @@ import trustme
 
 from tests.faults.test_full_disk import small_disk  # noqa: F401
 from tests.support.cluster import TestCluster, free_port
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")]
@@ -182,7 +182,7 @@ def watching(cluster: TestCluster, folder: Path) -> Iterator[Prometheus]:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALERTS"), reason="takes minutes; set RINGSTEAD_ALERTS=1")
+@full_size_only
 def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None:  # noqa: F811
     """A healthy cluster raises none, no rule is left untried, and every panel of the dashboard has data."""
     cluster = TestCluster(tmp_path / "data", "--devices-per-zone", "1", "--workers", "1", xen=True)

@@ -8,7 +8,6 @@ replicas come to hold the same.
 from __future__ import annotations
 
 import json
-import os
 import time
 from collections.abc import Iterator
 
@@ -24,11 +23,12 @@ from tests.faults.workload import Worker, until_acknowledged
 from tests.support.http_client import HttpClient
 from tests.support.memory import memory_folder
 from tests.support.namespaces import Machine, Network, missing
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 PORT = 8080
 WORKERS = 4
-WRITES = 200 if os.environ.get("RINGSTEAD_FAULT_TESTS") == "all" else 20
+WRITES = 200 if FULL_SIZE else 20
 """Acknowledged while something is cut, and after it is whole again: the load is counted, not timed."""
 PROBES = 2
 ANSWERED_S = 60.0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable
 from typing import Any
 
@@ -13,6 +12,7 @@ import trio
 from tests.faults.workload import token_of
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -83,9 +83,7 @@ async def test_what_expires_goes_while_everything_is_killed(make_cluster: MakeCl
     await client.aclose()
 
 
-@pytest.mark.skipif(
-    os.environ.get("RINGSTEAD_FAULT_TESTS") != "all", reason="20 s: in `make long` (RINGSTEAD_FAULT_TESTS)"
-)
+@full_size_only
 async def test_a_deleted_account_goes_while_the_reaper_is_killed(make_cluster: MakeCluster) -> None:
     """A reaper that is killed again and again removes a deleted account to the end; the other account keeps its data."""
     cluster = make_cluster("--devices-per-zone", "1", start=False)

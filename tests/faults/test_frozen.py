@@ -11,7 +11,6 @@ may be done at any later time, and the judges here allow for that (`lingering`).
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
@@ -22,9 +21,10 @@ from tests.conftest import ClusterFactory
 from tests.faults.workload import Worker, make_workers, until_acknowledged
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
-FACTOR = 10 if os.environ.get("RINGSTEAD_FAULT_TESTS") == "all" else 1
+FACTOR = 10 if FULL_SIZE else 1
 WRITES = 20
 PROBES = 30 * FACTOR
 """Requests of each kind that a client has answered while a device is frozen: each device is the first of some names."""

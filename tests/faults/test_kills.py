@@ -18,11 +18,12 @@ from tests.conftest import ClusterFactory
 from tests.faults.workload import Worker, make_workers, token_of, until_acknowledged
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(900)]
 WRITES = 40
 """Acknowledged between two blows: the load is counted, not timed, so that it is the same on a busy machine."""
-DEATHS = 10 if os.environ.get("RINGSTEAD_FAULT_TESTS") == "all" else 3
+DEATHS = 10 if FULL_SIZE else 3
 
 
 @pytest.fixture

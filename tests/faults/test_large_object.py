@@ -14,12 +14,13 @@ import pytest
 from boto3.s3.transfer import TransferConfig
 
 from bench.systems.usage import tree_of
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(900)]
 
 MIB = 1024 * 1024
 RSS_BYTES_MAX = 300 * MIB
-SIZE_BYTES = int(os.environ.get("RINGSTEAD_LARGE_OBJECT_MIB", "512")) * MIB
+SIZE_BYTES = (5120 if FULL_SIZE else 512) * MIB
 PART_BYTES = 64 * MIB
 
 

@@ -22,11 +22,11 @@ from tests.ringstead.api.identity.openstack import openstack
 from tests.support.balancers import certificate_pem
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800), needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800), needs_hosts, full_size_only]
 
 VIP = "10.231.200.9"
 

@@ -14,10 +14,10 @@ from tests.scheduler.first_boot.test_drive import run
 from tests.support.cluster import GuestCluster
 from tests.support.guest import built, demo_image
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only, pytest.mark.timeout(3600)]
 
 GIB = 1 << 30
 USER_DATA = "#cloud-config\nlocale: C.UTF-8\nssh_genkeytypes: [ed25519]\nruncmd: ['echo ran > /run/user-data']\n"

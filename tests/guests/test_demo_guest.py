@@ -18,10 +18,10 @@ from scheduler.records.types import Firmware
 from tests.scheduler.xen.simulated import GIB, MIB, Image
 from tests.support.guest import READY, demo_image
 from tests.support.hosts import TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.waiting import TIMEOUT_S, until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 MAC, SECOND_MAC = "52:54:00:00:00:10", "52:54:00:00:00:11"
 VOLUME = "/dev/disk/by-id/virtio-v1"

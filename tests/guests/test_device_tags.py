@@ -21,10 +21,10 @@ from tests.scheduler.libvirt.test_cloud import VERSION, bridge_network, create, 
 from tests.scheduler.xen.simulated import MIB
 from tests.support.guest import READY, demo_image
 from tests.support.hosts import TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.waiting import TIMEOUT_S
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 READ_DRIVE = "mount -r /dev/vdb2 /mnt && cat /mnt/openstack/latest/meta_data.json && umount /mnt"
 

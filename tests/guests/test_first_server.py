@@ -22,7 +22,7 @@ from tests.support.cluster import UP_LINE, GuestCluster, TestCluster
 from tests.support.first_hour import lines_of
 from tests.support.guest import idle_disk
 from tests.support.hosts import missing, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.waiting import TIMEOUT_S, until
 
 IS_ROOT = os.geteuid() == 0
@@ -112,7 +112,7 @@ def test_the_readme_and_the_first_steps_work_word_for_word(tmp_path: Path, own_n
     assert b"Power down" in console.read_bytes()
 
 
-@long_libvirt
+@full_size_only
 def test_a_guest_survives_restarts_and_returns_with_the_cluster(tmp_path: Path) -> None:
     """It outlives agents, libvirt and the controller. It boots again after a stop or a kill, also in a moved folder."""
     with GuestCluster(tmp_path / "data") as cluster:
@@ -144,8 +144,8 @@ def test_a_guest_survives_restarts_and_returns_with_the_cluster(tmp_path: Path) 
         assert cluster.ssh("web", "ls") == ""  # and its new host key is accepted
 
 
-@long_libvirt
-@pytest.mark.skipif(IS_ROOT, reason="RINGSTEAD_LIBVIRT_TESTS: `make long` runs this as an ordinary user")
+@full_size_only
+@pytest.mark.skipif(IS_ROOT, reason="needs an ordinary user: `make suite NAME=guests-as-user`")
 def test_a_users_guest_has_no_route_out_until_it_is_given_one(tmp_path: Path) -> None:
     """With `user_mode_outbound`, and only then, it reaches the cluster's own port."""
     with GuestCluster(tmp_path / "data") as cluster:
@@ -160,7 +160,7 @@ def test_a_users_guest_has_no_route_out_until_it_is_given_one(tmp_path: Path) ->
         assert cluster.ssh("web", fetch) == "0\n"
 
 
-@long_libvirt
+@full_size_only
 @needs_hosts
 def test_the_manuals_route_out_works_and_a_guest_returns_after_a_power_cut(
     tmp_path: Path, own_network: list[str]
@@ -182,7 +182,7 @@ def test_the_manuals_route_out_works_and_a_guest_returns_after_a_power_cut(
         assert cluster.ssh("web", BOOT_ID) != boot
 
 
-@long_libvirt
+@full_size_only
 def test_a_cluster_switches_from_the_simulator_and_remembers_it(tmp_path: Path) -> None:
     """A simulated pool with a server stays, disabled, until it is empty. Then the simulator no longer runs."""
     cluster = TestCluster(tmp_path / "data", "--devices-per-zone", "1", "--workers", "1", xen=True).start()

@@ -20,11 +20,11 @@ import pytest
 from tests.ringstead.api.console.user import Console
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import XEN_WORDS, Operator
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 OPENSTACK_WORKER = Path(__file__).parents[1] / "ringstead/api/compute/openstack_worker.py"
 OPENSTACK_SCRIPT = r"""

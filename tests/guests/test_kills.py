@@ -28,12 +28,12 @@ from ringstead.processes.control import ask, control_path
 from scheduler.lifecycle.machine import MACHINES
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
+from tests.support.sizes import full_size_only
 from tests.support.tripping_controller import CONTROLLER, Trap, points_file
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), needs_hosts, full_size_only]
 
 ROOT = Path(__file__).parents[2]
 _marks = itertools.count(1)

@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
+from tests.support.sizes import full_size_only
 from tests.support.two_sites import add_remote, destroy
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 
 @pytest.mark.timeout(1500)

@@ -20,10 +20,10 @@ from tests.scheduler.libvirt.test_network_disks import Site
 from tests.scheduler.xen.simulated import Image
 from tests.support.guest import READY, demo_image
 from tests.support.hosts import BRIDGE, TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Ceph, Tgt, needs_tgt
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, needs_tgt, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, needs_tgt, full_size_only]
 
 MAC = "52:54:00:00:00:10"
 VOLUMES = ("on-the-lun", "in-ceph")

@@ -15,11 +15,11 @@ import pytest
 from tests.support.cluster import GuestCluster
 from tests.support.guest import idle_disk
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import XEN_WORDS, Operator, Session
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 UNCACHED = "sync; echo 3 >/proc/sys/vm/drop_caches"

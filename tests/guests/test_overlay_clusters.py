@@ -18,13 +18,13 @@ from scheduler.libvirt.network.sites import namespace_of
 from tests.guests.test_overlay_operations import cards_of, on_host
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
 from tests.support.postgresql import run_postgresql
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 from tests.support.xensim import running_xensim
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 IDLE = "--flavor idle --image idle"
 

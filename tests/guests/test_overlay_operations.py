@@ -14,11 +14,11 @@ from scheduler.libvirt.calls.networks import tap_name
 from scheduler.libvirt.network.sites import namespace_of
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 WEB, PEER = "10.0.0.10", "10.0.0.20"
 SERVE = (

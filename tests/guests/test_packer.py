@@ -20,9 +20,9 @@ from ringstead.one_machine.hosts.entering import connect_inside
 from tests.support.cluster import GuestCluster
 from tests.support.guest import ROOT
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, full_size_only]
 
 PACKER = ROOT / "build" / "packer"
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("OS_", "SDK_"))}

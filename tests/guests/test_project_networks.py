@@ -18,8 +18,8 @@ from ringstead.one_machine.hosts import switch
 from tests.support.cluster import GuestCluster
 from tests.support.first_hour import lines_of
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.operator import Operator
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts]
@@ -147,7 +147,7 @@ def test_the_service_returns_after_a_power_cut_without_the_controller(ringstead:
     assert routers_host(ringstead) != host
 
 
-@long_libvirt
+@full_size_only
 def test_rules_are_in_force_after_a_hosts_reboot(ringstead: Operator) -> None:
     """The server starts again by itself, and only the ports of its group are open."""
     host, address = host_of(ringstead, "web"), address_of(ringstead, "web")
@@ -161,7 +161,7 @@ def test_rules_are_in_force_after_a_hosts_reboot(ringstead: Operator) -> None:
     await_both(ringstead)
 
 
-@long_libvirt
+@full_size_only
 def test_a_nic_comes_and_goes_and_the_server_is_not_given_away(ringstead: Operator) -> None:
     """The guest gets an address on the second overlay. Its host then has nothing of that network."""
     ringstead("network create back --overlay --subnet 10.0.1.0/24 --gateway none")

@@ -11,11 +11,11 @@ import pytest
 
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Tgt, needs_tgt
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, needs_tgt, long_libvirt]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, needs_tgt, full_size_only]
 
 
 @dataclass

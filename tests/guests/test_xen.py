@@ -32,9 +32,9 @@ from tests.guests.xen.host import GUEST_ADDRESS, XenHost, xen_host
 from tests.scheduler.xen.simulated import MIB, Image
 from tests.support.exports import exported
 from tests.support.guest import demo_image
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, long_libvirt, pytest.mark.timeout(7200)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, full_size_only, pytest.mark.timeout(7200)]
 
 MAC, SECOND_MAC = "52:54:00:00:00:10", "52:54:00:00:00:11"
 WAIT_S = 1800

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from tests.networks.debian_kernel import run_on
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
-pytestmark = [pytest.mark.cluster, long_libvirt]
+pytestmark = [pytest.mark.cluster, full_size_only]
 
 KERNEL = Path("build/kernel")
 FOLDER = "tests/scheduler/libvirt/network"

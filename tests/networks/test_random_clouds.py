@@ -20,8 +20,8 @@ from scheduler.service.host_routers import AddPortForwarding
 from tests.networks import model
 from tests.networks.cloud import PacketCloud, packet_cloud
 from tests.networks.probes import PONG, Probe, answers
-from tests.support.long_libvirt import long_libvirt
 from tests.support.network_hosts import needs_network_hosts
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, needs_network_hosts]
 
@@ -161,7 +161,7 @@ async def disagreements(world: World, seen: Counter) -> list[str]:
     return wrong
 
 
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=long_libvirt) for seed in range(3, 31))])
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=full_size_only) for seed in range(3, 31))])
 async def test_packets_model_and_trace_agree(hosts, seed, tmp_path):
     """On who answers and whom it sees, also after the projects have changed."""
     async with packet_cloud(hosts, tmp_path) as cloud:

@@ -23,7 +23,6 @@ from ringstead.one_machine.up import parse_exports
 from tests.support import waiting
 from tests.support.namespaces import Machine, Network, missing
 
-long = pytest.mark.skipif(os.environ.get("RINGSTEAD_NODE_TESTS") != "all", reason="set RINGSTEAD_NODE_TESTS=all")
 QUICK = ("--set", "daemons.replicator_move_s=3", "--set", "daemons.replicator_interval_s=5", "--part-power", "8")
 """For `init`: moves end sooner. Nodes that join inherit it."""
 DEADLINE_S = 600

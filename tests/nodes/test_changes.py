@@ -13,9 +13,10 @@ from botocore.exceptions import ClientError
 
 from tests.conftest import ClusterFactory
 from tests.nodes.checker import BUCKET, Checker
-from tests.nodes.site import QUICK, Host, Site, long, open_site, tokens_in, until
+from tests.nodes.site import QUICK, Host, Site, open_site, tokens_in, until
+from tests.support.sizes import full_size_only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), long]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), full_size_only]
 APPLY = ("node", "apply", "--yes", "--wait")
 
 

@@ -22,11 +22,11 @@ from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
 from tests.support import bmcs
 from tests.support.guest import demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
 from tests.support.releases import LAST_RELEASE, source_of
 from tests.support.service_user import STRANGER, add_service_user
+from tests.support.sizes import full_size_only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, long_libvirt, needs_hosts, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, full_size_only, needs_hosts, pytest.mark.timeout(3600)]
 
 HOST = ("--set", "compute.memory_mib=4096", "--set", "compute.hypervisor=emulation", "--bridge", BRIDGE)
 POWER_SUPPLY = """

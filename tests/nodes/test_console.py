@@ -14,13 +14,14 @@ from typing import NamedTuple
 import pytest
 from playwright.sync_api import expect
 
-from tests.nodes.site import QUICK, Host, long, tokens_in, until
+from tests.nodes.site import QUICK, Host, tokens_in, until
 from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
 from tests.ringstead.api.console.pasted_settings import check_clients, needs_clients
 from tests.ringstead.api.console.user import Console
 from tests.support.cluster import free_port
+from tests.support.sizes import full_size_only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800), long]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800), full_size_only]
 
 
 class FirstNode(NamedTuple):

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.nodes.checker import Checker
-from tests.nodes.site import QUICK, long, open_site, tokens_in, until
+from tests.nodes.site import QUICK, open_site, tokens_in, until
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -34,7 +35,7 @@ def test_three_nodes_store_over_tls_and_outlive_the_first(tmp_path: Path) -> Non
         until(lambda: tokens_in(two.run("node", "replace", "n1", code=None)))
 
 
-@long
+@full_size_only
 def test_four_commands_with_the_defaults(tmp_path: Path) -> None:
     """init, join, join and apply are all that it takes to store an object on three machines, and any may be lost."""
     with open_site(tmp_path, 3) as site:
@@ -70,7 +71,7 @@ def test_four_commands_with_the_defaults(tmp_path: Path) -> None:
         checker.verify(new.endpoint)
 
 
-@long
+@full_size_only
 def test_the_trial_in_the_manual_works_when_copied(tmp_path: Path) -> None:
     """Its lines, given to a shell, make three nodes that hold data."""
     page = (Path(__file__).parents[2] / "docs/start/cluster.md").read_text()

@@ -20,8 +20,9 @@ from storage_node.device.reads.reader import LocalReader
 from storage_node.wire.operations import ListEntries, Space
 from tests.nodes.checker import BUCKET, Checker
 from tests.nodes.features import Features
-from tests.nodes.site import QUICK, Host, long, open_site
+from tests.nodes.site import QUICK, Host, open_site
 from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, source_of
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600)]
 NEW = Path(__file__).parents[2]
@@ -140,7 +141,7 @@ def set_up(hosts: list[Host], old: Path) -> None:
             (host.folder / name).write_text(re.sub(r"(writer = \d*)1\n", rf"\g<1>{number}\n", own))
 
 
-@long
+@full_size_only
 def test_rolling_upgrade_and_downgrade_under_load(tmp_path: Path) -> None:
     """From release 0.1, no acknowledged write is lost in either direction, and versioning waits for `upgrade finish`."""
     old = source_of(FIRST_RELEASE, tmp_path / "old")

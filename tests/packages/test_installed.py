@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.packages.prepare import PATH, instructions
+from tests.support.sizes import full_size_only
 
 FOLDER = Path(os.environ.get("RINGSTEAD_PACKAGES", "")).absolute()
 pytestmark = [
@@ -55,7 +56,7 @@ def root(tmp_path: Path) -> Iterator[Path]:
     shutil.rmtree(tmp_path / "root")
 
 
-@pytest.mark.parametrize("source", ["wheel", "sdist", "git"])
+@pytest.mark.parametrize("source", ["wheel", *(pytest.param(name, marks=full_size_only) for name in ("sdist", "git"))])
 def test_installed_by_pip(source: str) -> None:
     """A node starts, with its controller and console, and stores an object."""
     environment = prepared(f"home/{source}")
@@ -71,6 +72,7 @@ def test_installed_by_pip(source: str) -> None:
         isolated(script, *user, HOME=home, PATH=f"{environment}/bin:{PATH}")
 
 
+@full_size_only
 def test_the_container(root: Path) -> None:
     """With a read-only root, its command waits for `node init`, serves, and stops in order on SIGTERM."""
     image = dict(instructions())
@@ -89,6 +91,7 @@ def test_the_container(root: Path) -> None:
     isolated(script, "chroot", f"--userspec={image['USER']}", root, mounts=mounts)
 
 
+@full_size_only
 def test_the_debian_package(root: Path) -> None:
     """It makes its user, its units are valid, logs rotate, and a purge keeps the keys and nothing of the program."""
     script = f"""

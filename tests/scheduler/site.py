@@ -6,7 +6,6 @@ Waiting between attempts takes no time: the controller's clock is turned forward
 from __future__ import annotations
 
 import itertools
-import os
 import random
 import time
 import uuid
@@ -46,8 +45,6 @@ from tests.scheduler.lifecycle.world import Shelf, memory_engine
 from tests.scheduler.xen.direct import Calls
 from tests.scheduler.xen.simulated import MIB, Simulation, content_of, simulation
 from tests.support.small_cluster import small_cluster
-
-long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_BACKUP_TESTS"), reason="runs with RINGSTEAD_BACKUP_TESTS=all")
 
 
 class Site:

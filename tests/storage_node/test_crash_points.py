@@ -5,14 +5,13 @@ Whatever is left, the device opens without finding damage, is whole (`check`), h
 a state that it went through: that of the operations up to some point between the last acknowledged and the last begun.
 What was cut off stays so when there is more behind it. Recovery writes, too: power is cut again after each of its calls.
 
-In the suite every call is cut behind, with nothing, with all, and with a random part of what was in memory; in `make long`
-(RINGSTEAD_CRASH_POINTS=all) with every subset of the writes where there are few, many where there are more, and with ten
+In the suite every call is cut behind, with nothing, with all, and with a random part of what was in memory; at full size
+with every subset of the writes where there are few, many where there are more, and with ten
 draws of sectors. Cuts that leave the same bytes are verified once.
 """
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -26,17 +25,17 @@ from storage_node.wire.operations import PutObject, Status
 from tests.storage_node.crash_disk import Choice, Event, Machine, RecordingDisk, Target, read_tree
 from tests.storage_node.crash_script import ACKNOWLEDGED, BEGUN, OBJECTS, History, observe
 from tests.storage_node.devices import SMALL, StillClock, die, make_device, open_device
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.slow
 
-ALL = os.environ.get("RINGSTEAD_CRASH_POINTS") == "all"
-TORN = 10 if ALL else 2
-SUBSETS_MAX = 64 if ALL else 0
-AGAIN_EVERY = 50 if ALL else 60
+TORN = 10 if FULL_SIZE else 2
+SUBSETS_MAX = 64 if FULL_SIZE else 0
+AGAIN_EVERY = 50 if FULL_SIZE else 60
 """Of so many survivors one has its recovery cut as well."""
-ROUNDS = 30 if ALL else 10
-CUTS_MIN = 850 if ALL else 350
-CASES_MIN = 40_000 if ALL else 1_000
+ROUNDS = 30 if FULL_SIZE else 10
+CUTS_MIN = 850 if FULL_SIZE else 350
+CASES_MIN = 40_000 if FULL_SIZE else 1_000
 
 
 @dataclass
@@ -114,7 +113,7 @@ class Enumeration:
             self.verify(left, allowed, what, again=False)
 
 
-@pytest.mark.timeout(7200 if ALL else 300)
+@pytest.mark.timeout(7200 if FULL_SIZE else 300)
 def test_a_cut_after_any_call_loses_nothing_acknowledged(memory_path: Path) -> None:
     """Every crash point of the script. Prints how many there were."""
     path = memory_path / "device"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -11,9 +10,10 @@ from bench.measure import Subject
 from bench.systems.ringstead import HttpsRingstead
 from bench.systems.ringstead_nodes import RingsteadNodes, open_files
 from bench.workloads import SMALL
+from tests.support.sizes import full_size_only
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("RINGSTEAD_BENCH_RUN"), reason="a real run: set RINGSTEAD_BENCH_RUN=1"),
+    full_size_only,
     pytest.mark.slow,
     pytest.mark.cluster,
     pytest.mark.timeout(600),

@@ -7,7 +7,6 @@ anew for each request and uses no code of the product; its operators are those o
 from __future__ import annotations
 
 import json
-import os
 import random
 import re
 from collections import Counter
@@ -24,8 +23,9 @@ from proxy.identity.users import User
 from proxy.store.grants import EVERYBODY, USERS, Grant
 from proxy.store.settings import ContainerSettings
 from tests.proxy.access.test_bucket_policy import like, model_condition
+from tests.support.sizes import FULL_SIZE
 
-CASES = int(os.environ.get("RINGSTEAD_POLICY_CASES", "1000"))
+CASES = 20_000 if FULL_SIZE else 1000
 ACTIONS = ("GetObject", "PutObject", "DeleteObject", "ListBucket", "PutBucketPolicy", "CreateBucket")
 
 

@@ -6,7 +6,6 @@ A new row needs nothing here. A new key needs an entry in `samples`, a new side 
 from __future__ import annotations
 
 import base64
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,9 +17,8 @@ from proxy.s3.request.routing import OPERATIONS
 from tests.proxy.access import routes
 from tests.proxy.access.routes import ETAG, LOCK, Route, Site, Wish, in_days, is_denied, md5
 from tests.proxy.iam.client import allow, deny
+from tests.support.sizes import FULL_SIZE
 
-BOTH_KINDS = os.environ.get("RINGSTEAD_ACCESS_TESTS") == "all"
-"""Try each case with a bucket policy and with an IAM policy. Otherwise the two take turns."""
 SSE = "x-amz-server-side-encryption"
 RETAINED = {LOCK + "mode": "GOVERNANCE", LOCK + "retain-until-date": in_days(9.9)}
 TAGS = {"x-amz-tagging": "team=blue"}
@@ -156,7 +154,8 @@ async def test_a_deny_holds_and_an_allow_grants(site: Site, operation: str) -> N
             kinds = [True] * (route not in routes.WITHOUT_CALLER) + [False] * (
                 NEEDS[operation].action not in OF_ACCOUNTS
             )
-            for by_iam in kinds if BOTH_KINDS else [kinds[turn % len(kinds)]]:
+            # At full size each case is tried with a bucket policy and with an IAM policy. Otherwise the two take turns.
+            for by_iam in kinds if FULL_SIZE else [kinds[turn % len(kinds)]]:
                 await check(site, route, wish, action, condition, by_iam=by_iam)
 
 

@@ -18,7 +18,8 @@ from scheduler.records.backups import BACKUPS, BackupRecord, BackupState
 from scheduler.records.tables import TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.service import backups, quotas, servers, volumes
-from tests.scheduler.site import MIB, Site, long
+from tests.scheduler.site import MIB, Site
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.slow
 
@@ -96,7 +97,7 @@ async def test_interrupted_tracking_loses_nothing(site: Site) -> None:
     assert site.read("data") == content
 
 
-@long
+@full_size_only
 async def test_a_server_is_restored_in_place_and_as_a_new_one(site: Site) -> None:
     """Both have the disks and firmware of the backup and run; snapshots and moves work as before."""
     site.serve_nbd()
@@ -123,7 +124,7 @@ async def test_a_server_is_restored_in_place_and_as_a_new_one(site: Site) -> Non
     assert await site.leftovers() == []
 
 
-@long
+@full_size_only
 async def test_a_new_server_without_room_for_its_volumes_is_removed(site: Site) -> None:
     """Nothing of a restore that fails half-way stays."""
     await site.volume("data")

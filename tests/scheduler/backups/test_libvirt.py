@@ -27,7 +27,7 @@ from tests.scheduler.site import Site, running_site
 from tests.support.exports import exported
 from tests.support.guest import IDLE_READY, READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
@@ -123,7 +123,7 @@ async def test_a_server_is_backed_up_in_increments_and_restored_on_both_kinds(si
     assert "acpi" in site.vm("twin")["platform"]
 
 
-@long_libvirt
+@full_size_only
 async def test_snapshots_that_are_taken_anew_during_the_export_are_not_mixed(
     site: Site, hosts: TestHosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,7 +168,7 @@ async def test_a_backup_from_xcp_ng_is_restored_with_its_firmware(site: Site) ->
     assert site.vm("web")["HVM_boot_params"]["firmware"] == "uefi"
 
 
-@long_libvirt
+@full_size_only
 async def test_a_volume_moves_between_storages_and_pools(site: Site) -> None:
     """One copy is left each time. A backup after a restore says why it reads the whole disk."""
     await site.volume("data")
@@ -185,7 +185,7 @@ async def test_a_volume_moves_between_storages_and_pools(site: Site) -> None:
     assert (await holds(site, "data"), pool_of(site).hosts.view.copies) == ({3: 1}, [])
 
 
-@long_libvirt
+@full_size_only
 async def test_a_guest_is_frozen_for_its_backup_and_boots_in_the_test(
     site: Site, hosts: TestHosts, tmp_path: Path
 ) -> None:

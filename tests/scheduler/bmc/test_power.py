@@ -18,7 +18,7 @@ from scheduler.bmc import power
 from scheduler.bmc.login import BmcAddress, BmcError, BmcLogin
 from scheduler.errors import RequestError
 from tests.support import bmcs
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
 SYSTEMS, ONE = "/redfish/v1/Systems", "/redfish/v1/Systems/1"
 
@@ -132,7 +132,7 @@ async def test_a_strange_answer_confirms_nothing(service: Service, path: str, pa
         await power.power_off(service.login)
 
 
-@long_libvirt
+@full_size_only
 @pytest.mark.cluster
 @pytest.mark.parametrize("start", [bmcs.redfish, bmcs.ipmi])
 async def test_an_emulated_machine_is_powered_off(tmp_path: Path, start: Any) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib
 import inspect
-import os
 import pkgutil
 from collections.abc import Callable
 from pathlib import Path
@@ -22,6 +21,7 @@ from scheduler.xensim.model.latency import Latencies
 from scheduler.xensim.model.schema import NULL
 from tests.scheduler.checked import CheckedCloud, checked_cloud, only_steps, with_status
 from tests.scheduler.xen.simulated import free_port
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.slow
 
@@ -184,9 +184,9 @@ FAULTS = {
 async def test_each_of_ten_faults_is_reported_with_a_remedy(
     fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is the first failure, and nothing is left. With RINGSTEAD_EXERCISE_TESTS=all, all other steps run too."""
+    """It is the first failure, and nothing is left. At full size, all other steps run too."""
     inject, step, seen, remedy = FAULTS[fault]
-    if not os.environ.get("RINGSTEAD_EXERCISE_TESTS"):
+    if not FULL_SIZE:
         only_steps(monkeypatch, step)
     async with checked_cloud(tmp_path) as cloud:
         before = cloud.contents()

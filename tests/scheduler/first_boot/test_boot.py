@@ -1,6 +1,6 @@
 """A real Debian boots in QEMU from the disks in a simulated pool, and lets its owner in.
 
-RINGSTEAD_DEBIAN names a folder that debootstrap.sh has filled. The guest is emulated, and its network reaches nothing.
+`make boot` fills build/debian with debootstrap.sh. The guest is emulated, and its network reaches nothing.
 """
 
 from __future__ import annotations
@@ -24,8 +24,10 @@ from scheduler.service.networks import CreateNetwork
 from tests.scheduler.first_boot.test_drive import run
 from tests.scheduler.served import served_cloud
 from tests.scheduler.xen.simulated import GIB, MIB, Image, free_port
+from tests.support.guest import built
+from tests.support.sizes import full_size_only
 
-DEBIAN = Path(os.environ.get("RINGSTEAD_DEBIAN", ""))
+DEBIAN = built("debian")
 ADDRESS = "10.0.2.77"
 USER_DATA = b"#cloud-config\nlocale: C.UTF-8\nssh_genkeytypes: [ed25519]\nruncmd: ['echo ran > /run/user-data']\n"
 KERNEL_OPTIONS = (
@@ -35,7 +37,8 @@ KERNEL_OPTIONS = (
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not DEBIAN.name, reason="minutes: in `make long` (RINGSTEAD_DEBIAN)"),
+    full_size_only,
+    pytest.mark.skipif(not DEBIAN.exists(), reason="Debian is missing: `make boot`"),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can read all files of the Debian folder"),
     pytest.mark.skipif(not shutil.which("qemu-system-x86_64"), reason="qemu-system-x86_64 is not installed"),
     pytest.mark.timeout(1800),

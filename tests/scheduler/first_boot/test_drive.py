@@ -1,6 +1,6 @@
 """Config drives in pools, read by sfdisk, blkid, bsdtar and cloud-init.
 
-RINGSTEAD_CLOUD_INIT names a folder into which Debian's cloud-init and python3-configobj are unpacked with `dpkg -x`.
+`.ci/install` unpacks Debian's cloud-init and python3-configobj into build/cloud-init.
 Installing cloud-init would configure this machine at its next boot.
 """
 
@@ -26,11 +26,11 @@ from scheduler.records.first_boot import FirstBootRecord
 from scheduler.service import key_pairs, servers
 from scheduler.service.errors import ErrorKind, ServiceError
 from tests.scheduler.served import served_cloud
+from tests.support.guest import built
 
 KEY, OTHER_KEY = (keys.generate(comment)[0].line for comment in ("zoë: #1 🔑", "bob"))
-needs_cloud_init = pytest.mark.skipif(
-    not os.environ.get("RINGSTEAD_CLOUD_INIT"), reason="RINGSTEAD_CLOUD_INIT names no unpacked cloud-init package"
-)
+CLOUD_INIT = built("cloud-init") / "usr/lib/python3/dist-packages"
+needs_cloud_init = pytest.mark.skipif(not CLOUD_INIT.exists(), reason="cloud-init is not unpacked: run `.ci/install`")
 
 
 def run(program: str, *words: object, given: bytes = b"") -> str:
@@ -46,7 +46,6 @@ def run(program: str, *words: object, given: bytes = b"") -> str:
 def read_with_cloud_init(drive: bytes, folder: Path) -> list[Any]:
     """What NoCloud and what ConfigDrive find on it."""
     (disk := folder / "drive.raw").write_bytes(drive)
-    packages = Path(os.environ["RINGSTEAD_CLOUD_INIT"], "usr/lib/python3/dist-packages")
     found = {}
     for partition in json.loads(run("sfdisk", "--json", disk))["partitiontable"]["partitions"]:
         start, size = 512 * partition["start"], 512 * partition["size"]
@@ -54,7 +53,7 @@ def read_with_cloud_init(drive: bytes, folder: Path) -> list[Any]:
         (files := folder / label).mkdir()
         run("bsdtar", "-xC", files, "-f", "-", given=drive[start : start + size])
         script = Path(__file__).with_name("read_with_cloud_init.py")
-        found[label] = json.loads(run(sys.executable, script, packages, label, files))
+        found[label] = json.loads(run(sys.executable, script, CLOUD_INIT, label, files))
     return [found["cidata"], found["config-2"]]
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import gzip
 import json
-import os
 import sys
 from pathlib import Path
 
@@ -13,7 +12,7 @@ import pytest
 
 from scheduler.errors import RequestError
 from scheduler.first_boot.user_data import check_user_data
-from tests.scheduler.first_boot.test_drive import needs_cloud_init, run
+from tests.scheduler.first_boot.test_drive import CLOUD_INIT, needs_cloud_init, run
 
 BODY = b"packages: [nginx]\n"
 CONFIG = b"#cloud-config\n" + BODY
@@ -103,7 +102,6 @@ def test_valid_data_and_data_for_other_programs_is_unchanged() -> None:
 def test_cloud_init_agrees() -> None:
     """It ignores everything that is repaired or refused, and uses every repaired form."""
     wanted = dict.fromkeys([*REPAIRED, *REFUSED], False) | dict.fromkeys(REPAIRED.values(), True)
-    packages = Path(os.environ["RINGSTEAD_CLOUD_INIT"], "usr/lib/python3/dist-packages")
     script = Path(__file__).with_name("classify_with_cloud_init.py")
-    used = json.loads(run(sys.executable, script, packages, *(each.hex() for each in wanted)))
+    used = json.loads(run(sys.executable, script, CLOUD_INIT, *(each.hex() for each in wanted)))
     assert dict(zip(wanted, used, strict=True)) == wanted

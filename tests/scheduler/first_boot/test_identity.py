@@ -23,8 +23,9 @@ from scheduler.service import backups, changes, networks, routers, security_grou
 from scheduler.service.adoption import AdoptVm, DisownServer
 from tests.scheduler.first_boot.test_drive import KEY, OTHER_KEY
 from tests.scheduler.lifecycle.test_adopt_vm import operators_vm
-from tests.scheduler.site import Site, long
+from tests.scheduler.site import Site
 from tests.scheduler.xen.simulated import content_of
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.slow
 
@@ -66,7 +67,7 @@ async def test_user_data_does_not_run_on_restored_disks(site: Site) -> None:
     assert (told(site, "web"), told(site, "other"), await site.leftovers()) == (web, other, [])
 
 
-@long
+@full_size_only
 async def test_a_rebuild_configures_unmanaged_cards_too(site: Site) -> None:
     """The card on the pool's own network stays eth0 with DHCP, beside one that was added."""
     await network(site, "lan", 1)
@@ -76,7 +77,7 @@ async def test_a_rebuild_configures_unmanaged_cards_too(site: Site) -> None:
     assert [each["type"] for each in told(site, "web")["network_data.json"]["networks"]] == ["ipv4_dhcp", "ipv4"]
 
 
-@long
+@full_size_only
 async def test_a_rescue_leaves_a_drive_only_where_there_was_one(site: Site) -> None:
     """An adopted VM gets none, and a server that has one for its address alone keeps it."""
     await operators_vm(site)
@@ -88,7 +89,7 @@ async def test_a_rescue_leaves_a_drive_only_where_there_was_one(site: Site) -> N
     assert (len(site.vm("legacy")["VBDs"]), told(site, "web")) == (2, before)
 
 
-@long
+@full_size_only
 async def test_a_new_drive_takes_no_restored_disks_place(site: Site) -> None:
     """The guest may mount its second disk by its device name."""
     await operators_vm(site)
@@ -131,7 +132,7 @@ def test_a_damaged_drive_is_unreadable() -> None:
     assert readable == {True, False}
 
 
-@long
+@full_size_only
 async def test_a_restore_onto_another_network_keeps_security_groups(site: Site) -> None:
     """Where that network enforces them."""
     await network(site, "dmz", 1, protection=Protection.SECURITY_GROUPS)
@@ -144,7 +145,7 @@ async def test_a_restore_onto_another_network_keeps_security_groups(site: Site) 
         assert len(site.records(PortRecord, server_id=task.subject)[0].group_ids) == count
 
 
-@long
+@full_size_only
 async def test_a_router_keeps_its_agent_and_its_servers_name(site: Site) -> None:
     """User data would replace the agent, so a rebuild refuses it."""
     await network(site, "public", 1, external=True)

@@ -22,7 +22,7 @@ from tests.scheduler.libvirt.idle import MIB, idle_spec, place_of, until, write_
 from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Tgt, needs_tgt
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
@@ -264,7 +264,7 @@ async def test_changes_are_exact_across_stops_snapshots_merges_and_growth(histor
     assert {tuple(bitmaps_in(path)) for path in layers_of(history.hosts)} <= {(), ("ringstead",)}
 
 
-@long_libvirt
+@full_size_only
 async def test_a_crash_costs_one_whole_read(history: History) -> None:
     """The disk can still grow, which QEMU refuses with a broken bitmap."""
     await history.begin()
@@ -274,7 +274,7 @@ async def test_a_crash_costs_one_whole_read(history: History) -> None:
     assert ["crash" in each for each in history.refusals] == [False, True, True]
 
 
-@long_libvirt
+@full_size_only
 async def test_a_live_migration_on_shared_storage_keeps_track(history: History) -> None:
     """So does a move of the halted server."""
     await history.begin(shared=True)
@@ -282,7 +282,7 @@ async def test_a_live_migration_on_shared_storage_keeps_track(history: History) 
     assert len(history.refusals) == 1
 
 
-@long_libvirt
+@full_size_only
 async def test_a_volume_is_tracked_from_server_to_server(history: History) -> None:
     """Its backup's snapshot can still be read after the server and the volume were deleted."""
     await history.begin()
@@ -321,7 +321,7 @@ EVENTS = [
 ]
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=long_libvirt) for seed in range(1, 5))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=full_size_only) for seed in range(1, 5))])
 async def test_no_history_makes_an_increment_wrong(history: History, seed: int) -> None:
     """Every event once, in a seeded order with writes and backups in between."""
     history.random.seed(seed)
@@ -333,7 +333,7 @@ async def test_no_history_makes_an_increment_wrong(history: History, seed: int) 
     await history.play("backup")
 
 
-@long_libvirt
+@full_size_only
 async def test_an_agent_that_dies_in_a_backup_loses_no_track(history: History) -> None:
     """At every seventh step. No checkpoint stays."""
     await history.begin()
@@ -353,7 +353,7 @@ def paused_count(host: TestHost) -> int:
     return len(host.virsh("list", "--state-paused", "--name").split())
 
 
-@long_libvirt
+@full_size_only
 @needs_tgt
 async def test_a_raw_disk_is_captured_with_the_others_and_read_whole(history: History) -> None:
     """A volume on iSCSI is copied before its guest is paused, and the guest runs on afterwards."""

@@ -43,7 +43,7 @@ from tests.scheduler.lifecycle.world import Shelf
 from tests.scheduler.served import ServedCloud
 from tests.support.guest import IDLE_READY, READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
@@ -199,7 +199,7 @@ async def add_demo_image(api, tmp_path):
     await api.cloud.add_image("demo", (tmp_path / "demo").read_bytes())
 
 
-@long_libvirt
+@full_size_only
 @pytest.mark.parametrize("image", ["", "demo"])
 async def test_an_exercise_passes_and_leaves_nothing(api, hosts, tmp_path, image):
     """Without a guest, only the steps that need one and those for project networks are skipped."""
@@ -243,7 +243,7 @@ async def type_on_screen(stream, text):
         await stream.send_all(struct.pack(">BBxxIBBxxI", 4, 1, key, 4, 0, key))
 
 
-@long_libvirt
+@full_size_only
 async def test_a_real_guest_shows_its_screen_serial_console_log_and_addresses(api, hosts, tmp_path):
     """It also takes a NIC and gives it back. Its host has no port open but the agent's."""
     await add_demo_image(api, tmp_path)

@@ -26,7 +26,7 @@ from tests.scheduler.libvirt.idle import MIB, boots_of, domains_of, idle_spec, p
 from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported
 from tests.support.hosts import TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
@@ -166,10 +166,11 @@ async def test_a_cancelled_move_leaves_the_guest_running_where_it_was(hosts, poo
     assert (await settled(pool, hosts))[0] is hosts[0]
 
 
-@pytest.mark.parametrize("stride", [7, pytest.param(1, marks=long_libvirt)])
+@pytest.mark.parametrize("stride", [7, pytest.param(1, marks=full_size_only)])
 @pytest.mark.parametrize("dies", ["source", "target"])
 @pytest.mark.parametrize(
-    ("runs", "is_shared"), [(True, False), (True, True), (False, False), pytest.param(False, True, marks=long_libvirt)]
+    ("runs", "is_shared"),
+    [(True, False), (True, True), (False, False), pytest.param(False, True, marks=full_size_only)],
 )
 async def test_an_agent_dies_at_each_step_of_a_move(hosts, pool, shared, runs, is_shared, dies, stride):
     """Exactly one host has the server afterwards, with all that was written, and a running guest runs on."""

@@ -15,7 +15,7 @@ from scheduler.libvirt.driver import LibvirtPool
 from tests.scheduler.libvirt.idle import MIB, place_of, start_idle, until
 from tests.support.exports import exported
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Ceph, Tgt, needs_tgt
 
 pytestmark = [pytest.mark.cluster, needs_hosts, needs_tgt]
@@ -32,7 +32,7 @@ async def dying(*given, **named):
 setattr(owner, name, dying)
 runpy.run_module("ringstead", run_name="__main__")
 """
-both_kinds = pytest.mark.parametrize("server", [Tgt, pytest.param(Ceph, marks=long_libvirt)], indirect=True)
+both_kinds = pytest.mark.parametrize("server", [Tgt, pytest.param(Ceph, marks=full_size_only)], indirect=True)
 only_iscsi = pytest.mark.parametrize("server", [Tgt], indirect=True)
 
 
@@ -116,7 +116,7 @@ async def test_a_running_volume_has_snapshots_and_grows(site: Site, hosts: TestH
     assert await site.at_rest() == {0: 1, 1: 2, 31: 3}
 
 
-@long_libvirt
+@full_size_only
 @both_kinds
 async def test_a_volume_that_is_attached_read_only_has_snapshots(site: Site) -> None:
     """QEMU has it open without the right to write."""
@@ -129,7 +129,7 @@ async def test_a_volume_that_is_attached_read_only_has_snapshots(site: Site) -> 
     assert await site.holds("kept") == {0: 1}
 
 
-@long_libvirt
+@full_size_only
 @both_kinds
 async def test_libvirt_s_backup_job_reads_a_running_volume(site: Site) -> None:
     """The export keeps its content while the guest writes."""
@@ -159,10 +159,10 @@ async def test_growth_without_a_free_extent_is_refused(site: Site) -> None:
     ("where", "then"),
     [
         ("storage.IscsiStorage, '_commit'", "nothing"),
-        pytest.param("storage.IscsiStorage, '_commit'", "the copy breaks", marks=long_libvirt),
-        pytest.param("storage.IscsiStorage, '_commit'", "QEMU dies", marks=long_libvirt),
-        pytest.param("mirror, 'catch_up'", "nothing", marks=long_libvirt),
-        pytest.param("mirror, 'end'", "nothing", marks=long_libvirt),
+        pytest.param("storage.IscsiStorage, '_commit'", "the copy breaks", marks=full_size_only),
+        pytest.param("storage.IscsiStorage, '_commit'", "QEMU dies", marks=full_size_only),
+        pytest.param("mirror, 'catch_up'", "nothing", marks=full_size_only),
+        pytest.param("mirror, 'end'", "nothing", marks=full_size_only),
     ],
 )
 async def test_an_agent_that_dies_while_a_volume_moves_loses_no_write(site: Site, where: str, then: str) -> None:
@@ -214,7 +214,7 @@ async def test_a_guest_is_unpaused_only_on_the_extent_that_the_catalog_names(sit
     await site.pool.inventory(fresh=True)
 
 
-@long_libvirt
+@full_size_only
 @both_kinds
 async def test_storage_that_hangs_has_a_problem_and_stops_nothing_else(site: Site, server: Tgt | Ceph) -> None:
     """The host still reports, its disks there stay known, and local disks can be made."""

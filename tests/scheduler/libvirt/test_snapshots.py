@@ -33,7 +33,7 @@ from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported
 from tests.support.guest import demo_image
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Tgt
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
@@ -218,7 +218,7 @@ async def test_a_snapshot_that_never_reached_the_domain_is_made_again(guest: Gue
     "then",
     [
         "has ended",
-        *(pytest.param(each, marks=long_libvirt) for each in ("still runs", "has ended, and the domain too")),
+        *(pytest.param(each, marks=full_size_only) for each in ("still runs", "has ended, and the domain too")),
     ],
 )
 async def test_a_merge_outlives_its_agent(guest: Guest, then: str) -> None:
@@ -242,7 +242,7 @@ async def test_a_merge_outlives_its_agent(guest: Guest, then: str) -> None:
     assert len(await guest.storage.chain("b")) == 1
 
 
-@pytest.mark.parametrize("through", ["directory", pytest.param("iSCSI", marks=long_libvirt)])
+@pytest.mark.parametrize("through", ["directory", pytest.param("iSCSI", marks=full_size_only)])
 async def test_snapshots_move_with_a_running_server(hosts: TestHosts, guest: Guest, through: str) -> None:
     """The server goes back to one after moving there and back. On iSCSI, one of its disks is of each kind."""
     pool, (here, local), (there, other) = guest.pool, *[await place_of(guest.pool, host) for host in hosts.hosts]
@@ -272,7 +272,7 @@ async def test_snapshots_move_with_a_running_server(hosts: TestHosts, guest: Gue
             await pool.storages.remove(sr)
 
 
-@long_libvirt
+@full_size_only
 @pytest.mark.timeout(1800)
 async def test_the_agent_dies_at_each_step_of_a_snapshot_and_its_deletion(guest: Guest) -> None:
     """The guest writes after each crash. A repetition finishes the work, and no write is lost."""
@@ -309,7 +309,7 @@ async def test_the_agent_dies_at_each_step_of_a_snapshot_and_its_deletion(guest:
     await guest.restart_agent()
 
 
-@long_libvirt
+@full_size_only
 async def test_linux_is_frozen_for_a_snapshot_and_always_thawed(hosts: TestHosts, tmp_path: Path) -> None:
     """A file that the guest has not synced is in the snapshot, and a guest that a dead agent left frozen writes again."""
     pool, host, plan = hosts.pool(), hosts[0], hosts[0].folder / "plan"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -29,9 +28,10 @@ from scheduler.libvirt.hosts import Member
 from scheduler.libvirt.probe import machine_answers
 from tests.scheduler.libvirt.idle import MIB, booted, domains_of, idle_spec, place_of, start_idle, until
 from tests.support.hosts import TestHosts, needs_hosts
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
-SEEDS = 60 if os.environ.get("RINGSTEAD_LIBVIRT_TESTS") == "all" else 4
+SEEDS = 60 if FULL_SIZE else 4
 
 
 @dataclass

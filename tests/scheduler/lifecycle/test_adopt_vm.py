@@ -14,7 +14,8 @@ from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.service import backups, networks, quotas, servers, volumes
 from scheduler.service.adoption import AdoptVm, DisownServer
 from scheduler.xen.verbs.guests import vm_record
-from tests.scheduler.site import MIB, Site, long
+from tests.scheduler.site import MIB, Site
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.slow
 
@@ -75,7 +76,7 @@ async def test_adopted_and_disowned_without_a_trace(site: Site) -> None:
     assert site.records(PortRecord)[0].mac != MAC
 
 
-@long
+@full_size_only
 async def test_an_adopted_server_moves_and_is_restored(site: Site) -> None:
     """With both disks; once it is deleted, its backup gets its MAC and address."""
     await operators_vm(site)

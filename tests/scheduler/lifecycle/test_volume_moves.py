@@ -6,7 +6,8 @@ import pytest
 
 from scheduler.records.types import TaskState, VolumeRecord
 from scheduler.service import servers, volume_types, volumes
-from tests.scheduler.site import Site, long
+from tests.scheduler.site import Site
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +36,7 @@ async def test_types_decide_where_volumes_are_made_and_moved(site: Site) -> None
     assert (site.records(VolumeRecord)[0].sr_id, site.read("data"), await site.leftovers()) == (shared.id, content, [])
 
 
-@long
+@full_size_only
 async def test_a_move_that_breaks_loses_nothing(site: Site) -> None:
     """A refused move leaves the volume where it was, and one with broken connections arrives once."""
     content = await site.volume("data")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -29,6 +28,7 @@ from tests.scheduler.images.samples import ISO
 from tests.scheduler.served import IMAGE, ServedCloud, served_cloud
 from tests.scheduler.xen.simulated import MIB
 from tests.scheduler.xen.test_crashes import Death, Reaper
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.slow
 
@@ -171,7 +171,7 @@ async def test_a_rescue_leaves_no_trace(cloud: ServedCloud) -> None:
     assert cloud.disk("web root").startswith(IMAGE)
 
 
-@pytest.mark.parametrize("calls", range(1, 11) if os.environ.get("RINGSTEAD_CRASH_POINTS") == "all" else (2,))
+@pytest.mark.parametrize("calls", range(1, 11) if FULL_SIZE else (2,))
 async def test_changes_survive_a_crash(calls: int, cloud: ServedCloud, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each stage that alters the VM dies after that many changes to the pool, or after its last, and is done again."""
     reaper = Reaper(monkeypatch)

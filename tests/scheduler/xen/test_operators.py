@@ -4,14 +4,11 @@ A controller creates, moves, deletes and reconciles servers and volumes, while a
 renames, moves, starts and removes what is in the same pools: between the controller's orders, and between any two
 calls of one. Everything that the operator's calls bring into being is theirs, except where they only move what is
 ours. Before each of their calls, and after each order, all that is theirs must be as they left it.
-
-`RINGSTEAD_OPERATOR_STEPS=10000` runs that many steps.
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import tempfile
 from collections import Counter
@@ -38,10 +35,11 @@ from scheduler.xen.pool import ownership
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
 from tests.scheduler.xen.direct import Calls, Cloud
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.slow
 
-STEPS = int(os.environ.get("RINGSTEAD_OPERATOR_STEPS", "120"))
+STEPS = 10_000 if FULL_SIZE else 120
 STEPS_PER_HISTORY = 30
 NAMES = ["web", "db"]
 WATCHED = ("name_label", "other_config", "power_state", "SR", "virtual_size", "is_a_template", "memory_static_max")
@@ -349,6 +347,7 @@ def _run_histories(steps: int, seed_: int) -> None:
     )
 
 
+@pytest.mark.timeout(7200 if FULL_SIZE else 900)
 def test_what_an_operator_made_is_left_alone() -> None:
     """Over random histories from a fixed seed, in which copies were made and servers were deleted."""
     reached = run(STEPS, 1)

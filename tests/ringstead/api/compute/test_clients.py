@@ -18,11 +18,13 @@ import trio
 
 from scheduler.service.images import CreateFlavor
 from tests.ringstead.api.compute.conftest import SERVERS, Demo
+from tests.support.guest import built
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
-ANSIBLE = os.environ.get("RINGSTEAD_ANSIBLE", "")
+ANSIBLE = built("ansible")
 
 
 def environment(demo: Demo, user: str, home: Path) -> dict[str, str]:
@@ -98,7 +100,8 @@ async def test_openstacksdk(demo: Demo) -> None:
     assert await demo.api.cloud.differences() == []
 
 
-@pytest.mark.skipif(not ANSIBLE, reason="RINGSTEAD_ANSIBLE names a virtual environment with ansible and openstacksdk")
+@full_size_only
+@pytest.mark.skipif(not ANSIBLE.exists(), reason="Ansible is missing: `make build/ansible/installed`")
 async def test_ansible(demo: Demo, tmp_path: Path) -> None:
     """A playbook creates everything, changes nothing the second time, and deletes everything."""
     command = [f"{ANSIBLE}/bin/ansible-playbook", HERE / "playbook.yml", "--tags"]

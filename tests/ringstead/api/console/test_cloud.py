@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
 from urllib.parse import unquote
 
@@ -17,12 +16,9 @@ from ringstead.api.console.cloud import pages
 from tests.ringstead.api.console.browser import ODD_NAME, TIMEOUT_MS
 from tests.ringstead.api.console.user import Console, wait_until
 from tests.support.mirror import publish, served
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.cluster
-
-long = pytest.mark.skipif(
-    not os.environ.get("RINGSTEAD_CONSOLE_ACTIONS"), reason="long; set RINGSTEAD_CONSOLE_ACTIONS=1"
-)
 
 DISK = b"an operating system".ljust(1 << 20, b".")
 _LIT = "canvas => canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data.reduce((a, b) => a + b)"
@@ -50,7 +46,7 @@ def member(console_cluster, admin) -> Console:
     return Console(console_cluster, "demo:ada", made["password"])
 
 
-@long
+@full_size_only
 def test_a_server_goes_through_its_actions(member):
     """Each is offered when it applies, and its task succeeds."""
     made = member.press("/key-pairs", "Add key")
@@ -81,7 +77,7 @@ def test_a_server_goes_through_its_actions(member):
     assert member.client.get(page).status_code == 404
 
 
-@long
+@full_size_only
 def test_volumes_are_copied_backed_up_and_restored(member):
     """A snapshot and a backup each become a new volume, and a schedule keeps what its form was not asked to change."""
     member.press("/volumes", "Create volume", new_name="data", size="2 MiB")
@@ -103,7 +99,7 @@ def test_volumes_are_copied_backed_up_and_restored(member):
     assert all(word in member.page("/backups/schedules", {}) for word in ("6 hours", "7 newest, 4 weekly", "paused"))
 
 
-@long
+@full_size_only
 def test_networks_are_built_and_used(admin):
     """A server gets the address that was asked for, joins a security group, and is restored from a backup."""
     admin.press("/networks", "Create network", new_name="lan", vlan="77", protection="security-groups")
@@ -126,7 +122,7 @@ def test_networks_are_built_and_used(admin):
     assert "shop-restored" in admin.page("/servers", {"all": "1"})
 
 
-@long
+@full_size_only
 def test_a_router_is_built_with_the_defaults(member):
     """A member needs no VLAN, image or flavor for it."""
     member.press("/networks", "Create network")
@@ -140,7 +136,7 @@ def test_a_router_is_built_with_the_defaults(member):
     assert "No routers" in member.page("/networks/routers", {})
 
 
-@long
+@full_size_only
 def test_a_server_is_disowned_and_adopted(admin):
     """Before that it gets a volume and gives it back."""
     page = admin.press("/servers", "Create server", new_name="old", zone="z1", network="", stopped="on")["go"]

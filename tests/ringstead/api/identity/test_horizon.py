@@ -1,11 +1,10 @@
 """Horizon, OpenStack's dashboard, unchanged and in a real browser.
 
-Horizon needs a virtual environment of its own (`pip install horizon`); RINGSTEAD_HORIZON names its folder.
+Horizon needs a virtual environment of its own, which `make suite NAME=horizon` installs.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -17,11 +16,14 @@ from playwright.sync_api import Page, expect
 
 from tests.ringstead.api.console.browser import CHROMIUM, TIMEOUT_MS, chromium
 from tests.support.cluster import TestCluster
+from tests.support.guest import built
+from tests.support.sizes import full_size_only
 
-VENV = os.environ.get("RINGSTEAD_HORIZON", "")
+VENV = built("horizon")
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.skipif(not VENV, reason="set RINGSTEAD_HORIZON to a virtual environment with Horizon (make long)"),
+    full_size_only,
+    pytest.mark.skipif(not VENV.exists(), reason="Horizon is missing: `make build/horizon/installed`"),
     pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed"),
 ]
 
@@ -65,7 +67,7 @@ def horizon(folder: Path, cluster: TestCluster) -> Iterator[str]:
     (folder / "local").mkdir(parents=True, exist_ok=True)
     (folder / "local" / "__init__.py").touch()
     (folder / "local" / "local_settings.py").write_text(SETTINGS)
-    command = [Path(VENV).absolute() / "bin" / "python", "-c", SERVE]
+    command = [VENV / "bin" / "python", "-c", SERVE]
     variables = {"HOME": str(folder), "KEYSTONE_URL": cluster.credentials["OS_AUTH_URL"]}
     with subprocess.Popen(command, cwd=folder, env=variables, stdout=subprocess.PIPE) as process:
         try:

@@ -17,9 +17,9 @@ import requests
 
 from ringstead.cli import cli
 from ringstead.commands.cloud.client import Controller
-from tests.scheduler.site import long
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -78,7 +78,7 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
         cluster.stop()
 
 
-@long
+@full_size_only
 def test_backup_and_restore_survive_a_killed_controller(operator: Operator) -> None:
     """Killed during the export, and between deleting the old disk and attaching the new one."""
     assert "no verified backup" in operator.says("backup status --max-age 1d", 1)
@@ -140,7 +140,7 @@ def test_a_vnc_client_types_into_the_guest(operator: Operator) -> None:
             command.terminate()
 
 
-@long
+@full_size_only
 def test_volumes_and_adoption(operator: Operator) -> None:
     """A volume gets a type and moves to another pool; a disowned server is adopted again."""
     sr = next(each for each in operator.json("volume storage") if each["pool"] == "pool2")

@@ -19,8 +19,6 @@ from tests.support.command_line import Answer, call
 from tests.support.line import Line
 from tests.support.minio import Minio, running_minio, s3_client
 
-long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALL_CLIENTS"), reason="set RINGSTEAD_ALL_CLIENTS=1 (make long)")
-
 
 @dataclass
 class Move:

@@ -14,10 +14,11 @@ import requests
 
 from ringstead.commands.imports.endpoints import Endpoint, Keys, Retries
 from ringstead.commands.imports.minio.admin import refuses_like_minio
-from tests.ringstead.commands.imports.conftest import Move, long, refusal
+from tests.ringstead.commands.imports.conftest import Move, refusal
 from tests.ringstead.commands.imports.workload import LAYOUTS, put_parts, served
 from tests.support.cluster import TestCluster
 from tests.support.minio import KEYS, Minio
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -32,7 +33,7 @@ def mc(minio: Minio, *words: str) -> None:
     subprocess.run(["mc", "-C", minio.keys_file.with_name("mc"), *words], env=settings, check=True, capture_output=True)
 
 
-@pytest.mark.parametrize("versioned", [False, pytest.param(True, marks=long)])
+@pytest.mark.parametrize("versioned", [False, pytest.param(True, marks=full_size_only)])
 def test_hidden_keys_without_the_admin_api(move: Move, minio: Minio, tmp_path: Path, versioned: bool) -> None:
     """The import warns, keeps copies that became hidden, and takes keys from a list or a drive."""
     move.old.create_bucket(Bucket=move.bucket)
@@ -55,7 +56,7 @@ def test_hidden_keys_without_the_admin_api(move: Move, minio: Minio, tmp_path: P
 
 @pytest.mark.parametrize(
     "more",
-    [{"ChecksumAlgorithm": "CRC32"}, pytest.param({"ServerSideEncryption": "AES256"}, marks=long)],
+    [{"ChecksumAlgorithm": "CRC32"}, pytest.param({"ServerSideEncryption": "AES256"}, marks=full_size_only)],
     ids=["checksums", "encrypted"],
 )
 def test_odd_parts(move: Move, more: dict[str, str]) -> None:
@@ -121,7 +122,7 @@ def test_settings_keep_their_meaning(move: Move, minio: Minio, cluster: TestClus
     new.put_object(**move.at("large"), Body=bytes(2000))
 
 
-@long
+@full_size_only
 @pytest.mark.parametrize("access", ["download", "upload", "public"])
 def test_the_policies_of_mc(move: Move, minio: Minio, cluster: TestCluster, access: str) -> None:
     """After `mc anonymous set`, both servers allow the same anonymous requests."""
@@ -149,7 +150,7 @@ def test_a_dry_run_names_what_will_fail(move: Move) -> None:
     assert announced == failed == ["lifecycle", "policy"]
 
 
-@long
+@full_size_only
 @pytest.mark.parametrize("last", [("--delete", "--tags"), ("--read-through", "--no-copy")], ids=["copy", "through"])
 @pytest.mark.parametrize("versioned", [False, True])
 def test_a_rule_meets_an_outdated_tag(move: Move, versioned: bool, last: tuple[str, ...]) -> None:

@@ -23,6 +23,7 @@ from botocore.credentials import Credentials
 from tests.proxy.iam.client import allow, deny, policy
 from tests.support.cluster import TestCluster
 from tests.support.minio import KEYS, Minio, s3_client
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.cluster
 SECRET = "the same secret/+ü"
@@ -89,7 +90,7 @@ def random_policy(seed: int) -> list[dict]:
 
 
 def populate(admin: Admin, expiry: datetime) -> None:
-    seeds = range(60 if os.environ.get("RINGSTEAD_ALL_CLIENTS") else 0)
+    seeds = range(60 if FULL_SIZE else 0)
     for name, statements in (POLICIES | {f"seed-{seed}": random_policy(seed) for seed in seeds}).items():
         admin("policy create", name, admin.file(*statements))
         admin.user(name, name)

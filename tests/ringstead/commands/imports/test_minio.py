@@ -12,10 +12,11 @@ from datetime import UTC, datetime
 import pytest
 
 from ringstead.cli import cli
-from tests.ringstead.commands.imports.conftest import Move, long, refusal
+from tests.ringstead.commands.imports.conftest import Move, refusal
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
 from tests.support.minio import KMS_KEY
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.cluster
 UNTIL, LATER = datetime(2090, 1, 1, tzinfo=UTC), datetime(2091, 1, 1, tzinfo=UTC)
@@ -59,7 +60,7 @@ def test_versions_and_locks_arrive(move: Move) -> None:
     assert new.head_object(**at("parts"))["ObjectLockRetainUntilDate"] == LATER
 
 
-@long
+@full_size_only
 def test_a_killed_import_makes_no_duplicates(move: Move) -> None:
     """After kill -9 amid a key's equal versions, and the loss of the state file, each version is there once."""
     move.old.create_bucket(Bucket=move.bucket)

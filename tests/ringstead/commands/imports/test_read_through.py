@@ -11,9 +11,10 @@ import pytest
 import requests
 
 from ringstead.cli import cli
-from tests.ringstead.commands.imports.conftest import Move, long, refusal
+from tests.ringstead.commands.imports.conftest import Move, refusal
 from tests.support.cluster import TestCluster
 from tests.support.command_line import Answer, call
+from tests.support.sizes import full_size_only
 
 pytestmark = pytest.mark.cluster
 START = ("--read-through", "--no-copy")
@@ -114,7 +115,7 @@ def test_clients_win_against_a_copy_in_flight(move: Move) -> None:
     assert move.read("damaged") == b"damaged"
 
 
-@long
+@full_size_only
 def test_a_migration_from_start_to_finish(move: Move, cluster: TestCluster) -> None:
     """Under random reads, writes and deletions the bucket equals a dictionary, also after the import and its end."""
     fill(move, "early")
@@ -156,7 +157,7 @@ def test_a_migration_from_start_to_finish(move: Move, cluster: TestCluster) -> N
     assert {key: move.read(key) for key in names(move)} == model
 
 
-@long
+@full_size_only
 def test_old_objects_free_no_quota(move: Move, cluster: TestCluster) -> None:
     """Overwriting what is not stored here counts in full, and an object that does not fit is still readable."""
     fill(move, "longer than the quota")

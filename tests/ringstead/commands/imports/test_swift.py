@@ -19,11 +19,11 @@ import pytest
 
 from tests.differential.conftest import real_swift, servers  # noqa: F401
 from tests.differential.imported_account import FAR, LARGE, Move, fill, move  # noqa: F401
-from tests.ringstead.commands.imports.conftest import long
 from tests.storage_node.served_devices import tls_contexts
 from tests.support.line import Cut, Line
+from tests.support.sizes import full_size_only
 
-pytestmark = long
+pytestmark = full_size_only
 
 
 @pytest.fixture

@@ -1,12 +1,11 @@
 """Imports from a MinIO whose clients go on, into a cluster whose lifecycle rules act between the runs.
 
-RINGSTEAD_IMPORT_SEEDS=1-40 chooses the seeds. A bucket's name begins with its seed.
+A bucket's name begins with its seed.
 """
 
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -25,15 +24,14 @@ from tests.ringstead.commands.imports.workload import Workload, served
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
 from tests.support.minio import Minio, s3_client
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.cluster
-CHOSEN = os.environ.get("RINGSTEAD_IMPORT_SEEDS", "")
-FIRST, _, LAST = (CHOSEN or "0").partition("-")
-SEEDS = range(int(FIRST), int(LAST or FIRST) + 1)
+SEEDS = range(1, 41) if FULL_SIZE else range(1)
 ON, OFF = "Enabled", "Suspended"
 HISTORIES = (
     [("", "", "", ""), (ON, ON, ON, ON), ("", ON, ON, ON), (ON, OFF, ON, OFF), ("", OFF, OFF, ON)]
-    if CHOSEN
+    if FULL_SIZE
     else [("", ""), (ON, ON), (OFF, OFF)]
 )
 """For each bucket: its versioning before each run."""

@@ -40,10 +40,10 @@ from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, Snapsh
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Access, Agent
 from tests.scheduler.xen.simulated import Image
+from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
-IS_LONG = os.environ.get("RINGSTEAD_LIBVIRT_TESTS") == "all"
 CELL_BYTES = 32 << 10
 """Half a cluster, so that writes copy from the layer below."""
 IMAGE = (7, 0, 0, 0, 8, 9)
@@ -368,7 +368,7 @@ def test_the_layers_of_a_half_deleted_disk_wait_for_its_deletion() -> None:
 
 TestHistories = Histories.TestCase
 TestHistories.settings = settings(
-    max_examples=int(os.environ.get("RINGSTEAD_DISK_HISTORIES", 100 if IS_LONG else 4)),
-    stateful_step_count=30 if IS_LONG else 14,
+    max_examples=int(os.environ.get("RINGSTEAD_DISK_HISTORIES", 100 if FULL_SIZE else 4)),
+    stateful_step_count=30 if FULL_SIZE else 14,
     phases=[Phase.generate],
 )

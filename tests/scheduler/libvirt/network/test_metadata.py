@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import os
 import sys
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
@@ -19,7 +18,7 @@ from scheduler.first_boot.metadata import Instance, metadata_documents
 from scheduler.images.demo.build import GUEST_FILES
 from scheduler.libvirt.network.metadata import CONNECTIONS_MAX, REQUEST_BYTES_MAX, answer
 from scheduler.libvirt.network.taps import veth_name
-from tests.scheduler.first_boot.test_drive import KEY, OTHER_KEY, needs_cloud_init
+from tests.scheduler.first_boot.test_drive import CLOUD_INIT, KEY, OTHER_KEY, needs_cloud_init
 from tests.support.network_hosts import SILENCE_S, Machine, NetworkHosts, mac_of, needs_network_hosts, overlay, port
 from tests.support.waiting import until
 
@@ -59,9 +58,8 @@ def get(guest: Machine, path: str, headers: dict[str, str] | None = None, addres
 def test_cloud_init_reads_both_forms(hosts: NetworkHosts) -> None:
     """OpenStack's data source, and EC2's with and without a token, find the same name, keys and user data."""
     serve(hosts)
-    packages = Path(os.environ["RINGSTEAD_CLOUD_INIT"], "usr/lib/python3/dist-packages").absolute()
     script = Path(__file__).with_name("read_metadata.py")
-    found = json.loads(hosts[0].guest(LAN, "web").run(sys.executable, script, packages, ADDRESS).stdout)
+    found = json.loads(hosts[0].guest(LAN, "web").run(sys.executable, script, CLOUD_INIT, ADDRESS).stdout)
     same = {"hostname": "web", "keys": [KEY, OTHER_KEY], "user_data": USER_DATA.hex(), "zone": "z2"}
     assert found["openstack"] == {**same, "id": "0123456789abcdef0-web"}
     assert found["unknown"] == {**same, "id": "i-0123456789abcdef0", "has_token": False}

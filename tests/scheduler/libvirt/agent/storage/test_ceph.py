@@ -11,10 +11,10 @@ import pytest
 from scheduler.drivers.hypervisor import HypervisorError, NextSr
 from scheduler.libvirt.agent.storage.base import evict
 from tests.scheduler.libvirt.agent.storage.kinds import MIB, added, connected, content, write
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Ceph
 
-pytestmark = [pytest.mark.cluster, long_libvirt]
+pytestmark = [pytest.mark.cluster, full_size_only]
 
 
 @pytest.fixture(scope="module")

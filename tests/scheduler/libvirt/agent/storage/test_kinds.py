@@ -22,7 +22,7 @@ from scheduler.libvirt.agent.storage.network import NetworkStorage
 from scheduler.libvirt.calls.backups import SnapshotTogether, WantedSnapshot
 from scheduler.libvirt.calls.disks import MakeDisk, SnapshotDisk
 from tests.scheduler.libvirt.agent.storage.kinds import MIB, Site, added, content, write
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Ceph, Tgt, needs_tgt
 
 pytestmark = pytest.mark.cluster
@@ -41,8 +41,8 @@ class Backend:
     params=[
         "directory",
         pytest.param("iscsi", marks=needs_tgt),
-        pytest.param("iscsi-4096", marks=[long_libvirt, needs_tgt]),
-        pytest.param("ceph", marks=long_libvirt),
+        pytest.param("iscsi-4096", marks=[full_size_only, needs_tgt]),
+        pytest.param("ceph", marks=full_size_only),
     ],
 )
 def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
@@ -279,10 +279,10 @@ async def _delete(site: Site, storage: Any) -> None:
     ("operation", "before", "after"),
     [
         (_create, None, [0, 0]),
-        pytest.param(_snapshot, None, [7, 7], marks=long_libvirt),
-        pytest.param(_grow, [1], [1] + [0] * 7, marks=long_libvirt),
-        pytest.param(_revert, [1], [7, 7], marks=long_libvirt),
-        pytest.param(_replace, [1], [5, 5], marks=long_libvirt),
+        pytest.param(_snapshot, None, [7, 7], marks=full_size_only),
+        pytest.param(_grow, [1], [1] + [0] * 7, marks=full_size_only),
+        pytest.param(_revert, [1], [7, 7], marks=full_size_only),
+        pytest.param(_replace, [1], [5, 5], marks=full_size_only),
         (_delete, [1], None),
     ],
 )

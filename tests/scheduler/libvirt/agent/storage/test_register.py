@@ -11,7 +11,7 @@ import trio.testing
 
 from scheduler.libvirt.agent.files import Unreadable
 from scheduler.libvirt.agent.storage.iscsi.register import SEATS, SLOT_BYTES, SLOTS, Register
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
 BLOCK_BYTES = 512
 
@@ -85,7 +85,7 @@ def run(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 60), marks=long_libvirt)])
+@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 60), marks=full_size_only)])
 def test_no_change_is_lost_doubled_or_undone(seeds: range) -> None:
     """And a change that was refused never appears."""
     for seed in seeds:

@@ -11,7 +11,7 @@ from scheduler.libvirt.network.leases.messages import Ask, Fitness, Vote, digest
 from scheduler.libvirt.network.leases.protocol import LEASES_MAX
 from scheduler.libvirt.network.leases.voters import Voters
 from tests.scheduler.libvirt.network.leases.simulation import Host, TwoHolders, World, simulate
-from tests.support.long_libvirt import long_libvirt
+from tests.support.sizes import full_size_only
 
 ROUTER = "router-0"
 
@@ -30,7 +30,7 @@ def test_no_router_has_two_hosts_and_each_has_one_after_the_faults(seed: int) ->
     simulate(seed)
 
 
-@long_libvirt
+@full_size_only
 @pytest.mark.slow
 def test_many_more_seeds() -> None:
     """The same invariants."""
@@ -49,7 +49,7 @@ def _at_once(self: Voters, members: frozenset[str], fenced_boot: str, change=Vot
 @pytest.mark.parametrize(
     ("owner", "name", "bug"),
     [
-        pytest.param(Voters, "change", _at_once, id="new voters count at once", marks=long_libvirt),
+        pytest.param(Voters, "change", _at_once, id="new voters count at once", marks=full_size_only),
         pytest.param(Voters, "can_give", Voters.can_renew, id="half may take"),
         pytest.param(protocol, "LEASE_S", 9.0, id="a lease outlasts its promises"),
     ],

@@ -11,8 +11,8 @@ from dataclasses import replace
 import pytest
 
 from scheduler.drivers.network_plan import Interface, Peer, Router
-from tests.support.long_libvirt import long_libvirt
 from tests.support.network_hosts import Guest, NetworkHosts, mac_of, needs_network_hosts, overlay, port, provider
+from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_network_hosts]
@@ -65,7 +65,7 @@ def with_router(hosts: NetworkHosts) -> list[Guest]:
 
 
 @pytest.mark.parametrize(
-    "fault", ["stop", "cable", pytest.param("kill", marks=long_libvirt), pytest.param("power", marks=long_libvirt)]
+    "fault", ["stop", "cable", pytest.param("kill", marks=full_size_only), pytest.param("power", marks=full_size_only)]
 )
 def test_a_router_moves_when_its_host_fails_and_never_answers_twice(hosts: NetworkHosts, fault: str) -> None:
     """The old host is silent before the new one answers, also for its own guests, and it takes nothing back."""
@@ -107,7 +107,7 @@ def test_a_router_moves_when_its_host_fails_and_never_answers_twice(hosts: Netwo
     until(lambda: reaches(near, GATEWAY), "the old host's guest reaches the router")
 
 
-@pytest.mark.parametrize("host_count", [1, pytest.param(3, marks=long_libvirt)])
+@pytest.mark.parametrize("host_count", [1, pytest.param(3, marks=full_size_only)])
 def test_a_restart_of_the_agent_keeps_the_router(hosts: NetworkHosts, host_count: int) -> None:
     """The namespace is the same, and so are the connections in it. Among several hosts, the agent has six seconds."""
     with NetworkHosts(1) if host_count == 1 else nullcontext(hosts) as used:
@@ -146,7 +146,7 @@ def test_a_host_that_is_drained_or_shuts_down_hands_the_router_over(hosts: Netwo
     until(lambda: reaches(near, GATEWAY), "the router answers")
 
 
-@long_libvirt
+@full_size_only
 def test_a_host_whose_set_up_fails_gives_way(hosts: NetworkHosts) -> None:
     """Only one host has a bridge of that name. The others have another kind of device, so they try."""
     good = hosts[2]
