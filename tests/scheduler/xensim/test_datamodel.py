@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +13,8 @@ from scheduler.xensim.model.messages import MESSAGES, REQUIRED, Message
 from scheduler.xensim.model.roles import HTTP_ACTIONS, ROLES, roles_for
 from scheduler.xensim.model.schema import CLASSES
 from scheduler.xensim.model.tables.words import ENUMS, RELATIONS
+from tests.support.datamodel import read_datamodel
 
-DATAMODEL = Path(__file__).resolve().parents[4] / "shared" / "xenapi" / "xenapi-compact.json"
 ACCESS = {"RW": "rw", "RO/runtime": "ro", "RO/constructor": "new"}
 NOT_IN_IT = "get_all_records_where"
 """Pools serve it for every class, and the datamodel hides it for all but one."""
@@ -23,11 +22,7 @@ NOT_IN_IT = "get_all_records_where"
 
 @pytest.fixture(scope="module")
 def datamodel() -> dict[str, Any]:
-    """The datamodel, as it lies beside a checkout."""
-    if not DATAMODEL.exists():
-        pytest.skip(f"no datamodel at {DATAMODEL}")
-    loaded: dict[str, Any] = json.loads(DATAMODEL.read_text())
-    return loaded
+    return read_datamodel("compact")
 
 
 def served() -> list[Message]:
@@ -121,7 +116,7 @@ def test_every_setter_of_a_field_is_served(datamodel: dict[str, Any]) -> None:
 
 def test_error_codes_are_known(datamodel: dict[str, Any]) -> None:
     """Each code that the simulator raises is one that a pool can raise, with as many parameters."""
-    behaviour = json.loads((DATAMODEL.parent / "xenapi-behaviour.json").read_text())
+    behaviour = read_datamodel("behaviour")
     unlisted = set(behaviour["codes_raised_but_absent_from_datamodel"])
     for code, count in raised():
         if code.startswith("SR_BACKEND_FAILURE_"):

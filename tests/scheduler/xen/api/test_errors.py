@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-import json
-import os
-from pathlib import Path
-
 import pytest
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, Refused, TryAgain, WrongState
 from scheduler.xen.api import errors
 from tests.scheduler.xen.raised_codes import RAISED
-
-DATAMODEL = Path(
-    os.environ.get("RINGSTEAD_XENAPI_DATAMODEL", Path(__file__).resolve().parents[5] / "shared" / "xenapi")
-)
+from tests.support.datamodel import read_datamodel
 
 
 @pytest.mark.parametrize("module", sorted(RAISED))
@@ -25,10 +18,8 @@ def test_each_code_that_a_module_can_raise_has_a_class(module: str) -> None:
 
 def test_the_table_invents_no_codes() -> None:
     """Each code in the table is one of the datamodel's, or one that xapi raises beside it."""
-    if not (DATAMODEL / "xenapi-compact.json").exists():
-        pytest.skip("the datamodel is not here; $RINGSTEAD_XENAPI_DATAMODEL names its folder")
-    known = set(json.loads((DATAMODEL / "xenapi-compact.json").read_text())["errors"])
-    behaviour = json.loads((DATAMODEL / "xenapi-behaviour.json").read_text())
+    known = set(read_datamodel("compact")["errors"])
+    behaviour = read_datamodel("behaviour")
     known |= set(behaviour["codes_raised_but_absent_from_datamodel"])
     assert [code for code in errors.CLASSES if code not in known] == []
     for module, codes in RAISED.items():
