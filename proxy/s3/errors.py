@@ -235,6 +235,8 @@ def from_store_error(error: model.StoreError, bucket: str, key: str) -> S3Error:
             return S3Error("QuotaExceeded", str(error))
         case model.NameInvalid():
             return S3Error("InvalidURI", str(error))
+        case model.NoRoomToArchive():
+            return S3Error("ServiceUnavailable", str(error))
         case model.InsufficientStorage():
             return S3Error("ServiceUnavailable", "The storage is full.")
         case model.Superseded():

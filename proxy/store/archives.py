@@ -42,9 +42,11 @@ from proxy.store.model import (
     OBJECT_NAME_BYTES_MAX,
     Conditions,
     EncryptionRefused,
+    InsufficientStorage,
     ListedObject,
     ListQuery,
     Metadata,
+    NoRoomToArchive,
     NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
@@ -131,15 +133,21 @@ class Archives:
     async def delete(self, target: ObjectName, archive: bytes, conditions: Conditions) -> ObjectInfo:
         """Archive an object, delete it, and note that with a marker, which a missing object gets too.
 
-        Raises NotArchived, and as `delete_object`.
+        Raises NotArchived, NoRoomToArchive, and as `delete_object`.
         """
         if conditions.imported is not None:
             return await self._writes.delete_object(*target, replace(conditions, archived=True))
-        return await repeated(partial(self._delete, target, archive, conditions), _ATTEMPTS)
+        try:
+            return await repeated(partial(self._delete, target, archive, conditions), _ATTEMPTS)
+        except InsufficientStorage as error:
+            raise NoRoomToArchive from error
 
     async def pop(self, target: ObjectName, archive: bytes, conditions: Conditions) -> None:
         """Replace an object by its newest archived version; without one delete it. Raises as `delete`."""
-        await repeated(partial(self._pop, target, archive, conditions), _ATTEMPTS)
+        try:
+            await repeated(partial(self._pop, target, archive, conditions), _ATTEMPTS)
+        except InsufficientStorage as error:
+            raise NoRoomToArchive from error
 
     async def _delete(self, target: ObjectName, archive: bytes, conditions: Conditions) -> ObjectInfo:
         current = await self._current(target)

@@ -37,6 +37,7 @@ from proxy.store.expiry_queue import (
     rank_of,
 )
 from proxy.store.model import (
+    InsufficientStorage,
     ListedObject,
     ListQuery,
     Manifest,
@@ -172,7 +173,8 @@ class LeftoverSegments:
         if not manifest.owned:
             return None
         leftover = Leftover(version.key, entry.timestamp)
-        await self.note(leftover, data)
+        with suppress(InsufficientStorage):  # a full device takes no large note; the aborter finds what a crash leaves
+            await self.note(leftover, data)
         return Noted(leftover, manifest.segments)
 
     async def after(self, key: bytes, noted: Noted | None, result: WriteResult) -> None:

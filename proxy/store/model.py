@@ -514,6 +514,16 @@ class InsufficientStorage(StoreError):
     """Too many devices are full (507 in Swift, 503 in S3)."""
 
 
+class NoRoomToArchive(InsufficientStorage):
+    """A deletion in a container with an archive is a copy, which full devices refuse. The owner has to delete otherwise."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "The storage is full, and a deletion here copies an object to or from the archive. Delete objects in the "
+            "archive container, or turn archiving off first."
+        )
+
+
 class Unavailable(StoreError):
     """Too few devices answered in time. The write may or may not have been done: retry (503)."""
 

@@ -24,6 +24,7 @@ Invariants: no write replaces a version; a version is deleted by its name alone.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from proxy.store.containers import Containers
@@ -37,7 +38,7 @@ from proxy.store.current_rows import (
 )
 from proxy.store.entry import object_info, payload_of
 from proxy.store.late_rows import LateRows
-from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo, Unavailable
+from proxy.store.model import IMPORTED, InsufficientStorage, NoSuchContainer, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replica_marks import REPLICA
 from proxy.store.replicas.newest import Version
@@ -159,7 +160,9 @@ class Versions:
         """Let the listing show the newest version (current_rows) after this one changed; whether that is left for later."""
         done = False
         try:
-            done = await show_current(self._containers, own_name(stored), unless_from)
+            # A full device takes no row for a name whose deleted row it has reclaimed.
+            with suppress(InsufficientStorage):
+                done = await show_current(self._containers, own_name(stored), unless_from)
         finally:
             if not done:
                 self._late_rows.add(stored.key)

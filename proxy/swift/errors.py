@@ -157,6 +157,8 @@ def _from_store(error: model.StoreError) -> SwiftError:
             return SwiftError(413, "Upload exceeds policy quota." if error.of_policy else "Upload exceeds quota.")
         case model.NameInvalid():
             return SwiftError(400, str(error))
+        case model.NoRoomToArchive():
+            return SwiftError(507, str(error))
         case model.InsufficientStorage():
             return SwiftError(507)
         case model.Unavailable():

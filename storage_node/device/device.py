@@ -53,7 +53,7 @@ from storage_node.device.upkeep.check import Checker
 from storage_node.device.upkeep.opening import Parts
 from storage_node.device.upkeep.schedule import Upkeep
 from storage_node.device.upkeep.work import Progress, Work
-from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, ROOM_FOR_NOTHING, Batch
+from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, ROOM_FOR_NOTHING, ROOM_FOR_RECORDS, Batch
 from storage_node.device.writes.decide import Decider
 from storage_node.errors import DeviceDamaged, DeviceFenced, DeviceFull, DeviceInUse
 from storage_node.timestamp import wall_clock_us
@@ -95,6 +95,8 @@ __all__ = [
 
 DeviceWrite: TypeAlias = WriteOperation | PutBlob
 
+DELETES_ONLY_SHARE = 0.25
+"""The part of the reserve for deletions that nothing else may use (see writes/reserve.py)."""
 ROOM_CHECK_MS = 250
 ROOM_CHECK_BYTES = 8 << 20
 STATISTICS_MS = 1_000
@@ -247,7 +249,7 @@ class Device:
         """Point the batch at the log's end; False if there is none to be had."""
         log = self._parts.log
         try:
-            log.prepare()
+            log.prepare(early=batch.room < ROOM_FOR_ALL and self._upkeep.wants_new_segment())
         except OSError as error:
             self._append_failed(batch, error)
             return False
@@ -451,7 +453,9 @@ class Device:
         kept_back, kept_back_delete = self.settings.kept_back_bytes(total)
         if free < kept_back_delete:
             return ROOM_FOR_NOTHING
-        return ROOM_FOR_DELETES if free < kept_back else ROOM_FOR_ALL
+        if free < kept_back_delete + (kept_back - kept_back_delete) * DELETES_ONLY_SHARE:
+            return ROOM_FOR_DELETES
+        return ROOM_FOR_RECORDS if free < kept_back else ROOM_FOR_ALL
 
     def _note_turned_away(self, given_back_bytes: int) -> None:
         """Something met the end of the file system, and gives back what it had."""

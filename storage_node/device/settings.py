@@ -25,7 +25,7 @@ class DeviceSettings:
     """Blob files are written past the page cache (O_DIRECT), where the file system can do that."""
 
     free_bytes_min: int = 512 * MIB
-    """Below this much free space objects, rows and catalogs are refused as FULL."""
+    """Below this much free space new data is refused as FULL. Deletions and what they need go on."""
     free_bytes_min_delete: int = 256 * MIB
     """Below this much, deletions are refused too: what is left belongs to compaction and the index."""
     free_part_max: float = 0.1

@@ -19,6 +19,7 @@ from storage_node.wire.operations import (
     DeleteObject,
     Found,
     FoundStatistics,
+    GetCatalog,
     GetObject,
     GetStatistics,
     Locked,
@@ -26,6 +27,7 @@ from storage_node.wire.operations import (
     PutCatalog,
     PutObject,
     PutRow,
+    PutRows,
     Status,
     Written,
 )
@@ -217,6 +219,36 @@ def test_what_is_kept_back_is_for_deletions_then_for_nobody(memory_path: Path) -
     assert device.statistics().full.startswith("it takes neither data nor deletions")
     device._room_at_ms -= 1000
     assert device.apply([DeleteObject(*put(1)[:2], 7)])[0].status == Status.FULL
+    device.close()
+
+
+def test_a_full_device_frees_small_objects_of_its_open_segment(memory_path: Path) -> None:
+    """It writes too little to reach the segment's end, so it closes the segment early."""
+    disk, clock = PartialDisk(str(memory_path / "d")), StillClock()
+    settings = replace(SMALL, segment_bytes=64 * MIB, inline_bytes_max=128 * KIB, compaction_bytes_per_s=0)
+    settings = replace(settings, free_bytes_min=100 * MIB, free_bytes_min_delete=50 * MIB)
+    device = make_device(memory_path / "d", settings, disk, now=clock)
+    device.apply([put(number, 5, bytes(100 * KIB)) for number in range(30)])
+    disk.free = 80 * MIB
+    for number in range(1, 30):
+        clock.now += 300
+        device.apply([DeleteObject(hash_of(number), b"/a/c/%d" % number, 6)])
+    drive_all(device)
+    assert device.statistics().log_bytes < MIB
+    assert (device.statistics().object_count, device.check()) == (1, [])
+    device.close()
+
+
+def test_a_row_without_room_does_not_hold_up_the_deleted_rows_behind_it(memory_path: Path) -> None:
+    """The replicator sends both kinds in one operation."""
+    disk, clock = PartialDisk(str(memory_path / "d")), StillClock()
+    settings = replace(SMALL, free_bytes_min=100 * MIB, free_bytes_min_delete=50 * MIB)
+    device = make_device(memory_path / "d", settings, disk, now=clock)
+    device.apply([PutCatalog(1, hash_of(9), b"/a/c", 1, {}), PutRow(1, hash_of(9), b"b", 5, 0, False, 1, 1, b"")])
+    disk.free, clock.now = 80 * MIB, clock.now + 300
+    rows = ((b"a", 5, 0, False, 1, 1, b""), (b"b", 6, 0, True, 0, 0, b""))
+    assert device.apply([PutRows(1, hash_of(9), rows)])[0].status == Status.FULL
+    assert device.read(GetCatalog(1, hash_of(9), b"/a/c")).catalog.row_count == 0
     device.close()
 
 

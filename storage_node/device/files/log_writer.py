@@ -134,9 +134,9 @@ class LogWriter:
         self._disk.fdatasync(fd)
         return stop
 
-    def prepare(self) -> None:
-        """See that there is a segment with room. Raises OSError (the log is then as before)."""
-        if self.fd >= 0 and self.offset < self._segment_bytes:
+    def prepare(self, *, early: bool = False) -> None:
+        """See that there is a segment with room; with `early`, a new one. Raises OSError (the log is then as before)."""
+        if self.fd >= 0 and self.offset < self._segment_bytes and not early:
             return
         # Only a synced segment may be followed by another one; one batch is under way at a time, so this one is.
         assert self.fd < 0 or self.durable == self.offset

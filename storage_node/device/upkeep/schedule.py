@@ -34,6 +34,10 @@ HIDDEN_ROWS_MAX = 5_000
 HIDDEN_ROWS_FEW = 500
 HIDDEN_MS_MAX = 5_000
 """So many make one due once the oldest change is so old."""
+DEAD_BYTES_MIN = 1 << 20
+"""Less than this is not worth closing a segment early."""
+COPIES_OF_LIVE = 8
+"""A segment is closed early only if its live part fits so often: devices that share a file system compact at once."""
 
 
 class Upkeep:
@@ -155,6 +159,21 @@ class Upkeep:
             if ratio < best_ratio:
                 best, best_ratio = number, ratio
         return best
+
+    def wants_new_segment(self) -> bool:
+        """Whether a device that is short of room should close the segment that it writes to.
+
+        Only closed segments are compacted, and a full device writes too little to reach the end of one. Small objects that
+        were deleted from it would keep their space for ever.
+        """
+        parts = self._parts
+        size, live = (sizes.get(parts.log.number, 0) for sizes in (self.state.size, self.state.live))
+        if size - live < max(size * (1 - parts.settings.compaction_live_ratio), DEAD_BYTES_MIN):
+            return False
+        try:
+            return live * COPIES_OF_LIVE <= parts.disk.free_bytes(parts.layout.root)[1]
+        except OSError:
+            return False
 
     def _not_prepared(self) -> None:
         self._prepare_at_ms = self._now_ms() + PREPARE_RETRY_MS

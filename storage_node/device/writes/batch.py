@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from storage_node.device.files.blob import BlobWriter
     from storage_node.device.files.index import IndexedCatalog
 
-ROOM_FOR_NOTHING, ROOM_FOR_DELETES, ROOM_FOR_ALL = 0, 1, 2
-"""What the device has free space for."""
+ROOM_FOR_NOTHING, ROOM_FOR_DELETES, ROOM_FOR_RECORDS, ROOM_FOR_ALL = range(4)
+"""What the device has free space for (see reserve.py). Each includes those before it."""
 
 _new_record = tuple.__new__
 """Half of what the constructor of a NamedTuple costs (0.5 us instead of 0.9), and it is called for every write."""
@@ -102,7 +102,7 @@ class Batch:
         """Bodies that a record no longer names: the hash of the first fragment, and the record's key."""
         self.catalogs: dict[bytes, LoadedCatalog] = {}
         self.room = room
-        """ROOM_FOR_ALL, ROOM_FOR_DELETES or ROOM_FOR_NOTHING."""
+        """From ROOM_FOR_NOTHING to ROOM_FOR_ALL."""
         self.segment = -1
         """Where the records go; -1 until there is one."""
         self.fd = -1

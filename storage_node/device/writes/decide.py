@@ -45,6 +45,8 @@ from storage_node.device.reads.view import COLLISION
 from storage_node.device.writes.apply import Applier
 from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, LoadedCatalog
 from storage_node.device.writes.replica import ReplicaOperations
+from storage_node.device.writes.reserve import CLUSTER_RECORD_KEY as CLUSTER_RECORD_KEY
+from storage_node.device.writes.reserve import room_for_catalog, room_for_object, room_for_row, room_for_update
 from storage_node.device.writes.retention import DETAIL, RELEASED, is_kept, is_weakened
 from storage_node.errors import CorruptData
 from storage_node.fragments import body_id_of, entry_index_key, is_fragment
@@ -88,10 +90,6 @@ COUNT_MAX = (1 << 63) - 1
 
 _APPLIED = Written(Status.APPLIED)
 _MISSING = Written(Status.MISSING)
-CLUSTER_RECORD_KEY = b"/.ringstead/\x00nodes/record"
-"""The cluster's list of nodes. Like a deletion it may use the reserve: a full cluster must be able to get more disks."""
-_CLUSTER_RECORD_ROW = CLUSTER_RECORD_KEY.rpartition(b"/")[2]
-"""A client's row of this name gains nothing: its object is refused first."""
 _FULL = Written(Status.FULL)
 _BAD_ROW = Written(Status.REFUSED, detail="a row's space, name, timestamps, counts or payload are out of range")
 _RowFields = tuple[bytes, int, int, bool, int, int, bytes]
@@ -243,9 +241,8 @@ class Decider(Applier):
     def _put(self, operation: PutObject | PutBlob, kind: int, size: int, data: bytes, checksum: int = 0) -> Written:
         """`data` and `checksum` as the record has them: for a blob its id, and its table's."""
         hash_, key, timestamp, meta, _, manifest, lock, meta_timestamp = operation
-        refused = self._refuses(
-            hash_, key, timestamp, meta, lock, ROOM_FOR_DELETES if key == CLUSTER_RECORD_KEY else ROOM_FOR_ALL
-        )
+        room_min = ROOM_FOR_ALL if self.batch.room == ROOM_FOR_ALL else self._room_for(hash_, key, meta, size)
+        refused = self._refuses(hash_, key, timestamp, meta, lock, room_min)
         if refused is not None:
             return refused
         batch = self.batch
@@ -276,6 +273,10 @@ class Decider(Applier):
         if lock is not None:
             self._locks.pop(hash_[:SHARED_BYTES], None)
         return answer
+
+    def _room_for(self, hash_: bytes, key: bytes, meta: bytes, size: int) -> int:
+        old = self.lookup(entry_index_key(hash_, key)) if len(hash_) == HASH_BYTES else None
+        return room_for_object(key, meta, size, replaces=old is not None and not decode_entry(old).deleted)
 
     def _swap_body(self, item: IndexedEntry, meta: bytes, meta_timestamp: int) -> Written | None:
         """The answer to a write of the version that is there, if it is a later one with another body."""
@@ -367,7 +368,7 @@ class Decider(Applier):
         problem = _entry_problem(hash_, key, timestamp, meta)
         if problem:
             return Written(Status.REFUSED, detail=problem)
-        if self.batch.room < ROOM_FOR_ALL:
+        if self.batch.room < ROOM_FOR_DELETES:
             return _FULL
         if self._locks and (held := self._held(hash_)):
             return Written(Status.LOCKED, held)
@@ -385,6 +386,8 @@ class Decider(Applier):
             return Written(Status.MISSING, item.timestamp)
         if item.meta[:1] == RELEASED and is_weakened(item.meta, meta, self._wall_us()):
             return Written(Status.REFUSED, item.timestamp, DETAIL)
+        if self.batch.room < room_for_update(item.meta, meta):
+            return _FULL
         try:
             data = item.blob_id if item.kind == BLOB else self._data_of(hash_, item)
         except (CorruptData, PlaceGone, OSError) as error:
@@ -412,9 +415,9 @@ class Decider(Applier):
         problem = _catalog_problem(space, hash_, key, timestamp) or _items_problem(changes)
         if problem:
             return Written(Status.REFUSED, detail=problem)
-        if self.batch.room < ROOM_FOR_ALL:
-            return _FULL
         loaded = self.load_catalog(space, hash_, key)
+        if self.batch.room < room_for_catalog(key, changes, exists=loaded is not None and loaded.catalog.live):
+            return _FULL
         if loaded is None:
             if not create:
                 return _MISSING
@@ -490,7 +493,7 @@ class Decider(Applier):
     def _write_rows(self, space: int, hash_: bytes, rows: Iterable[_RowFields], replica: bool) -> Written:
         if (space != 1 and space != 2) or len(hash_) != HASH_BYTES:
             return _BAD_ROW
-        batch, answer = self.batch, _APPLIED
+        batch, answer, refused = self.batch, _APPLIED, None
         room, loaded = batch.room, self.load_catalog(space, hash_)
         for name, timestamp, sub_timestamp, deleted, object_count, size_bytes, payload in rows:
             if not (
@@ -502,13 +505,18 @@ class Decider(Applier):
                 and len(payload) <= META_BYTES_MAX
             ):
                 return _BAD_ROW
-            if room < ROOM_FOR_ALL and (room < ROOM_FOR_DELETES or not (deleted or name == _CLUSTER_RECORD_ROW)):
+            if room < ROOM_FOR_DELETES:
                 return _FULL
             if loaded is None:
                 return Written(Status.NO_CATALOG)
             if loaded.catalog.created <= loaded.catalog.deleted and not (replica and deleted):
                 return Written(Status.NO_CATALOG, loaded.catalog.deleted)
             old_key, old = self.find_row(space, hash_, name)
+            if room < ROOM_FOR_ALL and not deleted:
+                replaces = old is not None and unpack_row(old)[4:6] < (timestamp, sub_timestamp)
+                if room < room_for_row(loaded.catalog.key, name, size_bytes, replaces=replaces):
+                    refused = _FULL  # deleted rows that follow are written all the same
+                    continue
             answer = _APPLIED
             if old is not None:
                 _, _, _, old_flags, old_timestamp, old_sub, _, _ = unpack_row(old)
@@ -530,7 +538,7 @@ class Decider(Applier):
                 meta=payload,
             )
             self.apply_row(loaded, old_key, old, batch.segment, record)
-        return answer
+        return refused or answer
 
 
 def _entry_problem(hash_: bytes, key: bytes, timestamp: int, meta: bytes) -> str:

@@ -22,7 +22,8 @@ from storage_node.device.files.record import CATALOG, FLAG_ROW, FORGET, ROW, SPA
 from storage_node.device.files.rows import PIECE_BYTES, row_base, row_key
 from storage_node.device.reads.view import COLLISION
 from storage_node.device.writes.apply import Applier
-from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, LoadedCatalog
+from storage_node.device.writes.batch import ROOM_FOR_DELETES, LoadedCatalog
+from storage_node.device.writes.reserve import room_for_catalog
 from storage_node.errors import CorruptData
 from storage_node.fragments import entry_index_key
 from storage_node.wire.operations import (
@@ -52,10 +53,11 @@ class ReplicaOperations:
         """See JoinCatalog."""
         space, hash_, key, created, deleted, touched, changes = operation
         decider = self._decider
-        if decider.batch.room < (ROOM_FOR_ALL if created > deleted else ROOM_FOR_DELETES):
+        loaded = decider.load_catalog(space, hash_, key)
+        room_min = room_for_catalog(key, changes, exists=loaded is not None and loaded.catalog.live)
+        if decider.batch.room < (room_min if created > deleted else ROOM_FOR_DELETES):
             return _FULL
         given = Life(created, deleted, max(created, touched))
-        loaded = decider.load_catalog(space, hash_, key)
         if loaded is None:
             life, items = given, merge_items({}, changes, deleted)
             loaded = decider.new_catalog(space, hash_, key)
