@@ -21,12 +21,17 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images 
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user boot packages interop long sim check check-shell check-javascript docs lock clean bench
+.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user sim check check-shell check-javascript docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
 	@echo "make test [ARGS=…]   the fast tests, in JOBS=2 processes (ARGS go to pytest; ORDER=random shuffles)"
 	@echo "make test-all        the same with the tests that are marked cluster or slow"
+	@echo "make suite NAME=… [SIZE=full]  install what a suite of .ci/suites.toml needs, run it and record its pass; for root"
+	@echo "make suites          every suite at the usual size, unless it has passed with its present files (SINCE=now: all)"
+	@echo "make long            the same at full size: hours"
+	@echo "make plan            the suites, and which of them .ci/run would run"
+	@echo "make suite-times FACTOR=…  state the recorded times, multiplied for the slower machines, in .ci/suites.toml"
 	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
@@ -34,7 +39,7 @@ help:
 	@echo "make s3-tests        ceph/s3-tests for S3, IAM and STS, compared with the manual"
 	@echo "make kubernetes      Cluster API, the cloud provider and Cinder CSI against real guests; for root, needs Go"
 	@echo "make packer          Packer builds an image from a real guest; for root, needs Go and micromamba"
-	@echo "make long            client and fault tests and crash points at full size"
+	@echo "make terraform       the Terraform recipe and every bucket resource; needs Go and micromamba"
 	@echo "make fuzz [ARGS=…]   the C extensions under libFuzzer, ASan and UBSan; needs clang"
 	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
@@ -114,14 +119,58 @@ test-all: $(DEV_STAMP)
 as-user:
 	@.ci/as-user $(ARGS)
 
-boot: $(DEV_STAMP) build/debian/.complete
-	RINGSTEAD_FULL_SIZE=1 $(BIN)/python -m pytest tests/scheduler/first_boot tests/ringstead/commands/cloud/test_week.py $(ARGS)
-
 # The user `nobody` must be able to read this folder.
 PACKAGES_FOLDER ?= /var/tmp/ringstead-packages
-packages: $(DEV_STAMP) build/kubernetes/installed
+PROGRAM_FOLDERS := $(CURDIR)/build/conda/bin:$(CURDIR)/build/kubernetes/bin:$(CURDIR)/build/openstack-provider
+SUITES = RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) PATH="$$PATH:$(PROGRAM_FOLDERS)" \
+	$(BIN)/python -m tests.suites $(if $(filter-out file,$(origin JOBS)),--jobs $(JOBS))
+ALIASES := boot interop kubernetes packer s3-tests terraform
+
+.PHONY: suite suites long ci plan suite-times packages $(ALIASES)
+suite: $(DEV_STAMP)
+	@test -n "$(NAME)" || { echo "name a suite: make suite NAME=ring; \`make plan\` lists them" >&2; exit 2; }
+	@$(SUITES) run $(NAME) $(if $(SIZE),--size $(SIZE)) -- $(ARGS)
+
+long: SIZE = full
+suites long: $(DEV_STAMP)
+	@$(SUITES) all $(if $(SIZE),--size $(SIZE)) $(if $(SINCE),--since $(SINCE)) -- $(ARGS)
+
+$(ALIASES): $(DEV_STAMP)
+	@$(SUITES) run $@ -- $(ARGS)
+
+packages: $(DEV_STAMP)
+	@$(SUITES) run packages examples --size full -- $(ARGS)
+
+# The part of .ci/run that follows the installation, which took SPENT seconds.
+ci: $(DEV_STAMP)
+	@$(SUITES) ci $(if $(SPENT),--spent $(SPENT))
+
+plan:
+	@$(PYTHON) -m tests.suites plan
+
+suite-times:
+	@$(PYTHON) -m tests.suites times --factor "$(FACTOR)"
+
+# The setups that .ci/suites.toml names follow.
+.PHONY: programs wheel all-packages more-clients s3-tests-checkout
+programs:
+	@.ci/install
+	@$(MAKE) --silent libvirt
+
+wheel: $(DEV_STAMP)
+	$(BIN)/python tests/packages/prepare.py $(PACKAGES_FOLDER) --only wheel
+
+all-packages: $(DEV_STAMP) debootstrap
 	$(BIN)/python tests/packages/prepare.py $(PACKAGES_FOLDER)
-	RINGSTEAD_FULL_SIZE=1 RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) PATH="$$PATH:$(CURDIR)/build/kubernetes/bin" $(BIN)/python -m pytest -ra tests/packages $(ARGS)
+
+more-clients: tests/clients/aws_js/node_modules/.package-lock.json
+	@/usr/bin/python3 -c "import duplicity, keystoneclient, swiftclient" 2>/dev/null || \
+		$(call apt-install,duplicity python3-keystoneclient python3-swiftclient)
+	mvn --quiet --batch-mode --file tests/clients/aws_java dependency:copy-dependencies
+	go mod download -C tests/clients/gophercloud
+
+tests/clients/%/node_modules/.package-lock.json: tests/clients/%/package-lock.json
+	npm --prefix $(<D) ci --ignore-scripts --no-audit --no-fund --silent
 
 # The guest of the tests with real hypervisors. Its builder needs only the standard library.
 build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/guest/*)
@@ -134,8 +183,7 @@ build/xen/root.raw: tests/guests/xen/build.py | $(DEV_STAMP)
 build/kernel/initrd: tests/networks/debian_kernel.py | $(DEV_STAMP)
 	$(BIN)/python -m tests.networks.debian_kernel $(@D)
 
-build/debian/.complete:
-	command -v debootstrap >/dev/null || apt-get install -y -qq --no-install-recommends debootstrap
+build/debian/.complete: | debootstrap
 	sh tests/scheduler/first_boot/debootstrap.sh $(@D)
 
 # More than a thousand packages, so they are compiled without optimization.
@@ -143,10 +191,6 @@ build/kubernetes-clients/providers: $(wildcard tests/clients/kubernetes/go.* tes
 	cd tests/clients/kubernetes && \
 		CGO_ENABLED=0 go build -gcflags="all=-N -l -dwarf=false" -ldflags=-s -o $(CURDIR)/$(@D)/ ./...
 	@touch $@
-
-.PHONY: kubernetes
-kubernetes: $(DEV_STAMP) libvirt build/demo.qcow2 build/kubernetes-clients/providers
-	RINGSTEAD_FULL_SIZE=1 .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_kubernetes.py $(ARGS)
 
 # The plugin's go.mod replaces a module, so `go install` refuses it.
 build/packer/installed: PLUGIN = github.com/hashicorp/packer-plugin-openstack@v1.1.2
@@ -159,25 +203,21 @@ build/packer/installed:
 		$(@D)/bin/packer plugins install --path $(@D)/openstack github.com/hashicorp/openstack
 	@touch $@
 
-.PHONY: packer
-packer: $(DEV_STAMP) libvirt build/demo.qcow2 build/packer/installed
-	RINGSTEAD_FULL_SIZE=1 .ci/offline $(BIN)/python -m pytest -n 0 tests/guests/test_packer.py $(ARGS)
-
 build/terraform/installed:
 	rm -rf $(@D)
 	micromamba create -qy -p $(CURDIR)/$(@D) -c conda-forge opentofu=1.11.5 terraform-provider-aws=6.46.0
 	@touch $@
 
 # conda-forge has only version 1 of this provider.
-build/terraform/openstack: PLUGIN = $(CURDIR)/$(@D)/plugins/registry.terraform.io/terraform-provider-openstack/openstack/3.4.0
-build/terraform/openstack: build/terraform/installed
-	CGO_ENABLED=0 GOBIN=$(PLUGIN)/linux_$$(go env GOARCH) go install -gcflags="all=-N -l -dwarf=false" -ldflags=-s \
+build/openstack-provider/installed:
+	CGO_ENABLED=0 GOBIN=$(CURDIR)/$(@D) go install -gcflags="all=-N -l -dwarf=false" -ldflags=-s \
 		github.com/terraform-provider-openstack/terraform-provider-openstack/v3@v3.4.0
 	@touch $@
 
-.PHONY: terraform
-terraform: $(DEV_STAMP) build/terraform/openstack
-	RINGSTEAD_FULL_SIZE=1 .ci/offline $(BIN)/python -m pytest -n 0 tests/clients/test_terraform.py $(ARGS)
+build/terraform/openstack: PLUGIN = $(@D)/plugins/registry.terraform.io/terraform-provider-openstack/openstack/3.4.0
+build/terraform/openstack: build/terraform/installed build/openstack-provider/installed
+	install -D -t $(PLUGIN)/linux_$$(go env GOARCH) build/openstack-provider/terraform-provider-openstack
+	@touch $@
 
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
@@ -194,10 +234,6 @@ build/%/installed:
 swift: build/swift/installed
 	@command -v memcached >/dev/null || apt-get install -y --no-install-recommends memcached
 
-interop: $(DEV_STAMP) libvirt ping build/demo.qcow2 build/tempest/installed
-	$(BIN)/python -m tests.interop simulator $(ARGS)
-	$(BIN)/python -m tests.interop libvirt $(ARGS)
-
 S3_TESTS_REPOSITORY ?= https://github.com/ceph/s3-tests.git
 S3_TESTS_COMMIT := 8f0ae7b404a3a2fcf7038bf1e6bf29544fe9b6a3
 build/s3-tests/$(S3_TESTS_COMMIT): tests/conformance/requirements.txt
@@ -208,39 +244,26 @@ build/s3-tests/$(S3_TESTS_COMMIT): tests/conformance/requirements.txt
 	$(@D)/bin/pip install --quiet --disable-pip-version-check --no-deps -r $<
 	@touch $@
 
-.PHONY: s3-tests
-s3-tests: $(DEV_STAMP) build/s3-tests/$(S3_TESTS_COMMIT)
-	$(BIN)/python -m tests.conformance $(ARGS)
+s3-tests-checkout: build/s3-tests/$(S3_TESTS_COMMIT)
 
-# Only `make long` tests with Ceph, IPMI, iperf3, clang and Tempest, so `.ci/install` leaves them out.
-.PHONY: ceph clang ipmitool iperf3 ping
+# Only the full size needs these programs, so `.ci/install` leaves them out.
+apt-install = { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
+.PHONY: ceph clang debootstrap ipmitool iperf3 ping wirefilter
 clang:
-	@ls "$$(clang -print-runtime-dir)"/*fuzzer* >/dev/null 2>&1 || apt-get install -y --no-install-recommends clang libclang-rt-dev
+	@ls "$$(clang -print-runtime-dir)"/*fuzzer* >/dev/null 2>&1 || $(call apt-install,clang libclang-rt-dev)
 
 ping:
-	@command -v ping >/dev/null || apt-get install -y --no-install-recommends iputils-ping
+	@command -v ping >/dev/null || $(call apt-install,iputils-ping)
 
-iperf3:
-	@command -v iperf3 >/dev/null || DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends iperf3
+debootstrap iperf3 ipmitool:
+	@command -v $@ >/dev/null || $(call apt-install,$@)
 
-ipmitool:
-	@command -v ipmitool >/dev/null || apt-get install -y --no-install-recommends ipmitool
+wirefilter:
+	@command -v wirefilter >/dev/null || $(call apt-install,vde2)
 
 ceph:
 	@command -v ceph-mgr >/dev/null && command -v ceph-mon >/dev/null && command -v ceph-osd >/dev/null || \
-		apt-get install -y --no-install-recommends ceph-common ceph-mgr ceph-mon ceph-osd
-
-# The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
-# more than two hours on two cores.
-long: $(DEV_STAMP) libvirt swift ceph clang ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
-		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed \
-		build/kubernetes-clients/providers build/packer/installed build/terraform/openstack
-	RINGSTEAD_FULL_SIZE=1 $(BIN)/python -m pytest $(ARGS)
-	[ "$$(id -u)" != 0 ] || LIBVIRT=yes RINGSTEAD_FULL_SIZE=1 .ci/as-user tests/guests/test_first_server.py
-	$(MAKE) fuzz ARGS=
-	$(MAKE) interop ARGS=
-	$(MAKE) sim SEED=1 COUNT=1000 PROCESSES=$(JOBS)
-	$(MAKE) sim SEED=1001 COUNT=100 PROCESSES=$(JOBS) ARGS="--seconds 200"
+		$(call apt-install,ceph-common ceph-mgr ceph-mon ceph-osd)
 
 fuzz: $(DEV_STAMP)
 	$(BIN)/python -m tests.native.fuzz $(ARGS)

@@ -100,8 +100,8 @@ async def test_openstacksdk(demo: Demo) -> None:
     assert await demo.api.cloud.differences() == []
 
 
-@full_size_only
 @pytest.mark.skipif(not ANSIBLE.exists(), reason="Ansible is missing: `make build/ansible/installed`")
+@full_size_only
 async def test_ansible(demo: Demo, tmp_path: Path) -> None:
     """A playbook creates everything, changes nothing the second time, and deletes everything."""
     command = [f"{ANSIBLE}/bin/ansible-playbook", HERE / "playbook.yml", "--tags"]

@@ -1,0 +1,91 @@
+"""Which suites run. Pure: digests, record and times are arguments."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from tests.suites.definitions import Definitions, Size, Suite
+from tests.suites.record import Record, counting_for
+
+NEVER = datetime.min.replace(tzinfo=UTC)
+MARGIN = 1.1
+"""A suite's time varies by about a tenth between runs on one machine."""
+START_SECONDS = 60
+"""What a further run of pytest costs, on the slower machines: collecting, and idle cores at its end."""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """What `.ci/run` does with each suite."""
+
+    core: list[Suite]
+    changed: list[Suite]
+    """Changed suites that fit."""
+    overdue: list[Suite]
+    """Changed suites that don't fit. CI fails until they have a newer pass."""
+    optional: list[Suite]
+    """Unchanged suites, the one that passed longest ago first."""
+    long_only: list[Suite]
+    """Unchanged suites that have only a full size."""
+
+
+def last_pass(suite: Suite, record: Record) -> datetime:
+    return max((record[key].date for size in Size if (key := (suite.name, size)) in record), default=NEVER)
+
+
+def has_passed(suite: Suite, size: Size, digest: str, record: Record, since: datetime = NEVER) -> bool:
+    passes = (record.get((suite.name, each)) for each in counting_for(size))
+    return any(last and last.digest == digest and last.date >= since for last in passes)
+
+
+def plan_ci(definitions: Definitions, record: Record, now: Mapping[str, str], released: Mapping[str, str]) -> Plan:
+    """`now` and `released` are the suites' digests in the working tree and in the last release."""
+
+    def is_changed(suite: Suite) -> bool:
+        if last_pass(suite, record) == NEVER:
+            return now[suite.name] != released[suite.name]
+        return not has_passed(suite, suite.smallest_size, now[suite.name], record)
+
+    core = [suite for suite in definitions.suites.values() if suite.core]
+    others = [suite for suite in definitions.suites.values() if not suite.core]
+    changed = sorted(filter(is_changed, others), key=lambda suite: suite.seconds_at(Size.USUAL))
+    fitting = _fitting(_with_usual_size(changed), room_seconds(definitions))
+    unchanged = sorted((suite for suite in others if suite not in changed), key=lambda suite: last_pass(suite, record))
+    optional = _with_usual_size(unchanged)
+    return Plan(
+        core=core,
+        changed=fitting,
+        overdue=[suite for suite in changed if suite not in fitting],
+        optional=optional,
+        long_only=[suite for suite in unchanged if suite not in optional],
+    )
+
+
+def room_seconds(definitions: Definitions) -> float:
+    """The stated time that CI has for changed suites."""
+    budget = definitions.budget
+    left = budget.limit_seconds - budget.install_seconds - budget.test_seconds - budget.other_seconds
+    return left / MARGIN - stated_seconds(suite for suite in definitions.suites.values() if suite.core)
+
+
+def next_optional(waiting: Sequence[Suite], left_seconds: float, pace: float) -> list[Suite]:
+    """The first suites that fit into the real time left. `pace` is this run's real time divided by its stated time."""
+    return _fitting(waiting, left_seconds / pace / MARGIN - START_SECONDS)
+
+
+def stated_seconds(suites: Iterable[Suite]) -> int:
+    return sum(suite.seconds_at(Size.USUAL) for suite in suites)
+
+
+def _with_usual_size(suites: Iterable[Suite]) -> list[Suite]:
+    return [suite for suite in suites if suite.smallest_size is Size.USUAL]
+
+
+def _fitting(suites: Iterable[Suite], room: float) -> list[Suite]:
+    chosen: list[Suite] = []
+    for suite in suites:
+        if stated_seconds([*chosen, suite]) <= room:
+            chosen.append(suite)
+    return chosen
