@@ -12,9 +12,11 @@ from proxy.s3.request.tags import parse_tag_document, unpack_tags
 from proxy.sites.errors import SiteError
 from proxy.sites.headers import locks_in
 from proxy.sites.history import read_history
-from proxy.sites.listings import walk
+from proxy.sites.key_sync import LOST
+from proxy.sites.listings import walk, walk_copies
 from proxy.sites.plan import Item, came_from, wanted
-from proxy.sites.target import Target
+from proxy.sites.status import FAILURES_SHOWN
+from proxy.sites.target import Listed, Target, doubted
 from proxy.sites.upload import stored_by
 from proxy.store.model import TAGGING
 from proxy.store.replica_marks import stronger_locks
@@ -28,6 +30,8 @@ class Finding(StrEnum):
 
     SAME = "same"
     MISSING = "missing"
+    DELETING = "being deleted"
+    """Only a repair finds this: it came from the target, and a rule there has yet to replicate its deletion."""
     CONTENT = "other content"
     METADATA = "other metadata"
     TAGS = "other tags"
@@ -44,13 +48,21 @@ class Compared(NamedTuple):
     finding: Finding
 
 
-async def compare(link: Link, ledger: Ledger, target: Target, *, deep: bool) -> AsyncGenerator[Compared]:
-    """Each version of both sides. `deep` also asks for headers, tags and locks. Raises SiteError, StoreError."""
+async def compare(
+    link: Link, ledger: Ledger, target: Target, *, deep: bool, repair: bool = False
+) -> AsyncGenerator[Compared]:
+    """Each version of both sides. `deep` also asks for headers, tags and locks. Raises SiteError, StoreError.
+
+    `repair` marks in the ledger what the daemon's next comparison would not send by itself.
+    """
     async with aclosing(walk(link, ledger, target)) as keys:
         async for key, rows in keys:
             history = await read_history(target.store, ledger, target.name_of(key))
-            left, items = {row.version_id: row for row in rows}, wanted(link, key, history)
+            left, items = {row.version_id: row for row in rows}, target.expected(key, wanted(link, key, history))
             for item in items:
+                if target.key_obstacle(key):
+                    yield Compared(key, item.info.version, Finding.MISSING)
+                    continue
                 ids = target.ids_of(item.copy or Copy(item.version, item.written))
                 if target.state.id and ids[-1] not in left and NULL in left and left[NULL].etag == item.info.etag:
                     ids = [NULL]  # this is the copy of a null version
@@ -59,9 +71,53 @@ async def compare(link: Link, ledger: Ledger, target: Target, *, deep: bool) -> 
                 finding = _by_listing(item, row, rows if item is items[-1] else (), came_from(target.state, item.info))
                 if deep and row is not None and finding is Finding.SAME and not row.delete_marker:
                     finding = await _by_metadata(target, key, item, row.version_id)
+                if repair:
+                    finding = await _repair(ledger, target, key, item, finding)
                 yield Compared(key, item.info.version, finding)
             for version_id in left:
                 yield Compared(key, version_id, Finding.EXTRA)
+
+
+async def note_lost_copies(link: Link, ledger: Ledger, target: Target) -> None:
+    """Note as failed the first keys whose copies the target no longer has. Raises SiteError, StoreError.
+
+    Much cheaper than `compare`: it reads an object only if the target's listing lacks a row of the ledger.
+    """
+    failed_count = 0
+    async with aclosing(walk_copies(link, ledger, target)) as keys:
+        async for key, listed, copies in keys:
+            if all(copy.deleted or target.lists(copy, listed) for copy in copies):
+                continue
+            if reason := await _doubt_lost(link, ledger, target, key, listed):
+                await ledger.fail(key, reason, target.store.now_us())
+                failed_count += 1
+                if failed_count == FAILURES_SHOWN:
+                    return
+
+
+async def _doubt_lost(link: Link, ledger: Ledger, target: Target, key: bytes, listed: Listed) -> str:
+    """Why the key is not in sync; empty if it is."""
+    reason = ""
+    history = await read_history(target.store, ledger, target.name_of(key))
+    for item in target.expected(key, wanted(link, key, history)):
+        if obstacle := target.key_obstacle(key):
+            return obstacle
+        copy = item.copy
+        if copy is None or copy.refill_permit or target.lists(copy, listed) or await target.has(key, item, copy):
+            continue
+        if await ledger.copy_of(key, item.version) == copy:  # else the daemon has replaced or deleted it meanwhile
+            await ledger.record(key, doubted(target.state, item, copy))
+            reason = LOST
+    return reason
+
+
+async def _repair(ledger: Ledger, target: Target, key: bytes, item: Item, finding: Finding) -> Finding:
+    if finding in (Finding.MISSING, Finding.CONTENT) and came_from(target.state, item.info):
+        if not (permit := await target.ask_permit(key, item)):
+            return Finding.DELETING
+        await ledger.record(key, doubted(target.state, item, None).gone_at_origin(permit))
+    await mark_outdated(ledger, Compared(key, item.info.version, finding))
+    return finding
 
 
 async def mark_outdated(ledger: Ledger, compared: Compared) -> None:

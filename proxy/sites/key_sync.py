@@ -2,19 +2,21 @@
 
 Changes, retries and the comparison all come here. So a step that is repeated, or that a crash has left half done, needs
 no code of its own.
+
+Invariant: `sync` raises unless each version that it looked at is at the target, as far as is known.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import replace
-from typing import TypeAlias
+from typing import Final
 
-from proxy.migration.history import SourceRow
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.history import is_on_primaries, read_changed, read_history
 from proxy.sites.plan import History, Item, Plan, came_from, headers_digest, keep_shared_copies, plan, wanted
-from proxy.sites.target import Target, copy_of
+from proxy.sites.target import Listed, Target, copy_of, doubted
 from proxy.sites.upload import Stored
 from proxy.store.model import NoSuchObject, Provenance, StoreError, Unavailable
 from proxy.store.replica_marks import REPLICA_UPDATE, bucket_id, locks_of, pack_provenance
@@ -24,8 +26,7 @@ from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.version_names import NULL
 from storage_node.timestamp import microseconds
 
-Listed: TypeAlias = Mapping[str, SourceRow]
-"""One key's rows, by version id."""
+LOST: Final = "the target has deleted or replaced it; run `ringstead bucket compare --repair`"
 
 
 class KeySync:
@@ -62,23 +63,55 @@ class KeySync:
             history = await read_changed(store, self._ledger, name, changes)
         else:
             history = await read_history(store, self._ledger, name, changes, whole=whole)
-        if listed is not None:
-            await self._forget_lost(key, history, listed)
-        steps = plan(self._link, key, history, target.state, versioned=bool(target.source.versioning))
+        if obstacle := target.key_obstacle(key):
+            await self._refuse(key, history, obstacle)
+        else:
+            if listed is not None:
+                await self._find_lost(key, history, listed)
+            await self._carry_out(key, history)
+        if unseen:
+            raise SiteError("a change has not moved from handoffs to its primaries yet; it will be retried")
+
+    def _plan(self, key: bytes, history: History) -> Plan:
+        return plan(self._link, key, history, self._target.state, versioned=bool(self._target.source.versioning))
+
+    async def _carry_out(self, key: bytes, history: History) -> None:
+        target, steps, refusals = self._target, self._plan(key, history), list[Exception]()
         for item in steps.adopt:
             unchanged = item.info.meta_timestamp <= item.info.timestamp
-            await self._record(key, item, copy_of(item, Stored("", item.info.etag), current=unchanged))
-        refusals = await self._send(key, steps.send, history) if steps.send else []
+            refusals += await self._record(key, item, copy_of(item, Stored("", item.info.etag), current=unchanged))
+        if steps.send:
+            refusals += await self._send(key, steps.send, history)
         for item in steps.update:
             assert item.copy is not None
-            await self._update(key, item if item.copy.updated else self._as_changed_now(item), item.copy)
+            refusals += await self._update(key, item if item.copy.updated else self._as_changed_now(item), item.copy)
         if not target.state.id and target.state.versioning and any(NULL in copy.remote_ids for copy in steps.delete):
-            keep_shared_copies(steps, await read_history(store, self._ledger, name, (), whole=True))
+            keep_shared_copies(steps, await read_history(target.store, self._ledger, target.name_of(key), whole=True))
         refusals += await self._remove(key, steps)  # last, so that a key is not left without any version
         if refusals:
             raise refusals[0]
-        if unseen:
-            raise SiteError("a change has not moved from handoffs to its primaries yet; it will be retried")
+
+    async def _refuse(self, key: bytes, history: History, obstacle: str) -> None:
+        """Send no request for this key. An earlier release may have copied it, perhaps over another key."""
+        steps = self._plan(key, history)
+        deletions, items = [*steps.delete, *steps.cover], wanted(self._link, key, history)
+        if deletions and await self._is_listed(key):
+            raise SiteError("a deletion of this key could hit another object at the target; delete it there yourself")
+        for copy in (*steps.forget, *deletions, *(item.copy for item in items if item.copy)):
+            await self._ledger.forget(key, copy.version)
+        if items:
+            raise SiteError(obstacle)
+
+    async def _is_listed(self, key: bytes) -> bool:
+        """For a page of one row MinIO looks the prefix up as a key, and so finds the other object."""
+        try:
+            async with aclosing(self._target.client.rows(key, versions=False, page=2)) as rows:
+                row = await anext(rows, None)
+        except RemoteError as error:
+            if error.status != 400:  # MinIO refuses such a prefix
+                raise
+            return False
+        return row is not None and row.key.encode() == key
 
     def _as_changed_now(self, item: Item) -> Item:
         """For a repair (`mark_outdated`), which has to win over a later change at the target."""
@@ -86,20 +119,19 @@ class KeySync:
         mark = pack_provenance(Provenance(now, (bucket_id(source.account, source.container, source.created),)))
         return replace(item, info=replace(item.info, metadata={**item.info.metadata, REPLICA_UPDATE: mark}))
 
-    async def _forget_lost(self, key: bytes, history: History, listed: Listed) -> None:
-        """The listing may be older than a copy, and MinIO does not list every key. So a HEAD decides."""
+    async def _find_lost(self, key: bytes, history: History, listed: Listed) -> None:
+        """A lost copy is sent again, unless it came from the target or somebody has written over it there."""
         target = self._target
-        for item in wanted(self._link, key, history):
-            if item.copy is None or came_from(target.state, item.info):
+        for item in target.expected(key, wanted(self._link, key, history)):
+            is_theirs = came_from(target.state, item.info)
+            copy = item.copy or (doubted(target.state, item, None) if is_theirs else None)
+            if copy is None or copy.refill_permit or target.lists(copy, listed) or await target.has(key, item, copy):
                 continue
-            version_id, null = target.ids_of(item.copy)[-1], listed.get(NULL)
-            if null is not None and not item.version and null.etag in (item.info.etag, item.copy.remote_etag):
-                continue
-            if null is not None and not target.state.versioning:
-                lost = null.modified_us < microseconds(item.written)  # the target was restored to an earlier state
+            null = None if target.state.versioning else listed.get(NULL)
+            # An older object there means that the target was restored to an earlier state.
+            if is_theirs or (null is not None and null.modified_us >= microseconds(item.written)):
+                history.copies[item.version] = await self._doubt(key, item, copy)
             else:
-                lost = version_id not in listed and (not version_id or await target.head(key, version_id) is None)
-            if lost:
                 await self._ledger.forget(key, item.version)
                 del history.copies[item.version]
 
@@ -129,13 +161,14 @@ class KeySync:
 
     async def _send(self, key: bytes, items: Sequence[Item], history: History) -> list[Exception]:
         """A version that is refused for good does not hold up the later ones."""
-        target, refusals = self._target, list[Exception]()
+        target, refusals, lost = self._target, list[Exception](), list[Exception]()
         found, current_etag = await target.find(key, items, history)
         sequence = max((copy.sequence for copy in history.copies.values()), default=0)
         for index, item in enumerate(items):
             if index < len(found):
                 copy = found[index]
-            elif 0 < index == len(refusals) and item.copy and item.copy.headers_digest == headers_digest(item.info):
+            elif not target.state.id and 0 < index == len(refusals) and _has_its_headers(item):
+                assert item.copy is not None
                 copy = item.copy  # the newest version, which nothing has covered after all
             else:
                 try:
@@ -151,18 +184,39 @@ class KeySync:
             sequence = max(sequence + 1, target.store.now_us())
             if item is items[-1]:
                 await self._gather()
-            await self._record(key, item, copy._replace(sequence=sequence))
-        return refusals
+            lost += await self._record(key, item, copy._replace(sequence=sequence))
+        return refusals + lost
 
-    async def _record(self, key: bytes, item: Item, copy: Copy) -> None:
-        if copy.updated == item.info.meta_timestamp:
-            await self._ledger.record(key, copy)
-        else:
-            await self._update(key, item, copy)
+    async def _record(self, key: bytes, item: Item, copy: Copy) -> list[Exception]:
+        if copy.updated != item.info.meta_timestamp:
+            return await self._update(key, replace(item, copy=None), copy)
+        await self._ledger.record(key, copy)
+        return []
 
-    async def _update(self, key: bytes, item: Item, copy: Copy) -> None:
-        info = item.info
-        found = info.delete_marker or await self._target.update(key, item, copy)
-        if not found and not came_from(self._target.state, info):
-            return  # deleted or replaced there: it stays PENDING, and the next comparison decides
-        await self._ledger.record(key, copy._replace(updated=info.meta_timestamp, locks=locks_of(info.metadata)))
+    async def _update(self, key: bytes, item: Item, copy: Copy) -> list[Exception]:
+        """A copy that is gone is not sent again here, because its deletion may be on its way back."""
+        target, info = self._target, item.info
+        is_theirs = came_from(target.state, info)
+        # The update of a delete marker, or of a version that came from there, may send no request that would tell.
+        if copy.in_doubt and (is_theirs or info.delete_marker) and not await target.has(key, item, copy):
+            return await self._lost(key, item, copy)
+        if info.delete_marker or await target.update(key, item, copy):
+            current = copy._replace(updated=info.meta_timestamp, locks=locks_of(info.metadata))
+            await self._ledger.record(key, current._replace(remote_ids=("",)) if is_theirs else current)
+        elif not await target.has(key, item, copy):
+            return await self._lost(key, item, copy)
+        return []  # if another write there has the same bytes, the version stays PENDING
+
+    async def _lost(self, key: bytes, item: Item, copy: Copy) -> list[Exception]:
+        await self._doubt(key, item, copy)
+        return [SiteError(LOST)]
+
+    async def _doubt(self, key: bytes, item: Item, copy: Copy) -> Copy:
+        marked = doubted(self._target.state, item, copy)
+        if marked != item.copy:
+            await self._ledger.record(key, marked)
+        return marked
+
+
+def _has_its_headers(item: Item) -> bool:
+    return item.copy is not None and item.copy.headers_digest == headers_digest(item.info)

@@ -22,10 +22,10 @@ import trio
 
 from proxy.concurrency import for_each
 from proxy.sites.errors import SiteError
-from proxy.sites.key_sync import KeySync, Listed
+from proxy.sites.key_sync import KeySync
 from proxy.sites.listings import walk
 from proxy.sites.probe import probe
-from proxy.sites.target import Target
+from proxy.sites.target import Listed, Target
 from proxy.sites.upload import retried
 from proxy.store.entry import CorruptEntry
 from proxy.store.model import StoreError
@@ -158,6 +158,7 @@ class LinkRun:
                 if step:
                     progress = progress._replace(marker=step[-1][0], compared_count=progress.compared_count + len(step))
                 else:
+                    await self.retry_failures()  # so that keys which it has repaired do not count as failed
                     progress = progress._replace(marker=None, finished_us=self._target.store.now_us())
                 await save(progress)
 

@@ -22,6 +22,7 @@ from proxy.s3.request.tags import tag_set, unpack_tags
 from proxy.s3.xml import document, element
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.headers import has_same_content_headers, headers_of_locks, locks_in
+from proxy.sites.plain_keys import key_obstacle
 from proxy.sites.plan import History, Item, already_there
 from proxy.sites.target import Target, copy_of
 from proxy.sites.transport import Reply
@@ -36,10 +37,21 @@ from proxy.store.version_names import NULL
 class PlainTarget(Target):
     """See Target."""
 
+    def key_obstacle(self, key: bytes) -> str:
+        """See Target."""
+        return key_obstacle(key)
+
+    def expected(self, key: bytes, items: list[Item]) -> list[Item]:
+        """See Target. MinIO has one null version for all versions of an empty folder, and a delete marker removes it."""
+
+        def is_merged(item: Item) -> bool:
+            is_null = item.copy is not None and item.copy.remote_ids[-1] == NULL and not item.info.size_bytes
+            return is_null and (item is not items[-1] or item.info.delete_marker)
+
+        return [item for item in items if not (key.endswith(b"/") and is_merged(item))]
+
     async def find(self, key: bytes, send: Sequence[Item], history: History) -> tuple[list[Copy], str]:
         """See Target."""
-        if not {b".", b".."}.isdisjoint(key.split(b"/")):
-            raise SiteError("a key with a `.` or `..` segment could name another object at this target; rename it")
         known = {one for copy in history.copies.values() for one in copy.remote_ids} - {NULL}
         reply = await self.head(key)
         current = stored_by(reply) if reply else Stored("", "")
@@ -62,6 +74,8 @@ class PlainTarget(Target):
         """See Target."""
         if obstacle := _obstacle(item.info):
             raise SiteError(obstacle)
+        if self.state.versioning and key.endswith(b"/") and item.info.size_bytes:
+            raise SiteError("MinIO keeps no versions of a key that ends in a slash, so it must be empty; rename it")
         if item.info.delete_marker:
             stored = stored_by(await self._delete_current(key, current_etag))
         else:

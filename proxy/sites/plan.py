@@ -6,7 +6,7 @@ arrival, and can't change their headers. So it gets them oldest first, and gets 
 Invariants:
 - Pure.
 - A copy is deleted only if the rule says so, and a tombstone or an acknowledged deletion is known for that same write.
-- Nothing is sent to a bucket that it came from.
+- Nothing is sent to a bucket that it came from, unless a repair has that bucket's permit.
 """
 
 from __future__ import annotations
@@ -81,9 +81,9 @@ def plan(link: Link, key: bytes, history: History, target: TargetState, *, versi
     for item in items:
         if item.copy is None:
             (result.adopt if came_from(target, item.info) else result.send).append(item)
-        elif not target.id and item.copy.headers_digest != headers_digest(item.info):
+        elif item.copy.refill_permit if target.id else item.copy.headers_digest != headers_digest(item.info):
             result.send.append(item)
-        elif item.copy.updated != item.info.meta_timestamp:
+        elif item.copy.in_doubt or item.copy.updated != item.info.meta_timestamp:
             result.update.append(item)
     if not target.id and items and _is_covered(items, result.send):
         result.send.append(items[-1])

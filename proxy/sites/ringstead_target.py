@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property
 from typing import ClassVar
 
@@ -18,7 +19,7 @@ from proxy.s3.request.replicas import PROBE, REPLICA_HEADER, ReplicaWrite, Verb
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.headers import ENCRYPTION, description_headers, headers_of_locks, split_description
 from proxy.sites.plan import History, Item, came_from
-from proxy.sites.target import Target, copy_of
+from proxy.sites.target import Target, copy_of, doubted
 from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, stored_by
 from proxy.store.envelope import Ciphertext
@@ -40,17 +41,19 @@ class RingsteadTarget(Target):
 
     async def send(self, key: bytes, item: Item, current_etag: str) -> Copy:
         """See Target."""
-        mark = self._mark(self._verb, item.info)
+        mark = self._mark(self._verb, item)
         try:
             if item.info.delete_marker:
                 stored = stored_by(await self.client.request("DELETE", key, headers=mark))
             else:
                 stored = await self._upload(key, item, mark)
         except RemoteError as error:
+            if error.code == "ImportSuperseded" and item.copy is not None:
+                return doubted(self.state, item, None)._replace(updated=0)  # deleted again since the permit
             if error.code != "PreconditionFailed":
                 raise
-            return copy_of(item, Stored("", await self._etag_there(key, item)), current=False)
-        return copy_of(item, stored, current=True)
+            return copy_of(replace(item, copy=None), Stored("", await self._etag_there(key, item)), current=False)
+        return copy_of(replace(item, copy=None), stored, current=True)
 
     async def _upload(self, key: bytes, item: Item, mark: Mapping[str, str]) -> Stored:
         opened = await self._open(key, item)
@@ -59,13 +62,13 @@ class RingsteadTarget(Target):
             items[SYMLINK] = info.metadata[SYMLINK]
         extras = Extras(items, _ciphertext_of(opened.info))
         headers = self._headers(info, opened, item.rule)
-        headers |= mark if extras == NO_EXTRAS else self._mark(self._verb, info, extras)
+        headers |= mark if extras == NO_EXTRAS else self._mark(self._verb, item, extras)
         if extras.ciphertext is None:
             return await self.uploader.upload(key, opened, headers, mark)
 
         def of_part(part: ObjectInfo) -> dict[str, str]:
             sealed = Extras(ciphertext=_ciphertext_of(part))
-            return {CUSTOMER_ALGORITHM.decode(): "AES256", **self._mark(self._verb, info, sealed)}
+            return {CUSTOMER_ALGORITHM.decode(): "AES256", **self._mark(self._verb, item, sealed)}
 
         return await self.uploader.upload_ciphertext(key, opened, headers, mark, of_part)
 
@@ -90,9 +93,9 @@ class RingsteadTarget(Target):
         headers = headers_of_locks(self._new_locks(info, copy.locks))
         if self.state.id not in description_provenance(info).path:
             plain, items = split_description(info)
-            headers |= description_headers(plain) | self._mark(Verb.UPDATE, info, Extras(items))
+            headers |= description_headers(plain) | self._mark(Verb.UPDATE, item, Extras(items))
         elif headers:
-            headers |= self._mark(Verb.LOCKS, info)
+            headers |= self._mark(Verb.LOCKS, item)
         return not headers or (await self.client.request("PUT", key, headers=headers, accept=(404,))).status != 404
 
     async def delete(self, key: bytes, copy: Copy) -> bool:
@@ -106,6 +109,13 @@ class RingsteadTarget(Target):
         """See Target. The deletion is dated just after the copy, so it does nothing to a later write."""
         after = self._passed(Provenance(copy.written + 1))
         await self.client.request("DELETE", key, headers=ReplicaWrite(self._verb, after, after).headers, accept=(412,))
+
+    async def has(self, key: bytes, item: Item, copy: Copy) -> bool:
+        """See Target. What has an id here may be the null version there."""
+        if await super().has(key, item, copy):
+            return True
+        may_be_null = bool(self.state.versioning) and (not item.version or came_from(self.state, item.info))
+        return may_be_null and await self._has_as(key, NULL, item, copy)
 
     def ids_of(self, copy: Copy) -> Sequence[str]:
         """See Target."""
@@ -122,11 +132,12 @@ class RingsteadTarget(Target):
     def _passed(self, provenance: Provenance) -> Provenance:
         return Provenance(provenance.timestamp, (*provenance.path, self._source_id)[-PATH_LENGTH_MAX:])
 
-    def _mark(self, verb: Verb, info: ObjectInfo, extras: Extras = NO_EXTRAS) -> dict[str, str]:
+    def _mark(self, verb: Verb, item: Item, extras: Extras = NO_EXTRAS) -> dict[str, str]:
         if len(word := pack_extras(extras)) > EXTRAS_CHARS_MAX:
             raise SiteError(f"its metadata is longer than {EXTRAS_CHARS_MAX * 3 // 4:,} bytes; shorten it")
-        data, description = data_provenance(info), description_provenance(info)
-        return ReplicaWrite(verb, self._passed(data), self._passed(description), word).headers
+        data, description = data_provenance(item.info), description_provenance(item.info)
+        permit = item.copy.refill_permit if item.copy else 0
+        return ReplicaWrite(verb, self._passed(data), self._passed(description), word, permit).headers
 
 
 def _ciphertext_of(info: ObjectInfo) -> Ciphertext | None:

@@ -17,6 +17,7 @@ import trio
 
 from proxy.migration.sources import SourceBucket
 from proxy.sites.client import RemoteClient
+from proxy.sites.differences import note_lost_copies
 from proxy.sites.errors import NotPermitted, RemoteError, SiteError, TargetMissing
 from proxy.sites.plain_target import PlainTarget
 from proxy.sites.probe import check_keys, check_pair, create_target, probe
@@ -282,6 +283,12 @@ class Sites:
             await client.aclose()
             raise
         return (RingsteadTarget if state.id else PlainTarget)(self.store, source, client, state, link)
+
+    async def verify(self, source: ContainerSettings, link: Link) -> None:
+        """List the target now. If it lacks copies, the link is `failing` afterwards."""
+        target = await self.open_target(source, link)
+        async with aclosing(target.client):
+            await note_lost_copies(link, Ledger(self.store.containers, link.id), target)
 
     async def compare_again(self, link_id: str) -> None:
         """Have the daemon compare both sides now, and copy what is missing."""

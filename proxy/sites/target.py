@@ -8,9 +8,10 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import ClassVar, Final
+from typing import ClassVar, Final, TypeAlias
 
-from proxy.s3.request.replicas import TargetState
+from proxy.migration.history import SourceRow
+from proxy.s3.request.replicas import PERMIT, REFILL, REPLICA_HEADER, TargetState
 from proxy.sites.client import RemoteClient
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.headers import (
@@ -20,10 +21,10 @@ from proxy.sites.headers import (
     locks_in,
     storage_headers,
 )
-from proxy.sites.plan import History, Item, headers_digest
+from proxy.sites.plan import History, Item, came_from, headers_digest
 from proxy.sites.segments import check_segments
 from proxy.sites.transport import Reply
-from proxy.sites.upload import Stored, Uploader
+from proxy.sites.upload import Stored, Uploader, stored_by
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.model import NO_METADATA, Metadata, ObjectInfo, ObjectLocked, Overwritten
 from proxy.store.names import ObjectName
@@ -34,8 +35,10 @@ from proxy.store.settings import ContainerSettings
 from proxy.store.site_rules import Link, Rule
 from proxy.store.sites.ledger import Copy
 from proxy.store.store import ObjectStore
-from proxy.store.version_names import NULL
+from proxy.store.version_names import NULL, id_of, parse_id
 
+Listed: TypeAlias = Mapping[str, SourceRow]
+"""One key's rows, by version id."""
 _RETENTION_LEFT_US_MIN: Final = 2_000_000
 """A retention that ends sooner could be over when it arrives, and would be refused."""
 
@@ -74,6 +77,41 @@ class Target(ABC):
     @abstractmethod
     def ids_of(self, copy: Copy) -> Sequence[str]:
         """A copy's version ids there, the newest last."""
+
+    def key_obstacle(self, key: bytes) -> str:
+        """Why no request may name this key there; empty if one may."""
+        return ""
+
+    def expected(self, key: bytes, items: list[Item]) -> list[Item]:
+        """Those of a key's wanted versions that can be found there once they are copied."""
+        return items
+
+    def lists(self, copy: Copy, listed: Listed) -> bool:
+        """Whether a listing shows a copy. If it does not, `has` decides."""
+        row = listed.get(self.ids_of(copy)[-1])
+        return row is not None and (row.version_id != NULL or row.etag == copy.remote_etag)
+
+    async def has(self, key: bytes, item: Item, copy: Copy) -> bool:
+        """Whether a copy is there now. A listing may be older than the copy, and MinIO does not list every key."""
+        return await self._has_as(key, self.ids_of(copy)[-1], item, copy)
+
+    async def _has_as(self, key: bytes, version_id: str, item: Item, copy: Copy) -> bool:
+        reply = await self.head(key, version_id)
+        if reply is None or version_id != NULL:
+            return reply is not None
+        if reply.status != 200:
+            return item.info.delete_marker
+        is_same_write = reply.headers.get(REPLICA_HEADER.decode(), "").startswith(id_of(item.written))
+        return is_same_write or stored_by(reply).etag in (item.info.etag, copy.remote_etag)
+
+    async def ask_permit(self, key: bytes, item: Item) -> int:
+        """The permit to send back a version that came from there, or 0 while a rule there replicates its deletion."""
+        question = f"{REFILL} {id_of(item.written)} {'marker' if item.info.delete_marker else 'object'}"
+        reply = await self.client.request("HEAD", key, headers={REPLICA_HEADER.decode(): question}, accept=(404, 405))
+        word, _, permit = reply.headers.get(REPLICA_HEADER.decode(), "").partition(" ")
+        if word != PERMIT:
+            raise SiteError("the remote runs an older Ringstead, which can't take its own versions back; upgrade it")
+        return parse_id(permit)
 
     def name_of(self, key: bytes) -> ObjectName:
         """The key at the source."""
@@ -147,6 +185,13 @@ class Target(ABC):
 
     def _headers(self, info: ObjectInfo, opened: OpenObject, rule: Rule) -> dict[str, str]:
         return description_headers(info) | storage_headers(opened.info, rule) | headers_of_locks(self._new_locks(info))
+
+
+def doubted(target: TargetState, item: Item, copy: Copy | None) -> Copy:
+    """The ledger's row for a version whose copy the target has deleted or replaced. No retry sends it again."""
+    if copy is None or came_from(target, item.info):
+        return copy_of(item, Stored("", item.info.etag), current=True).gone_at_origin()
+    return copy._replace(updated=0)
 
 
 def copy_of(item: Item, stored: Stored, *, current: bool) -> Copy:

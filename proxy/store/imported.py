@@ -24,7 +24,7 @@ from __future__ import annotations
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info
 from proxy.store.late_rows import list_again
-from proxy.store.model import IMPORTED, PreconditionFailed, Superseded, Unavailable
+from proxy.store.model import IMPORTED, Conditions, PreconditionFailed, Superseded, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replica_marks import data_provenance
 from proxy.store.replicas.newest import Version, find_certainly, find_version
@@ -96,6 +96,12 @@ async def find_replica(containers: Containers, target: ObjectName, timestamp: in
     return null if is_null and not found.live else found, null
 
 
+async def deleted_at(containers: Containers, target: ObjectName, timestamp: int) -> int:
+    """The latest tombstone that may be of the version written at that timestamp, or 0. Raises Unavailable."""
+    entries = [version.entry for version in await find_replica(containers, target, timestamp)]
+    return max((entry.timestamp for entry in entries if entry is not None and entry.deleted), default=0)
+
+
 async def check_replica(containers: Containers, target: ObjectName, timestamp: int) -> None:
     """`check_import` for a version that another site replicates. It may cover what clients wrote earlier."""
     found, null = await find_replica(containers, target, timestamp)
@@ -109,3 +115,14 @@ async def check_replica(containers: Containers, target: ObjectName, timestamp: i
         containers.cluster.observe(target.key, found.entry.timestamp)
     if null.entry is not None and null.live and null.entry.timestamp > timestamp:
         raise Superseded("the key has a newer null version at the target, and no version can be put below that")
+
+
+async def check_conditions(containers: Containers, target: ObjectName, conditions: Conditions) -> None:
+    """What an import or a replica must meet while the object is locked. Raises as `check_import`."""
+    if conditions.imported is not None:
+        check = check_import if conditions.replica is None else check_replica
+        await check(containers, target, conditions.imported)
+    if conditions.replica is not None and conditions.refill_permit:
+        written = conditions.replica[0].timestamp
+        if await deleted_at(containers, target, written) > conditions.refill_permit:
+            raise Superseded(DELETED_BY_CLIENT)

@@ -321,6 +321,8 @@ class Conditions:
     """A write from another site, with the provenance of its data and of its description. `imported` names its version."""
     if_written_before: int = 0
     """Only while the object, if there is one, was first written before this timestamp, at whichever site."""
+    refill_permit: int = 0
+    """Only if the replica was not deleted here after this timestamp (proxy.store.sites.refills)."""
 
     def __bool__(self) -> bool:
         return self is not NO_CONDITIONS and bool(

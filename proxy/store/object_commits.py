@@ -32,7 +32,7 @@ import trio
 from proxy.store.conditions import check_write
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info, pack_meta, row_payload
-from proxy.store.imported import check_import, check_replica, is_stored
+from proxy.store.imported import check_conditions, is_stored
 from proxy.store.late_rows import LateRows
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -299,10 +299,9 @@ class Commits:
         if conditions.keep is not None:
             return await self._hold_kept(target, conditions.keep)
         hold = await self._hold(target, conditions)
-        if conditions.imported is not None and not conditions.position:
+        if not conditions.position:
             try:
-                check = check_import if conditions.replica is None else check_replica
-                await check(self._containers, own_name(target), conditions.imported)
+                await check_conditions(self._containers, own_name(target), conditions)
             except BaseException:
                 await hold.release()
                 raise
@@ -419,7 +418,7 @@ def md5_of(data: bytes) -> bytes:
 def _is_only_replica(conditions: Conditions) -> bool:
     """A version from another site does not depend on the newest one here. `check_replica` decides on it."""
     return conditions.replica is not None and conditions == Conditions(
-        imported=conditions.imported, replica=conditions.replica
+        imported=conditions.imported, replica=conditions.replica, refill_permit=conditions.refill_permit
     )
 
 

@@ -120,13 +120,21 @@ class Site(Bucket):
     async def status_header(self, key, **more):
         return (await self.head_object(Key=key, **more)).get("ReplicationStatus")
 
-    async def differences(self):
+    async def verified(self):
+        """The state that `--wait` ends with."""
+        source = await self.store.settings(*self.place)
+        await self.sites.verify(source, source.links[0])
+        return (await self.status()).state
+
+    async def failed_keys(self):
+        return [key.decode() for key, _ in (await self.status()).failures]
+
+    async def differences(self, *, repair=False):
         source = await self.store.settings(*self.place)
         link = source.links[0]
         target = await self.sites.open_target(source, link)
-        found = [
-            one async for one in differences.compare(link, Ledger(self.store.containers, link.id), target, deep=True)
-        ]
+        ledger = Ledger(self.store.containers, link.id)
+        found = [one async for one in differences.compare(link, ledger, target, deep=True, repair=repair)]
         await target.client.aclose()
         return [(one.key.decode(), one.finding) for one in found if one.finding != "same"]
 

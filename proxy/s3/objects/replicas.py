@@ -21,7 +21,16 @@ from proxy.s3.request.encryption import ENCRYPTION_HEADERS, encryption_headers
 from proxy.s3.request.headers import object_headers, object_metadata
 from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.locks import lock_metadata
-from proxy.s3.request.replicas import REPLICA_HEADER, STATUS_HEADER, ReplicaWrite, TargetState, Verb, pack_state
+from proxy.s3.request.replicas import (
+    PERMIT,
+    REFILL,
+    REPLICA_HEADER,
+    STATUS_HEADER,
+    ReplicaWrite,
+    TargetState,
+    Verb,
+    pack_state,
+)
 from proxy.store.data_format import has_format_3
 from proxy.store.dynamic_large import DLO
 from proxy.store.encryption.chunks import stored_bytes
@@ -41,9 +50,10 @@ from proxy.store.replica_marks import (
 )
 from proxy.store.settings import ENABLED, parse
 from proxy.store.sites.ledger import PENDING, replication_status
+from proxy.store.sites.refills import refill_permit
 from proxy.store.sites.sync_keys import accepts
 from proxy.store.store import ObjectStore
-from proxy.store.version_names import NULL, id_of
+from proxy.store.version_names import NULL, id_of, parse_id
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import SMALL_BYTES_MAX
 
@@ -72,7 +82,8 @@ class Replicas:
         if call.operation == "HeadBucket":
             return await self._describe(call)
         if call.operation == "HeadObject":
-            return await self._describe_object(call)
+            question, _, rest = call.headers[REPLICA_HEADER].decode("latin-1").partition(" ")
+            return await (self._permit_refill(call, rest) if question == REFILL else self._describe_object(call))
         write = ReplicaWrite.parse(call.headers[REPLICA_HEADER])
         extras = unpack_extras(write.extras, call.account) if write.extras else call.replica
         updates = write.verb in (Verb.UPDATE, Verb.LOCKS)
@@ -124,6 +135,16 @@ class Replicas:
             )
         )
         return Response(200, [*headers, (b"content-length", b"%d" % info.size_bytes)])
+
+    async def _permit_refill(self, call: Call, question: str) -> Response:
+        """Only for who may write replicas, because the answer tells when a version was deleted."""
+        await self._access.admit(call.who, Action.REPLICATE_OBJECT, call.bucket, call.key)
+        version, _, kind = question.partition(" ")
+        if not (written := parse_id(version)):
+            raise S3Error("InvalidRequest", "A refill names the timestamp of a version.")
+        containers = self._store.containers
+        permit = await refill_permit(containers, call.settings, call.key, written, delete_marker=kind == "marker")
+        return Response(200, [(REPLICA_HEADER, f"{PERMIT} {id_of(permit)}".encode())])
 
     async def _update(self, call: Call, target: ObjectName, write: ReplicaWrite) -> Response:
         store, written = self._store, write.data.timestamp

@@ -2,6 +2,8 @@
 
     probe [KEY]                     HeadBucket answers with `ID VERSIONING LOCKABLE ACCOUNT ACCEPTS`; KEY is the digest of
                                     a sync key. HeadObject describes the object as stored, with `WRITTEN FINGERPRINT`
+    refill WRITTEN KIND             HeadObject answers with `permit PERMIT`, which is 0 if that version may not be sent back
+                                    (proxy.store.sites.refills). KIND is `object` or `marker`
     VERB DATA DESCRIPTION [EXTRAS]  a write, with the provenance of the data and of the description (see replica_extras)
 
     version    a PUT, upload or delete marker becomes the version whose id is DATA's timestamp; 412 if that exists
@@ -9,8 +11,10 @@
     update     an empty PUT gives that version or object a new description, and stronger locks
     locks      the same for locks alone
 
+A refill writes `VERB@PERMIT`. Releases without refills refuse that verb.
+
 Invariant: every request can be repeated, or arrive late, without replacing a later write. A late upload can bring back a
-deleted copy, because repairs must be able to.
+deleted copy, because repairs must be able to. A late refill can't.
 """
 
 from __future__ import annotations
@@ -23,11 +27,13 @@ from urllib.parse import quote, unquote
 from proxy.s3.errors import invalid_argument
 from proxy.store.model import Conditions, Provenance
 from proxy.store.replica_marks import pack_provenance, unpack_provenance
-from proxy.store.version_names import parse_id
+from proxy.store.version_names import id_of, parse_id
 
 REPLICA_HEADER: Final = b"x-amz-ringstead-replica"
 STATUS_HEADER: Final = b"x-amz-replication-status"
 PROBE: Final = "probe"
+REFILL: Final = "refill"
+PERMIT: Final = "permit"
 
 
 class Verb(StrEnum):
@@ -46,29 +52,33 @@ class ReplicaWrite(NamedTuple):
     data: Provenance
     description: Provenance
     extras: str = ""
+    permit: int = 0
 
     @property
     def headers(self) -> dict[str, str]:
         """As it is sent."""
-        value = f"{self.verb} {pack_provenance(self.data)} {pack_provenance(self.description)} {self.extras}"
+        verb = f"{self.verb}@{id_of(self.permit)}" if self.permit else self.verb
+        value = f"{verb} {pack_provenance(self.data)} {pack_provenance(self.description)} {self.extras}"
         return {REPLICA_HEADER.decode(): value.rstrip()}
 
     @classmethod
     def parse(cls, value: bytes) -> ReplicaWrite:
         """Raises InvalidArgument."""
         text = value.decode("latin-1")
-        verb, *rest = text.split(" ", 3)
+        first, *rest = text.split(" ", 3)
+        verb, at, permit = first.partition("@")
         found = [provenance for word in rest[:2] if (provenance := unpack_provenance(word)) is not None]
-        if len(found) != 2 or verb not in list(Verb):
+        if len(found) != 2 or verb not in list(Verb) or (at and not parse_id(permit)):
             raise invalid_argument(REPLICA_HEADER.decode(), text[:64], "Only another cluster sends this header.")
-        return cls(Verb(verb), found[0], found[1], *rest[2:])
+        return cls(Verb(verb), found[0], found[1], "".join(rest[2:]), parse_id(permit))
 
     def added_to(self, conditions: Conditions) -> Conditions:
         """The conditions of this write."""
         written, both = self.data.timestamp, (self.data, self.description)
+        conditions = replace(conditions, replica=both, refill_permit=self.permit)
         if self.verb is Verb.VERSION:
-            return replace(conditions, replica=both, imported=written)
-        return replace(conditions, replica=both, if_written_before=written, imported_time=written)
+            return replace(conditions, imported=written)
+        return replace(conditions, if_written_before=written, imported_time=written)
 
 
 class TargetState(NamedTuple):

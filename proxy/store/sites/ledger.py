@@ -8,7 +8,7 @@ Idea: one row for each copy, named as in the listing of versions: `KEY NUL AGE`,
 Rejected: the status in the version's metadata. That is a locked write for each copy, and it is lost with the version, just
 when a deletion needs it.
 
-Invariant: a row that is not marked as deleted is written only after the target has confirmed what it says.
+Invariant: a row that is neither `deleted` nor `in_doubt` is written only after the target has confirmed what it says.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from proxy.store.replica_marks import data_provenance
 from proxy.store.row_table import RowTable
 from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, queue_of
-from proxy.store.version_names import parse_id
+from proxy.store.version_names import id_of, parse_id
 from ring.versions import pack_age
 from storage_node.wire.operations import Row
 
@@ -33,6 +33,7 @@ PENDING: Final = "PENDING"
 FAILED: Final = "FAILED"
 CHANGES_PER_FAILURE_MAX: Final = 100
 """The latest are kept. A retry finds older ones in the listing and the ledger."""
+_GONE: Final = "gone:"
 _PROGRESS: Final = b"\x00site-progress"
 
 
@@ -55,6 +56,24 @@ class Copy(NamedTuple):
     delete_marker: bool = False
     deleted: bool = False
     """The source's version was deleted, and the target has not followed yet."""
+
+    def gone_at_origin(self, permit: int = 0) -> Copy:
+        """For a version that came from the target, which no longer has it. With a permit it is to be sent back.
+
+        The mark takes the place of the remote ids, which such a row does not need. So every release can read the row, and
+        lifecycle rules do not wait for a version that the target itself has deleted.
+        """
+        return self._replace(remote_ids=(_GONE + id_of(permit),))
+
+    @property
+    def refill_permit(self) -> int:
+        """The permit of `gone_at_origin`, or 0."""
+        return next((parse_id(one.removeprefix(_GONE)) for one in self.remote_ids if one.startswith(_GONE)), 0)
+
+    @property
+    def in_doubt(self) -> bool:
+        """Whether the target must be asked before this counts as copied."""
+        return not self.updated or any(one.startswith(_GONE) for one in self.remote_ids)
 
 
 class Failure(NamedTuple):

@@ -31,7 +31,7 @@ PROGRESS_S: Final = 5.0
 @click.option("--to", "target", metavar="REMOTE/BUCKET", help="The target, if the bucket has several.")
 @click.option("--project", metavar="NAME", help="The bucket's project. Needed if it was created through Swift.")
 @click.option("--deep", is_flag=True, help="Also compare metadata, tags and locks: two requests for each version.")
-@click.option("--repair", is_flag=True, help="Send missing versions, tags and locks again.")
+@click.option("--repair", is_flag=True, help="Send missing versions, tags and locks again, also those from the target.")
 @data_option
 @config_option
 @json_option
@@ -63,11 +63,10 @@ async def compare_link(
     ledger = Ledger(sites.store.containers, link.id)
     target = await sites.open_target(source, link)
     counts, shown, told_s = Counter[Finding](), [], time.monotonic()
-    async with aclosing(target.client), aclosing(differences.compare(link, ledger, target, deep=deep)) as versions:
+    versions = differences.compare(link, ledger, target, deep=deep, repair=repair)
+    async with aclosing(target.client), aclosing(versions):
         async for one in versions:
             counts[one.finding] += 1
-            if repair:
-                await differences.mark_outdated(ledger, one)
             if one.finding is not Finding.SAME and counts[one.finding] <= SHOWN_MAX:
                 shown.append({"key": one.key.decode(), "version_id": one.version_id, "finding": one.finding})
                 if not as_json:
@@ -85,6 +84,10 @@ async def compare_link(
     click.echo(f"{link.target}: {totals}")
     if differs and repair:
         click.echo("the repair runs in the background; `replicate --wait` shows the progress")
+        if counts[Finding.DELETING]:
+            click.echo("the target is still replicating those deletions; to undo them, stop its rule and repair again")
+        if counts[Finding.CONTENT] or counts[Finding.NOT_CURRENT]:
+            click.echo("what was written at the target stays; to replace it, delete it there and repair again")
     elif differs and await ledger.queue.page(1):
         click.echo("changes are still on their way; `replicate --wait` waits for them")
     return int(differs)

@@ -47,7 +47,7 @@ LOG_LINE_S: Final = 30.0
 @click.option("--kms-key", metavar="KEY", help="The target's key for objects with SSE-KMS.  [the same name]")
 @click.option("--resume/--pause", "enabled", default=None, help="Resume or pause replication.")
 @click.option("--stop", is_flag=True, help="Remove the rule. The copies stay.")
-@click.option("--wait", is_flag=True, help="Wait until the backlog is empty. Exit with 1 unless the copy is in sync.")
+@click.option("--wait", is_flag=True, help="Wait for the backlog. Exit with 1 unless the target lists every copy.")
 @data_option
 @config_option
 @json_option
@@ -150,10 +150,18 @@ async def show(sites: Sites, source: ContainerSettings, target: str | None, *, w
     from proxy.sites.status import status_of
 
     store, terminal, next_line_s = sites.store, sys.stderr.isatty(), 0.0
+    verified: set[str] = set()  # links whose targets are listed during this wait, by the daemon or here
     while True:
         source = await store.settings(source.account, source.container)
         statuses = [await status_of(store, source, link) for link in source.links if _is_to(link, target)]
         busy = [one for one in statuses if one.link.enabled and one.backlog]
+        verified.update(one.link.id for one in statuses if one.copies_existing)
+        unverified = [one.link for one in statuses if one.state == "in sync" and one.link.id not in verified]
+        if wait and unverified and not busy:
+            for link in unverified:
+                await sites.verify(source, link)
+                verified.add(link.id)
+            continue
         if not (wait and busy):
             break
         if terminal or trio.current_time() >= next_line_s:

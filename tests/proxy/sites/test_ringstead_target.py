@@ -14,6 +14,8 @@ async def both_ways(here, peer, **bucket):
 
 async def quiet(*sites):
     """Replicate in turns. Nothing may be left to send after the third round."""
+    for site in sites:
+        await site.replicate()  # a write that has lost to a later one fails until that one arrives
     for _ in range(3):
         for site in sites:
             await site.synced()

@@ -393,8 +393,8 @@ async def test_what_the_target_may_lack_is_not_completed(here, peer):
     await here.put("copied")
     await here.put("k", b"ours")
     await peer.put("k", b"theirs")
-    await here.synced()
-    assert [await here.status_header(key) for key in ("copied", "k")] == ["COMPLETED", "PENDING"]
+    await here.replicate()
+    assert [await here.status_header(key) for key in ("copied", "k")] == ["COMPLETED", "FAILED"]
     await here.sites.add_remote(peer.name, peer.server, exists_ok=True)
     assert await here.status_header("copied") == "PENDING"
 
@@ -411,3 +411,95 @@ async def test_a_refused_version_does_not_keep_locks_from_a_later_one(here, plai
     await here.replicate()
     assert ((await here.status()).state, await plain.history("k")) == ("failing", [b"2"])
     assert (await plain.head_object(Key="k"))["ObjectLockLegalHoldStatus"] == "ON"
+
+
+async def test_a_replaced_copy_is_not_in_sync(here, there):
+    """What somebody wrote at the target stays, and the key fails until that is deleted and repaired."""
+    await linked(here, there, versions=False)
+    await here.put("k", b"ours")
+    await here.synced()
+    await trio.sleep(0.002)  # listings show milliseconds
+    await there.put("k", b"theirs")
+    for compare in (True, False):
+        await here.replicate(compare=compare)
+        assert (await here.status_header("k"), await there.read("k")) == ("FAILED", b"theirs")
+    await there.delete_object(Key="k")
+    await here.synced(compare=True)
+    assert await there.read("k") == b"ours"
+
+
+async def test_equal_objects_at_the_target_are_no_failure(here, peer):
+    """Another tool has copied them before the rule was set."""
+    for site in (here, peer):
+        await site.create(versions=False)
+        await site.put("k", b"1")
+    await here.link(peer)
+    await here.synced()
+
+
+async def test_a_lost_copy_is_noticed_without_a_comparison(here, there):
+    """A change of its tags or a listing of the target shows it. No retry sends it again, but a comparison does."""
+    await linked(here, there)
+    for key in ("kept", "listed", "tagged"):
+        await here.put(key, b"1")
+    await here.synced()
+    assert await here.verified() == "in sync"
+    for key in ("listed", "tagged"):
+        await there.delete_object(Key=key, VersionId=(await there.ids(key))[0][0])
+    await here.set_tags("tagged", {"a": "b"})
+    await here.replicate()
+    assert await here.failed_keys() == ["tagged"]
+    await here.verified()
+    await here.replicate()
+    assert (await here.failed_keys(), await there.history("listed")) == (["listed", "tagged"], [])
+    await here.synced(compare=True)
+    assert await here.differences() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("versions", [True, False])
+async def test_no_key_changes_another_at_minio(here, plain, versions):
+    """Keys that MinIO would merge fail, and their writes, tags and deletions touch nothing. Other odd keys are copied."""
+    kept = ["a", "a/", "b/c", "b\\c", "b\\..\\a", " a", "a ", "A", "a.", "\u00e9", "e\u0301"]
+    merged = ["/a", "//a", "a//", "a__XLDIR__", "b//c", "b/./c", "b/../a", "b/ .. /a", "/"]
+    await linked(here, plain, versions=versions, deletions=True)
+    for key in kept:
+        await here.put(key, key.encode() * (key != "a/"))
+    await here.synced()
+    ids = {key: await here.put(key, b"a") for key in merged}
+    await here.set_tags("/a", {"a": "b"})
+    await here.replicate(compare=True)
+    assert await here.failed_keys() == sorted(merged)
+    assert await here.differences() == [(key, "missing") for key in sorted(merged)]
+    for key, version in ids.items():
+        await here.delete_object(Key=key, **({"VersionId": version} if versions else {}))
+    await here.synced()
+    assert (await here.differences(), await here.verified()) == ([], "in sync")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("deleted", [True, False])
+async def test_a_key_that_an_earlier_release_merged_touches_nothing(here, plain, deleted):
+    """Its row in the ledger names the copy of another key. Neither its tags nor its deletion go there."""
+    await linked(here, plain, versions=False, deletions=True)
+    for key in ("a", "/a"):
+        await here.put(key, b"1")
+    with patch("proxy.sites.plain_target.key_obstacle", return_value=""):
+        await here.synced()
+    await (here.delete_object(Key="/a") if deleted else here.set_tags("/a", {"a": "b"}))
+    await here.replicate()
+    assert (await plain.tags("a"), await here.failed_keys()) == ({}, [] if deleted else ["/a"])
+
+
+@pytest.mark.slow
+async def test_folders_at_minio(here, plain):
+    """It keeps no versions of a key that ends in a slash. Empty ones are copied and deleted; one with bytes fails."""
+    await linked(here, plain, delete_markers=True)
+    await here.put("folder/")
+    await here.synced()
+    await here.delete_object(Key="folder/")
+    await here.synced()
+    assert (await here.verified(), await here.differences()) == ("in sync", [])
+    await here.put("file/", b"1")
+    await here.replicate(compare=True)
+    assert await here.failed_keys() == ["file/"]

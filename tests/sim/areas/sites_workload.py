@@ -12,6 +12,8 @@ from unittest.mock import patch
 import trio
 
 from proxy.migration.sources import SourceBucket
+from proxy.sites.key_sync import LOST
+from proxy.sites.status import LinkStatus
 from proxy.store.containers import CACHE_S
 from proxy.store.site_rules import Link, Rule
 from proxy.store.sites.ledger import Copy, Ledger
@@ -231,7 +233,7 @@ class Replicating(WebClients):
     async def check_healed(self) -> None:
         """Nothing waits, nothing is sent, and each target has what it should."""
         for status in await self.first_proxy.call(lambda store: self._cluster.sites(store).statuses()):
-            if status.state != "in sync":
+            if status.state != "in sync" and not self._lacks_what_was_deleted_there(status):
                 raise Unsettled(f"{status.link.target} is {status.state}: {status.progress.problem} {status.failures}")
         quiet_s = self._world.now_s - (COMPARISON_S if self._setup.compares else 0.0) - 8.0
         for write in self._wan.writes:
@@ -244,6 +246,19 @@ class Replicating(WebClients):
                 KeyCheck(self._setup, source, target, self._wan, key).check()
         for _, target in self._links:
             await self._read_back(target)
+
+    def _lacks_what_was_deleted_there(self, status: LinkStatus) -> bool:
+        """Whether a link fails only for keys at which its target has deleted a version that the source still has."""
+        source, target = next(pair for pair in self._links if pair[1].bucket == status.link.bucket)
+        self._look()
+
+        def is_lacking(key: str) -> bool:
+            there = {held.name for held in target.versions(key)}
+            deletes = any(act.key == key and act.kind in ("delete", "destroy") for act in target.acts)
+            return deletes and any(held.name not in there for held in source.versions(key))
+
+        failures = [failure.reason == LOST and is_lacking(key.decode()) for key, failure in status.failures]
+        return status.state == "failing" and not status.backlog and all(failures)
 
     async def _read_back(self, site: Site) -> None:
         """Clients get what the devices hold: each version's bytes, and the newest as the current one."""
