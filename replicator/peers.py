@@ -149,8 +149,14 @@ class Peers:
         return name_hash, tuple(self.by_id[number] for number in self.members(name_hash))
 
     def is_majority(self, name_hash: bytes, devices: Iterable[int]) -> bool:
-        """Whether these devices are a majority of a hash's primaries, under each of the rings in force."""
+        """Whether these devices are a majority of a hash's primaries, under each of the rings in force.
+
+        A lost partition (ring/lost.py) has no majority.
+        """
         there = set(devices)
+        oldest = self.rings[-1].primaries(self.rings[-1].partition(name_hash))
+        if sum(self.by_id[device.id].client.replacement for device in oldest) > len(oldest) // 2:
+            return False
         for ring in self.rings:
             primaries = ring.primaries(ring.partition(name_hash))
             if sum(device.id in there for device in primaries) <= len(primaries) // 2:

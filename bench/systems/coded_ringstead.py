@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from bench.systems.base import SystemFailed
 from bench.systems.ringstead import Ringstead
 from ringstead.processes.control import ask, control_path
+from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
 from storage_node.wire.operations import LIST_ROWS_MAX, Entry, FoundEntries, ListEntries, Space, Status
 
@@ -91,6 +92,7 @@ class CodedRingstead(Ringstead):
         """Replace a device's disk by an empty one."""
         self._ask("hold", name=self._process_of(device), signal="SIGKILL")
         shutil.rmtree(self.devices_dir / device)
+        Device.create(self.devices_dir / device, device, replacement=True)
         self._ask("release", name=self._process_of(device))
         self._ask("wait", within_s=55.0)
 

@@ -182,7 +182,8 @@ async def find_settled(cluster: Cluster, key: bytes, *, everywhere: bool = False
         handoffs = [replica for replica in handoffs if at_hand(replica)][: len(placement.primaries)]
     # Handoffs first: they give a copy up only after the primaries have it.
     answers = await ask_all(handoffs, question, ANSWERED) + await ask_all(placement.primaries, question, ANSWERED)
-    if everywhere and not all(replica.filled for replica, _ in answers):
+    filling = [replica for replica, _ in answers if not replica.filled]
+    if filling and (everywhere or not placement.informed(placement.primaries, filling)):
         raise Unavailable("a device is being filled; unused parts are deleted later")
     found = [(replica, answer) for replica, answer in answers if isinstance(answer, Found) and answer.entry is not None]
     newest = choose(placement, key, found, degraded=False)

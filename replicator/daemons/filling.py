@@ -12,7 +12,8 @@ majority of the others, as any.
 A device that the newest ring does not have was given up by the operator and is not waited for.
 
 A new cluster begins so: all its devices are being filled, all are empty, all agree in the first round in which everybody
-answers.
+answers. Replacements agree in the same way, also when their disks were only not mounted. So a cell with a lost partition
+(ring/lost.py) is not proven until the disks are back or the operator accepts the loss.
 
 Rejected: counting bytes or names (of what?); the device itself asking its peers (it knows no ring); believing one round in
 which nothing was left to do but not everybody had answered (who was silent may have been the only one that knew); believing
@@ -55,9 +56,10 @@ log = structlog.get_logger("replicator")
 
 
 def doubtful_cells(found: Round, membership: Membership, kept: Collection[int]) -> dict[Space, NDArray[np.bool_]]:
-    """For each space the cells that a round did not find alike on all primaries, or that one of `kept` was silent about."""
-    silent = membership.touching(set(kept).intersection(found.silent))
-    doubtful = {space: silent.copy() for space in SPACES}
+    """For each space the cells that are lost, were not alike on all primaries, or that one of `kept` was silent about."""
+    unknown = membership.touching(set(kept).intersection(found.silent))
+    unknown[list(found.lost)] = True
+    doubtful = {space: unknown.copy() for space in SPACES}
     for cell in found.elsewhere:
         doubtful[Space(cell.space)][cell.number] = True
     for result in found.results:

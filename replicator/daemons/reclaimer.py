@@ -22,7 +22,8 @@ An old copy of a device's directory that is put back has none of these tombstone
 written down how far each device has come (memory.py); one that is behind that is no source of anything (old_copies.py).
 
 A device that is away holds up all reclaiming, which is the price; one that is gone for good leaves the ring. One that was
-removed from the ring and comes back with its old data must be emptied first.
+removed from the ring and comes back with its old data must be emptied first. A replacement counts as away until it is
+filled: its former disk may only be unmounted.
 
 Invariants: no tombstone goes on a majority, on an old digest, or because a device does not answer.
 """
@@ -101,7 +102,7 @@ class ReclaimStatistics(NamedTuple):
     passes: int
     looked_at: int
     waits_for: tuple[int, ...]
-    """Devices that did not answer in the last pass: nothing is reclaimed until they do."""
+    """Devices that did not answer in the last pass, or were replacements: nothing is reclaimed meanwhile."""
     entries_per_s: float
     paused: bool
 
@@ -195,6 +196,8 @@ class Reclaimer:
         """The cells that are this node's and hold anything."""
         bits = membership.bits
         answers = await gather(self._peers, tuple(self._peers.by_id), GetDigests(space, 0, 0, bits))
+        replacements = {number for number, peer in self._peers.by_id.items() if peer.client.replacement}
+        answers = {number: answer for number, answer in answers.items() if number not in replacements}
         self._waits_for = tuple(sorted(set(self._peers.by_id) - set(answers)))
         digests = {
             device: unpack_digests(answer.digests)

@@ -13,7 +13,7 @@ since every node follows the new ring, with every primary answering and nothing 
 rings are let go, and what lies on their devices is handoff data that goes away as such. A device that the newest ring does
 not have at all was given up by the operator and is not waited for. The operator's orders for moves (ring/moves.py) hold
 what moves, and nothing else, and cap the rates while something does. Fragments are moved by the rebuilder, and the move
-waits for them too.
+waits for them too. It also waits for lost partitions: their new primaries would say for certain that they are empty.
 
 A device that was made anew is told when it has all that it should (filling.py).
 
@@ -426,6 +426,7 @@ class Replicator:
             return
         silent = self._kept_devices().intersection(found.silent)
         unknown = self._rounds.membership.touching(silent)
+        unknown[list(found.lost)] = True
         busy = found.elsewhere.union(result.cell for result in found.results if result.outcome.left)
         self._unproven = {cell for cell in self._unproven if cell in busy or unknown[cell.number]}
         if self._unproven or (self._fragments_moved is not None and not await self._fragments_moved(since_s)):

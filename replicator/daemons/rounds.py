@@ -13,13 +13,16 @@ What stays open (a device is away, a copy failed) is remembered by cell, with th
 A device that answered when the round began and does not any more leaves something open in each cell in which it was to be
 asked: what the others agree about without it says nothing.
 
+In a cell with a lost partition (ring/lost.py) the primaries get each other's data, but handoffs keep theirs: it would vanish
+from the replacements when the former disks are mounted again.
+
 Invariants: memory is bounded by cells, not by objects; a round ends; a device that stops answering ends its part of the
 round and nothing else.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -41,6 +44,7 @@ from replicator.comparing.listing import gather, list_entries
 from replicator.copying.catalogs import CatalogSettler
 from replicator.copying.objects import Manner, ObjectSettler, Outcome
 from replicator.peers import Peers
+from ring.lost import lost_partitions
 from storage_node.wire.operations import (
     Catalog,
     FoundDigests,
@@ -94,6 +98,8 @@ class Round(NamedTuple):
     """Of the cells that differed."""
     elsewhere: frozenset[Cell] = frozenset()
     """Cells that differ and concern no device of this machine: other nodes settle them."""
+    lost: frozenset[int] = frozenset()
+    """Numbers of the cells, of any space, that have a lost partition: agreement proves nothing there."""
 
 
 class Rounds:
@@ -149,6 +155,7 @@ class Rounds:
         membership = self.membership
         digests = await self._refresh(membership.bits)
         answering = set.intersection(*(set(found) for found in digests.values()))
+        lost = self._lost_cells(membership.bits, answering)
         self.filled = frozenset(
             Cell(space, number)
             for space, found in digests.items()
@@ -182,7 +189,9 @@ class Rounds:
                     results.append(Compared(cell, Outcome(left=1), complete=False, held=True))
                     self.pending -= 1
                     continue
-                outcome = await self._settle_cell(space, difference, leaf_bits[space], manner_of(cell))
+                concerned = difference.concerned._replace(others=()) if cell.number in lost else difference.concerned
+                todo = Difference(difference.range, concerned)
+                outcome = await self._settle_cell(space, todo, leaf_bits[space], manner_of(cell))
                 complete = answering.issuperset(difference.concerned.primaries)
                 results.append(Compared(cell, outcome, complete, alike=cell in self._alike))
                 self.pending -= 1
@@ -196,7 +205,17 @@ class Rounds:
         finally:
             self.pending = 0
         silent = tuple(sorted(self.silent))
-        return Round(len(SPACES) << membership.bits, len(work), len(answering), silent, tuple(results), elsewhere)
+        return Round(len(SPACES) << membership.bits, len(work), len(answering), silent, tuple(results), elsewhere, lost)
+
+    def _lost_cells(self, bits: int, answering: Collection[int]) -> frozenset[int]:
+        """To be asked right after the digests. A device that has gone since it gave them may have been a replacement."""
+        replacements = [
+            number
+            for number, peer in self._peers.by_id.items()
+            if peer.client.replacement or (number in answering and not peer.client.connected and not peer.client.filled)
+        ]
+        lost = lost_partitions(self._peers.rings, replacements)
+        return frozenset((np.flatnonzero(lost) >> (self._peers.rings[-1].part_power - bits)).tolist())
 
     async def _refresh(self, bits: int) -> dict[Space, dict[int, Digests]]:
         """The digests of all spaces, asked for at once, so that a device wakes once."""

@@ -121,7 +121,8 @@ def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[
         for device in old:
             if not (directory.devices_dir / device.name).is_dir():
                 raise UsageError(
-                    f"{directory.devices_dir / device.name} is missing; run `ringstead up` once, which refills it"
+                    f"{directory.devices_dir / device.name} is missing; mount its disk, or run "
+                    f"`ringstead device replace {device.name}` and then `ringstead up` until it is filled"
                 )
         sizes = disks.describe([directory.devices_dir / device.name for device in old])
         record = Record(replicas, ring.epoch + 1, next_device_id=len(ring.devices)).with_node(request.place, [])

@@ -200,7 +200,7 @@ class Node:
         usable = [name for name in names if name and name.isascii() and name not in ("0.0.0.0", "::")]
         issue_all(self.tls, self.member.place.address, usable, now or issue_date(self.tls) or datetime.now(UTC))
 
-    def attach(self, name: str, path: Path) -> None:
+    def attach(self, name: str, path: Path, *, replacement: bool = False) -> None:
         """Make an empty device on a disk and link to it. It counts as filling until it was compared with its peers."""
         link = self.directory.devices_dir / name
         draft = link.with_name(f".{name}.new")
@@ -214,7 +214,7 @@ class Node:
         if draft.is_symlink():
             draft.replace(link)
         sync_directory(link.parent)
-        Device.create(path, name, filling=True)
+        Device.create(path, name, filling=True, replacement=replacement)
 
 
 def _read_member(directory: DataDirectory) -> Member:

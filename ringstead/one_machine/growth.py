@@ -11,12 +11,19 @@ to them.
 
 The devices of a ring are read without numpy, since the supervisor lives as long as the cluster and is small.
 
-Invariant: nothing in `devices/` is made, moved or removed here.
+The services of a new cluster make no device (`create_devices` is off), so they can't mistake an empty mount point for a new
+disk. Each device is made here instead, once, and recorded. A device that is added gets the setting that all others have.
+
+Invariant: nothing in `devices/` is moved or removed here, and a recorded device is not made again.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import fcntl
+import os
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 
 import orjson
@@ -29,6 +36,10 @@ from ringstead.processes.sockets import STORAGE_PORT_FIRST, free_port_range
 from ringstead.rings.files import RING_MAGIC, RingFiles
 from ringstead.settings.config import StorageConfig
 from ringstead.settings.config_file import load
+from ringstead.settings.known_devices import KnownDevices
+from storage_node.device.files.disk import RealDisk
+from storage_node.device.files.identity import create_directories
+from storage_node.errors import NotADevice
 
 _PREFIX = "storage-"
 BUILDER_RING_NAME = "ring.ring"
@@ -125,19 +136,51 @@ def give_service(directory: DataDirectory, place: DevicePlace) -> bool:
             write_storage_config(directory, place, dataclasses.replace(present, listen=listen))
             return True
         return False
-    write_storage_config(directory, place)
+    others = [_creates_devices(directory, name) for name in storage_names(directory)]
+    write_storage_config(directory, place, create_devices=any(others))
     return True
+
+
+def _creates_devices(directory: DataDirectory, service: str) -> bool:
+    return load(StorageConfig, directory.config_file(service)).create_devices
+
+
+def _record_earlier_devices(directory: DataDirectory, known: KnownDevices) -> None:
+    """Begin the record of a cluster that has run without one. Some of its disks may not be mounted now."""
+    if known.folder.exists():
+        return
+    if (directory.path / "daemons-memory.json").exists() or any(directory.devices_dir.glob("*/device.json")):
+        for service in storage_names(directory):
+            known.add(service.removeprefix(_PREFIX))
+
+
+def _make_first_devices(directory: DataDirectory, known: KnownDevices, names: Iterable[str]) -> None:
+    """Make those that have never existed, unless their services do it."""
+    for name in names:
+        if name not in known and not _creates_devices(directory, _PREFIX + name):
+            known.folder.mkdir(exist_ok=True)  # or the next start would take all devices for earlier ones
+            with suppress(NotADevice, OSError):  # its service reports what is wrong with the folder
+                create_directories(RealDisk(), str(directory.devices_dir / name), name, filling=True)
+                known.add(name)
 
 
 def follow_rings(directory: DataDirectory) -> tuple[list[str], list[str]]:
     """Let each device of the rings in force have a service, and no other; -> names of those that came, and that went.
 
-    Raises RingsteadError.
+    Raises RingsteadError, OSError.
     """
-    places = ring_devices(directory)
-    came = [name for name, place in places.items() if give_service(directory, place)]
+    places, known = ring_devices(directory), KnownDevices(directory.ring_file, NODE)
+    lock = os.open(directory.config_dir, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # the supervisor and a command may both be here
+        _record_earlier_devices(directory, known)
+        came = [name for name, place in places.items() if give_service(directory, place)]
+        _make_first_devices(directory, known, places)
+    finally:
+        os.close(lock)
     gone = [name.removeprefix(_PREFIX) for name in storage_names(directory)]
     gone = [name for name in gone if name not in places]
     for name in gone:
         directory.config_file(_PREFIX + name).unlink(missing_ok=True)
+        known.remove(name)
     return came, gone

@@ -11,6 +11,7 @@
     xensim/           the simulated Xen pools
     hosts/            real hosts in their place (hosts/folder.py)
     devices/NAME/     the devices
+    known-devices/    which of them have existed (settings/known_devices.py)
     run/              sockets, the supervisor's lock
     logs/NAME.log     JSON lines
     credentials.env   the first user's keys for S3 and Swift clients (0600)
@@ -357,7 +358,7 @@ def _write_configs(directory: DataDirectory, shape: Shape, places: list[DevicePl
     """Make the files that are missing, and bring host and port into the proxies'. `places` is given for a new cluster."""
     common = common_settings(directory)
     for place in places or ():
-        write_storage_config(directory, place)
+        write_storage_config(directory, place, create_devices=False)
     names = service_names(shape)
     for name in names["daemons"]:
         if not directory.config_file(name).exists():
@@ -427,8 +428,10 @@ def _write_hosts(directory: DataDirectory, shape: Shape, common: Any) -> None:
         write_config(directory, dataclasses.replace(config, simulator="", **undone | files))
 
 
-def write_storage_config(directory: DataDirectory, place: DevicePlace, config: StorageConfig | None = None) -> None:
-    """Write the settings of a device's service: `config`, or new ones."""
+def write_storage_config(
+    directory: DataDirectory, place: DevicePlace, config: StorageConfig | None = None, *, create_devices: bool = True
+) -> None:
+    """Write the settings of a device's service: `config`, or new ones with this `create_devices`."""
     name = f"storage-{place.name}"
     write_config(
         directory,
@@ -438,6 +441,7 @@ def write_storage_config(directory: DataDirectory, place: DevicePlace, config: S
             devices_dir=directory.devices_dir,
             devices=(place.name,),
             listen=f"{NODE}:{place.port}",
+            create_devices=create_devices,
         ),
     )
 

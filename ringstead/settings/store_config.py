@@ -47,7 +47,7 @@ class StorageConfig(ServiceConfig):
     create_devices: bool = setting(
         True,
         "Create a device if its folder is empty or missing. False: refuse, so that an unmounted disk is not mistaken "
-        "for an empty one.",
+        "for an empty one; `ringstead device replace` then takes a new disk. New clusters set it to false.",
     )
     inline_bytes_max: int = setting(
         512 * 1024,

@@ -78,7 +78,7 @@ from storage_node.wire.operations import (
     WriteOperation,
     Written,
 )
-from storage_node.wire.remembered import is_old_copy
+from storage_node.wire.remembered import ACCEPTED, is_old_copy
 
 __all__ = [
     "CHUNK_BYTES",
@@ -172,15 +172,19 @@ class Device:
         disk: Disk | None = None,
         random_bytes: Callable[[int], bytes] = os.urandom,
         filling: bool = False,
+        replacement: bool = False,
     ) -> bytes:
         """Make an empty device in `path` (created if missing; must be empty) and give its uuid (16 bytes).
 
         `filling`: a device of this name may have held data before, and what this one answers does not count until it was
-        held against the other replicas (see MarkFilled).
+        held against the other replicas (see MarkFilled). `replacement`: the same, and such a device is known to have
+        existed. A partition with a majority of replacements is lost until the operator accepts that.
 
         Raises NotADevice, OSError.
         """
-        return create_directories(disk or RealDisk(), str(path), name, random_bytes, filling=filling)
+        return create_directories(
+            disk or RealDisk(), str(path), name, random_bytes, filling=filling, replacement=replacement
+        )
 
     @classmethod
     def open(
@@ -705,13 +709,16 @@ class Device:
         note_last_writes(self._disk, self._parts.layout.root, writes)
 
     def _mark_filled(self, operation: MarkFilled) -> Written:
-        if operation.filling != self._parts.filling:
+        if operation.filling.removeprefix(ACCEPTED) != self._parts.filling:
             return Written(Status.NEWER, detail="another filling than that is under way, or none")
         if self._parts.filling:
             try:
-                self._parts.end_filling()
+                if operation.filling.startswith(ACCEPTED):
+                    self._parts.accept_loss()
+                else:
+                    self._parts.end_filling()
             except OSError as error:
-                return Written(Status.BUSY, detail=f"the mark can't be removed: {error}")
+                return Written(Status.BUSY, detail=f"the mark can't be changed: {error}")
         return Written(Status.APPLIED)
 
     def check(self, *, deep: bool = False) -> list[str]:

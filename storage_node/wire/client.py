@@ -93,7 +93,7 @@ from storage_node.wire.operations import (
     UpdateObject,
     Written,
 )
-from storage_node.wire.remembered import Remembered, is_old_copy
+from storage_node.wire.remembered import Remembered, is_old_copy, is_replacement
 from storage_node.wire.settings import ClientSettings
 from storage_node.wire.sockets import parse_address
 
@@ -181,6 +181,8 @@ class DeviceClient:
         """Whether what the device does not have may count as not being there: see MarkFilled."""
         self.old_copy = False
         """Whether what the device has may have been deleted: its directory was put back to an older state."""
+        self.replacement = False
+        """Whether the device is being filled in the place of one that held data. False while it is not connected."""
         self.takes_writes = True
         """False if the device was full or fenced when it last reported its state."""
         self.remembered = remembered or Remembered()
@@ -462,6 +464,9 @@ class DeviceClient:
         self._connection.start()
         if self.version > 1 and self._connection is not None:  # start() may have found it closed
             self._check_progress(self._connection, opened.agreed.device_uuid)
+        if opened.agreed.filling and self._connection is not None:
+            # The handshake does not say whether it is a replacement. This answer comes before that of any request.
+            self._look_at_state(self._connection, self._hub.ticks)
 
     def _on_payload(self, payload: memoryview) -> None:
         self._heard_tick = self._hub.ticks
@@ -487,6 +492,7 @@ class DeviceClient:
     def _end(self, reason: str) -> None:
         """The connection is gone: answer all that waits."""
         self._connection = self._usable = None
+        self.replacement = False
         self._on_change()
         self.last_error = reason
         waiting, self._waiting = self._waiting, {}
@@ -562,6 +568,7 @@ class DeviceClient:
         self._look_tick = self._hub.ticks
         self.filled = not statistics.filling
         self.old_copy = is_old_copy(statistics.filling)
+        self.replacement = is_replacement(statistics.filling)
         self.takes_writes = not statistics.full and not statistics.fenced
         if self._checked:
             self.remembered.note(statistics.uuid, statistics.progress)

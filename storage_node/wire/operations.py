@@ -327,6 +327,7 @@ class MarkFilled(NamedTuple):
     """The device has all again that it acknowledged before it was made anew or damaged. -> Written (NEWER: another filling)
 
     Asked by who has compared all that it holds with the other primaries since `filling` was read from its statistics.
+    With `remembered.ACCEPTED` before the name, the filling goes on, and the device only stops being a replacement.
     """
 
     filling: str

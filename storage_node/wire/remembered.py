@@ -11,12 +11,21 @@ from typing import Final
 
 OLD_COPY: Final = "old copy "
 """How the name of a filling begins whose device was put back to an older state: it may hold what was deleted since."""
+REPLACEMENT: Final = "replacement "
+"""In the name of a filling whose device was made empty in the place of one that held data. It follows OLD_COPY."""
+ACCEPTED: Final = "accepted "
+"""Before the name of a filling in MarkFilled: the operator accepts the loss of what the former device held."""
 UUIDS_MAX: Final = 16
 
 
 def is_old_copy(filling: str) -> bool:
     """Whether a device with a filling of this name may hold what was deleted for good, so that nothing is copied from it."""
     return filling.startswith(OLD_COPY)
+
+
+def is_replacement(filling: str) -> bool:
+    """Whether a device with a filling of this name stands for a former one, whose data may still exist."""
+    return filling.removeprefix(OLD_COPY).startswith(REPLACEMENT)
 
 
 class Remembered:

@@ -44,6 +44,7 @@ def destroy(cluster: TestCluster, zone: range) -> None:
 def replace(cluster: TestCluster, zone: range) -> None:
     """Start them again, on empty disks."""
     for index in zone:
+        cluster.ringstead("device", "replace", folders(cluster)[index].name)
         cluster.release("storage", index)
 
 

@@ -156,6 +156,7 @@ async def test_an_emptied_disk_is_filled_again(make_cluster: MakeCluster) -> Non
     ours = [key for key in keys[1:] if folder in primaries(cluster, key)]
     devices = [path for path in (cluster.data / "devices").glob("z*") if path != folder]
     assert any(holds(path, ring, key) for key in ours for path in devices if path not in primaries(cluster, key))
+    await trio.to_thread.run_sync(cluster.ringstead, "device", "replace", folder.name)
     await trio.to_thread.run_sync(cluster.release, "storage", 1)
 
     def home() -> bool:

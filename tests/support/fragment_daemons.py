@@ -80,7 +80,7 @@ async def wipe(small: SmallCluster, *nodes: Node) -> None:
     await small.stop(*nodes)
     for node in nodes:
         shutil.rmtree(node.path)
-        Device.create(node.path, node.ring_device.name, filling=True)
+        Device.create(node.path, node.ring_device.name, replacement=True)
     await small.start(*nodes)
 
 

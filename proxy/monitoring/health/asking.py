@@ -11,6 +11,7 @@ import trio
 from proxy.monitoring.health.availability import DOWN, DeviceState
 from proxy.store.replicas.cluster import Cluster, Replica
 from storage_node.wire.operations import FoundStatistics, GetStatistics, Statistics, Status
+from storage_node.wire.remembered import is_replacement
 
 ASK_TIMEOUT_S: Final = 5.0
 
@@ -60,11 +61,14 @@ def _state_of(figures: Statistics | None, replica: Replica | None, all_local: bo
     if figures is None:
         if not all_local or replica is None or replica.reader is None or not is_readable(replica):
             return DOWN
-        return DeviceState(up=False, readable=True, filling=replica.reader.filling)
+        return DeviceState(
+            up=False, readable=True, filling=replica.reader.filling, replacement=replica.reader.replacement
+        )
     return DeviceState(
         fenced=figures.fenced,
         full=figures.full,
         filling=bool(figures.filling),
+        replacement=is_replacement(figures.filling),
         total_bytes=figures.total_bytes,
         free_bytes=figures.free_bytes,
         disk=_disk_of(replica),

@@ -12,6 +12,7 @@ Idea: apply the proxies' own rules (quorum.py, majority.py, locking.py) to whole
   full device can still be locked and asked, a fenced one only asked.
 - A read of what exists needs one device that surely has it: one of the oldest ring in force that is not being filled. Data
   that moves is copied from there, and leaves it when the move is over.
+- A lost partition (ring/lost.py) takes no writes, and none of its answers is certain.
 
 While data moves every majority is one in each ring. A handoff then replaces one failed device in each.
 
@@ -26,6 +27,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from ring.lost import lost_partitions
 from ring.ring import NO_DEVICE, Ring
 
 Flags = NDArray[np.bool_]
@@ -51,6 +53,8 @@ class DeviceState:
     """Of its file system."""
     disk: str = ""
     """The same for devices that share a file system; empty if that is not known."""
+    replacement: bool = False
+    """It is being filled in the place of a device that held data."""
 
     @property
     def takes_data(self) -> bool:
@@ -81,6 +85,8 @@ class Service:
     """All its devices answer, and all are being filled: a new cluster's, which have not been compared yet."""
     fewest_taken: int
     """Copies that a new object gets where it gets fewest."""
+    lost: int = 0
+    """A majority of its devices are replacements. These partitions are `unwritable` and `undecided` too."""
 
     @property
     def failing(self) -> tuple[int, int, int, int]:
@@ -97,6 +103,7 @@ class Tables:
 
     def __init__(self, rings: Sequence[Ring]) -> None:
         finest = max(ring.part_power for ring in rings)
+        self._rings = rings
         self._id_count = max(len(ring.devices) for ring in rings)
         self._tables = [_table(ring, finest, self._id_count) for ring in rings]
         self._newest = {device.id for device in rings[0].devices if device is not None and device.kind == "disk"}
@@ -116,7 +123,8 @@ class Tables:
         in_newest[list(self._newest)] = True
         # Handoffs that take writes: devices of the newest ring that are primaries in no ring.
         spare = int((takes & in_newest).sum()) - self._count_once(takes & in_newest)
-        unwritable = undecided = np.zeros(self._tables[0].shape[1], dtype=np.bool_)
+        lost = lost_partitions(self._rings, [number for number, device in devices.items() if device.replacement])
+        unwritable = undecided = lost = np.repeat(lost, self._tables[0].shape[1] // len(lost))
         fewest = len(self._tables[0])
         for table in self._tables:
             members, answering, taking = (_count(flags, table) for flags in (present, read, takes))
@@ -131,7 +139,7 @@ class Tables:
         wanted, answering, known = (_count(flags, oldest) for flags in (present, read, sure))
         silent, unsure = answering == 0, (known == 0) & (answering > 0)
         # Where all are being filled and all answer (a new cluster) nobody is left who could know more.
-        unproven = unsure & (answering == wanted)
+        unproven = unsure & (answering == wanted) & ~lost
         copies = np.where(unproven, wanted, _count(up & sure, oldest))
         return Service(
             copies,
@@ -142,6 +150,7 @@ class Tables:
             int(undecided.sum()),
             int(unproven.sum()),
             fewest,
+            int(lost.sum()),
         )
 
     def _count_once(self, flags: Flags) -> Counts:

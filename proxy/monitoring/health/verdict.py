@@ -27,6 +27,7 @@ from proxy.monitoring.health.availability import DOWN, DeviceState, Service, Tab
 from proxy.monitoring.health.bodies import NO_CENSUS, BodyCounts, Census, LayoutHealth, layout_health, unit_of
 from proxy.monitoring.health.capacity import Room, room_of
 from proxy.monitoring.health.names import Names, listed
+from ring.lost import lost_devices
 from ring.ring import Ring
 from ring.topology import Device
 
@@ -44,6 +45,7 @@ class Level(IntEnum):
     """Some requests fail."""
 
 
+LOST_REMEDY: Final = "mount their former disks, or run `ringstead device accept-loss` if those are gone for good"
 PAIRS_OF_MAX: Final = 8
 """Of more machines that are down not every pair is tried."""
 
@@ -71,6 +73,8 @@ class Verdict:
     """The objects of storage policies."""
     caveat: str = ""
     """Why one failing disk loses data even when no copy is missing. It does not raise the level: it may be intended."""
+    lost_partitions: int = 0
+    """Partitions that wait for their disks, or for the operator to accept their loss (ring/lost.py)."""
 
     @property
     def lost(self) -> bool:
@@ -106,7 +110,10 @@ def judge(
     fewest = int(service.copies.argmin()) if service.copies.size else 0
     copies, wanted = int(service.copies[fewest]), int(service.wanted[fewest])
     remedy = ""
-    if any(service.failing) or not all(one.readable for one in layouts):
+    if service.lost:
+        replacements = lost_devices(rings, [number for number, state in states.items() if state.replacement])
+        level, text, remedy = Level.FAILING, case.lost(replacements), LOST_REMEDY
+    elif any(service.failing) or not all(one.readable for one in layouts):
         level, text, remedy = Level.FAILING, case.failing(), case.remedy()
     elif lost := [one.title for one in layouts if one.lost]:
         level, text = Level.FEWER_COPIES, f"some objects of {listed(lost, 'and')} are lost: too few fragments are left"
@@ -119,7 +126,7 @@ def judge(
         level = Level.ATTENTION if reason else Level.WELL
         coded = " or all its fragments" * any(one.fragments is not None for one in layouts)
         text = f"all data has {_copies(service)}{coded}" + (f", but {reason}" if reason else "")
-    readable = not (service.silent or service.unsure) and all(one.readable for one in layouts)
+    readable = not (service.silent or service.unsure or service.lost) and all(one.readable for one in layouts)
     room = room_of(rings[0], states)
     return Verdict(
         level,
@@ -132,6 +139,7 @@ def judge(
         readable,
         layouts,
         _caveat(service, rings[0], states),
+        service.lost,
     )
 
 
@@ -167,10 +175,20 @@ class _Case:
         """`writes fail: 10.0.0.2 and 10.0.0.3 are down`."""
         return f"{self._what_fails()}: {self._causes()}"
 
+    def lost(self, replacements: Set[int]) -> str:
+        """`50% of the partitions are lost: z1d1 and z2d1 were replaced by empty devices`."""
+        names = [self.names.device(self.known[number]) for number in sorted(replacements)]
+        what = "was replaced by an empty device" if len(names) == 1 else "were replaced by empty devices"
+        share = _share(self.service.lost, self.service.copies.size)
+        return f"{share} of the partitions are lost: {listed(names, 'and')} {what}"
+
     def detail(self, level: Level) -> str:
         """Which requests are meant, or what is to become of a device that is down."""
         if level == Level.FAILING:
             service = self.service
+            if service.lost:
+                down = f"; down: {listed(names, 'and')}" if (names := self._down_names()) else ""
+                return f"until then, requests that need these partitions fail, and nothing of theirs is deleted{down}"
             if service.silent or service.unsure or service.unwritable or self._unreadable():
                 return ""
             return "conditional writes and changes of settings fail; reads and other writes work"

@@ -151,6 +151,12 @@ class HealthWatch:
         wanted = Family("ringstead_cluster_copies_wanted", "Copies that this data should have.", GAUGE)
         followed = Family("ringstead_ring_followed", "0 if something keeps this node from following the ring.", GAUGE)
         up = Family("ringstead_cluster_device_up", "1 if the device answers this node; all of the ring.", GAUGE)
+        lost = Family(
+            "ringstead_cluster_lost_partitions",
+            "Partitions that wait for their disks or for `device accept-loss`.",
+            GAUGE,
+        )
+        lost.add(verdict.lost_partitions)
         status.add(verdict.level)
         copies.add(verdict.copies)
         wanted.add(verdict.wanted)
@@ -164,7 +170,16 @@ class HealthWatch:
                 "zone": str(device.zone),
             }
             up.add(state is not None and state.up, **labels)
-        families = [status, copies, wanted, followed, up, *self._clock_families(), *_layout_families(verdict.layouts)]
+        families = [
+            status,
+            copies,
+            wanted,
+            lost,
+            followed,
+            up,
+            *self._clock_families(),
+            *_layout_families(verdict.layouts),
+        ]
         if verdict.room is not None:
             room = Family("ringstead_cluster_room_bytes", "Data that fits before the first disk is full.", GAUGE)
             room.add(verdict.room.size_bytes)
@@ -217,7 +232,7 @@ def _layout_families(layouts: Sequence[LayoutHealth]) -> list[Family]:
 
 def _condition(state: DeviceState) -> tuple[bool, ...]:
     """What of a device's state the verdict depends on; its room is looked up each time."""
-    return state.up, state.readable, bool(state.fenced), bool(state.full), state.filling
+    return state.up, state.readable, bool(state.fenced), bool(state.full), state.filling, state.replacement
 
 
 def replicator_backlog(folder: Path, now_s: Callable[[], float]) -> int:

@@ -107,6 +107,12 @@ class Replica:
         return not reader.filling if reader is not None and reader.opened else self.client.filled
 
     @property
+    def replacement(self) -> bool:
+        """Whether it is being filled in the place of a device that held data."""
+        reader = self.reader
+        return self.client.replacement or (reader is not None and reader.opened and reader.replacement)
+
+    @property
     def old_copy(self) -> bool:
         """Whether what it has may have been deleted long ago: its directory was put back to an older state."""
         return self.client.old_copy or (self.reader is not None and self.reader.old_copy)
@@ -169,8 +175,22 @@ class Placement:
 
     def informed(self, answered: Collection[Replica], filling: Collection[Replica]) -> bool:
         """Whether these distinct devices' answers cover every acknowledged write; of them `filling` were being filled."""
+        if filling and self._is_majority({replica for replica in filling if replica.replacement}):
+            return False
         known = [replica for replica in answered if replica in self.primaries]
         return informed(len(self.primaries), len(known), sum(replica not in filling for replica in known))
+
+    @property
+    def lost(self) -> bool:
+        """Whether the name's partition is lost (ring/lost.py), as far as the devices that are connected have said."""
+        for replica in self.primaries:
+            if replica.client.replacement:
+                return self._is_majority(one for one in self.primaries if one.client.replacement)
+        return False
+
+    def _is_majority(self, replicas: Iterable[Replica]) -> bool:
+        """Whether these distinct devices are a majority of the primaries in the oldest ring."""
+        return self.suffices(replicas)
 
 
 class MovingPlacement(Placement):
@@ -208,12 +228,18 @@ class MovingPlacement(Placement):
 
     def informed(self, answered: Collection[Replica], filling: Collection[Replica]) -> bool:
         """The same in each ring."""
+        if filling and self._is_majority({replica for replica in filling if replica.replacement}):
+            return False
         for index in range(len(self._needs)):
             members = {replica for replica, rings in self._votes.items() if rings >> index & 1}
             known = members.intersection(answered)
             if not informed(len(members), len(known), len(known.difference(filling))):
                 return False
         return True
+
+    def _is_majority(self, replicas: Iterable[Replica]) -> bool:
+        oldest = len(self._needs) - 1
+        return sum(self._votes.get(replica, 0) >> oldest & 1 for replica in replicas) >= self._needs[oldest]
 
 
 class Cluster:

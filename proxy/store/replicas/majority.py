@@ -33,7 +33,8 @@ def informed(members: int, answered: int, filled: int) -> bool:
 
     A write is on a majority; those of its devices that were emptied since are being filled. As long as they are fewer than a
     majority, one that was not remains, and the devices that are filled and were not asked may not be enough to hold all
-    that remain: fewer than a majority of all. Where every primary has answered there is nobody left who could know more.
+    that remain: fewer than a majority of all. Where every primary has answered there is nobody left who could know more,
+    unless the partition is lost: callers check that (ring/lost.py).
     """
     need = members // 2 + 1
     return answered >= need and (filled > members - need or answered == members)

@@ -51,6 +51,8 @@ LOCKED_WAIT_S = 0.004
 """How long new metadata waits for a conditional write of its object, doubled each time up to LOCKED_WAIT_MAX_S."""
 LOCKED_WAIT_MAX_S = 0.25
 
+LOST = "the partition of this name is lost; the operator has to mount its disks or accept the loss"
+
 T = TypeVar("T")
 Confirm = Callable[[], Awaitable[None]]
 """Awaited right before a write is sent. It raises if the reason for the write no longer holds."""
@@ -139,13 +141,16 @@ class _Write(Waiter):
 
     def start(self, *, use_handoffs: bool, locked: Collection[Replica] | None = None) -> None:
         primaries = self._placement.primaries
-        if not use_handoffs:
+        lost = self._placement.lost
+        if lost or not use_handoffs:
             self._handoffs = iter(())
         self._pending = self._pending_primaries = len(primaries)
         operation, answered = self._operation, self._answered
         packed = pack_for_all(operation)
         for replica in primaries:
-            if locked is None or replica in locked:
+            if lost:  # the write would vanish when the former disks are mounted again
+                answered(True, replica, Written(Status.UNREACHABLE, detail=LOST))
+            elif locked is None or replica in locked:
                 replica.client.submit(operation, partial(answered, True, replica), WRITE_TIMEOUT_S, packed)
             else:
                 answered(True, replica, Written(Status.LOCK_LOST))
@@ -330,6 +335,8 @@ def shortage(statuses: Sequence[int], detail: str, applied: int, need: int) -> E
         return NameInvalid(detail or "the devices refuse this request")
     if Status.FULL in statuses:
         return InsufficientStorage("too many devices are full; the write was not stored durably")
+    if detail == LOST:
+        return Unavailable(LOST)
     return Unavailable(f"only {applied} of the {need} required devices stored the write; retry")
 
 

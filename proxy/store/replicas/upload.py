@@ -9,8 +9,9 @@ from collections.abc import Iterable, Sequence
 
 import trio
 
+from proxy.store.model import Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
-from proxy.store.replicas.quorum import Waiter, WriteResult
+from proxy.store.replicas.quorum import LOST, Waiter, WriteResult
 from proxy.store.replicas.sender import COMMIT_TIMEOUT_S, Sender, Target
 from proxy.store.replicas.sender import ROUND_BYTES as ROUND_BYTES
 from proxy.store.replicas.sender import SMALL_BYTES as SMALL_BYTES
@@ -126,6 +127,8 @@ class Upload(Sender):
         return max(0, placement.need - tally.lacking)
 
     def _check(self) -> None:
+        if self._placement.lost:
+            raise Unavailable(LOST)
         votes, need = self._count(self._targets), self._placement.need
         if votes < need:
             raise self._shortage(votes, need)

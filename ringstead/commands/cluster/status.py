@@ -394,6 +394,7 @@ def _verdict_json(verdict: Verdict) -> dict[str, Any]:
         "detail": verdict.detail,
         "copies": verdict.copies,
         "copies_wanted": verdict.wanted,
+        "lost_partitions": verdict.lost_partitions,
         "room_bytes": room.size_bytes if room else None,
         "full_first": {"node": room.first_full.node, "device": room.first_full.name} if room else None,
         "layouts": [one.as_json() for one in verdict.layouts],

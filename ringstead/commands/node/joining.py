@@ -229,7 +229,7 @@ def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
     if old != disk and (old / "device.json").exists():
         raise UsageError(f"{name} is still at {old}; unmount it first, or use `node add-disk` and `node drain --disk`")
     _take(node, [disk], list(others.values()), allow_folders)
-    node.attach(name, disk)
+    node.attach(name, disk, replacement=True)
     click.echo(f"{disk} is now {name}. It is filled from the other copies; `ringstead status` shows when that is done.")
     detected = detect_class(disk.stat().st_dev)
     if replaced.device_class and detected not in ("", replaced.device_class):

@@ -36,6 +36,7 @@ from ringstead.services.storage.control import DeviceControl
 from ringstead.services.storage.first_format import first_format
 from ringstead.settings.cluster_key import is_copy, load_wire_key
 from ringstead.settings.config import StorageConfig
+from ringstead.settings.known_devices import KnownDevices
 from ringstead.settings.wire_tls import client_context, server_context
 from storage_node.device.device import Device
 from storage_node.device.files.disk import RealDisk
@@ -307,7 +308,7 @@ class _Following:
 
 def open_device(config: StorageConfig, name: str) -> Device:
     """Open a device of this node, made if its settings allow it. Raises RingsteadError."""
-    path = config.devices_dir / name
+    path, known = config.devices_dir / name, KnownDevices(config.ring_file, config.node)
     try:
         settings = DeviceSettings(
             inline_bytes_max=config.inline_bytes_max,
@@ -318,12 +319,17 @@ def open_device(config: StorageConfig, name: str) -> Device:
         if is_vacant(RealDisk(), str(path)):
             if not config.create_devices:
                 on_node = config.cluster_key_file.with_name("node.json").exists()
-                advice = f"; for a new disk run `ringstead node replace-disk {name} DISK`" if on_node else ""
+                command = f"node replace-disk {name} DISK" if on_node else f"device replace {name}"
                 raise RingsteadError(
-                    f"{path} is empty (not mounted?), and create_devices is off: it is left alone{advice}"
+                    f"{path} is empty (not mounted?), and create_devices is off: it is left alone; "
+                    f"mount its disk, or for a new disk run `ringstead {command}`"
                 )
-            # Whether one of this name held data before, nobody here knows: it is filled once the replicator says so.
-            Device.create(path, name, filling=True)
+            Device.create(path, name, filling=True, replacement=name in known)
+        try:
+            if config.ring_file.exists():
+                known.add(name)
+        except OSError as error:
+            log.warning("a device can't be recorded, so its replacement will not be recognized", reason=str(error))
         mark_if_format_1(path)
         if format_of(path) == FORMAT and is_unused(path) and (number := first_format(config)) != FORMAT:
             begin_in_format(path, number)

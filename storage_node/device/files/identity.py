@@ -26,6 +26,7 @@ from xxhash import xxh3_64_hexdigest
 from storage_node.device.files.disk import WRITE, WRITE_NEW, Disk, read_file, write_file
 from storage_node.device.files.log import Position
 from storage_node.errors import DeviceDamaged, DeviceInUse, NotADevice
+from storage_node.wire.remembered import REPLACEMENT
 
 MAGIC = "ringstead-device"
 VERSION = 4
@@ -166,11 +167,17 @@ def _clear(disk: Disk, path: str) -> None:
 
 
 def create_directories(
-    disk: Disk, path: str, name: str, random_bytes: Callable[[int], bytes] = os.urandom, *, filling: bool = False
+    disk: Disk,
+    path: str,
+    name: str,
+    random_bytes: Callable[[int], bytes] = os.urandom,
+    *,
+    filling: bool = False,
+    replacement: bool = False,
 ) -> bytes:
     """Make an empty device; gives its uuid. Raises NotADevice where the directory holds anything (see is_vacant), OSError.
 
-    `filling`: one of its name may have acknowledged writes before.
+    `filling`: one of its name may have acknowledged writes before. `replacement`: one is known to have existed.
     """
     if not 0 < len(name.encode()) <= NAME_BYTES_MAX:
         raise NotADevice(f"a device's name has 1 to {NAME_BYTES_MAX} bytes, not {name!r}")
@@ -186,8 +193,8 @@ def create_directories(
     disk.sync_directory(layout.blobs)
     disk.close(disk.open(f"{path}/lock", WRITE_NEW))
     uuid = random_bytes(16)
-    if filling:
-        write_filling(disk, path, random_bytes(FILLING_BYTES).hex())
+    if filling or replacement:
+        write_filling(disk, path, REPLACEMENT * replacement + random_bytes(FILLING_BYTES).hex())
     # Last: a directory with an identity is a whole device.
     write_identity(disk, path, Identity(uuid, name))
     disk.sync_directory(str(Path(path).absolute().parent))
@@ -209,7 +216,7 @@ def read_identity(disk: Disk, path: str) -> Identity:
     try:
         content = unsealed(raw, f"{path}/device.json")
     except DeviceDamaged as error:
-        raise DeviceDamaged(f"{error}; empty the folder, and the device fills again from its replicas") from error
+        raise DeviceDamaged(f"{error}; empty the folder and replace the device, which refills it") from error
     if content.get("magic") != MAGIC or content.get("version") not in _VERSIONS:
         raise NotADevice(f"{path} is of format {content.get('magic')} {content.get('version')}, not {MAGIC} {VERSION}")
     try:

@@ -78,7 +78,7 @@ from storage_node.wire.operations import (
     Status,
     Written,
 )
-from storage_node.wire.remembered import is_old_copy
+from storage_node.wire.remembered import is_old_copy, is_replacement
 
 CHECK_MS = 1_000
 TRIES_MAX = 5
@@ -139,6 +139,8 @@ class LocalReader:
         """The device that was read last is being filled: what it does not have may be there all the same."""
         self.old_copy = False
         """It was put back to an older state: what it has may have been deleted."""
+        self.replacement = False
+        """It is being filled in the place of a device that held data."""
         self.vouched: Callable[[], bool] = lambda: True
         """Whether the device's process has said what its files are."""
         self.problem = ""
@@ -310,7 +312,7 @@ class LocalReader:
 
     def _look_whether_filled(self) -> None:
         filling = read_filling(self._disk, self._layout.root)
-        self.filling, self.old_copy = bool(filling), is_old_copy(filling)
+        self.filling, self.old_copy, self.replacement = bool(filling), is_old_copy(filling), is_replacement(filling)
 
 
 def _list_rows(view: View, operation: ListRows) -> FoundRows:

@@ -44,7 +44,7 @@ from storage_node.device.files.progress import History, new_opening_id, read_his
 from storage_node.device.files.suspects import note_last_writes
 from storage_node.device.reads.view import View
 from storage_node.device.upkeep.recovery import Recovered, Recovery
-from storage_node.wire.remembered import OLD_COPY, is_old_copy
+from storage_node.wire.remembered import OLD_COPY, REPLACEMENT, is_old_copy, is_replacement
 
 if TYPE_CHECKING:
     from storage_node.device.files.disk import Disk
@@ -246,9 +246,15 @@ class Parts:
         """Something that was acknowledged may be lost. Another filling than one that was under way: that proved less."""
         if is_old_copy(self.filling):
             cause = OLD_COPY
-        self.filling = cause + self._random_bytes(FILLING_BYTES).hex()
+        self.filling = cause + REPLACEMENT * is_replacement(self.filling) + self._random_bytes(FILLING_BYTES).hex()
         with suppress(OSError):
             write_filling(self.disk, self.layout.root, self.filling)
+
+    def accept_loss(self) -> None:
+        """Go on filling, but not as a replacement. Raises OSError; it is still one then."""
+        filling = self.filling.replace(REPLACEMENT, "", 1)
+        write_filling(self.disk, self.layout.root, filling)
+        self.filling = filling
 
     def end_filling(self) -> None:
         """Everything is there again. Raises OSError; it is still being filled then."""

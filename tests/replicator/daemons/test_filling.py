@@ -19,7 +19,7 @@ async def replace(fleet: Fleet, number: int) -> None:
     await fleet.stop(number)
     path = fleet.served[number].path
     shutil.rmtree(path)
-    Device.create(path, fleet.served[number].name, filling=True)
+    Device.create(path, fleet.served[number].name, replacement=True)
     await fleet.start(number)
 
 

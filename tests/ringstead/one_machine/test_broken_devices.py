@@ -49,6 +49,8 @@ def test_one_damaged_and_one_emptied_device_lose_nothing(make_cluster: ClusterFa
     shutil.rmtree(devices / "z2d1")
     (devices / "z2d1").mkdir()
     (devices / "z2d1" / "fence.json").write_text("{}")
+    settings = cluster.data / "config" / "storage-z2d1.toml"
+    settings.write_text(settings.read_text().replace("create_devices = false\n", ""))  # as in an earlier cluster
 
     cluster.start()
     with pytest.raises(HTTPError, match="503"):
@@ -69,6 +71,35 @@ def test_one_damaged_and_one_emptied_device_lose_nothing(make_cluster: ClusterFa
             return False
 
     wait_for(cluster, readable)
+
+
+def test_empty_mount_points_wait_for_the_operator(make_cluster: ClusterFactory) -> None:
+    """A new cluster makes no device in them. Replaced devices are lost until the operator accepts that, and then work."""
+    cluster = make_cluster("--zones", "3", "--devices-per-zone", "1", "--workers", "1")
+    swift(cluster, "PUT", "box")
+    swift(cluster, "PUT", "box/name", b"content")
+    wait_for(cluster, lambda: cluster.ringstead("status", check=False).stdout.startswith("all data has 3 copies\n"))
+    assert "is not empty" in cluster.ringstead("device", "replace", "z1d1", check=False).stderr
+    assert cluster.stop() == 0
+    folders = [cluster.data / "devices" / name for name in ("z1d1", "z2d1")]
+    for folder in folders:
+        shutil.rmtree(folder)
+        folder.mkdir()
+
+    cluster.start()
+    assert cluster.ringstead("status", check=False).stdout.count("(not mounted?)") == 2
+    for folder in folders:
+        assert not any(folder.iterdir())
+        cluster.ringstead("device", "replace", folder.name)
+    wait_for(cluster, lambda: all(shown(cluster, folder.name) for folder in folders))
+    status = cluster.ringstead("status", check=False)
+    assert status.returncode == 4
+    assert status.stdout.startswith("100% of the partitions are lost: z1d1 and z2d1 were replaced by empty devices")
+    assert "nothing was changed" in cluster.ringstead("device", "accept-loss", check=False).stderr
+
+    cluster.ringstead("device", "accept-loss", "--yes")
+    wait_for(cluster, lambda: not any(shown(cluster, folder.name)["filling"] for folder in folders))
+    assert swift(cluster, "GET", "box/name") == b"content"
 
 
 def test_a_restored_device_brings_nothing_back(make_cluster: ClusterFactory) -> None:

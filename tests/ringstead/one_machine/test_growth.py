@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,8 +15,11 @@ from ring.topology import Device
 from ringstead.errors import RingsteadError
 from ringstead.one_machine.growth import follow_rings, missing_devices, ring_devices, storage_names
 from ringstead.one_machine.layout import DataDirectory, open_directory
+from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
 from ringstead.settings.config_file import load as load_config
+from storage_node.device.device import Device as StoredDevice
+from storage_node.wire.remembered import is_replacement
 
 
 @pytest.fixture
@@ -50,7 +55,6 @@ def test_services_follow_the_rings_in_force(directory: DataDirectory) -> None:
     """A device that comes gets settings; one that goes keeps them until no ring in force has it; its folder stays."""
     assert follow_rings(directory) == ([], [])
     old = load(directory.ring_file)
-    (directory.devices_dir / "z1d1").mkdir(parents=True)
     new = with_devices(old, {"z2d1": 2, "z3d1": 3, "z4d1": 4, "z4d10": 4, "z4d2": 4}, 2)
     install(directory.ring_file, new)
     assert follow_rings(directory) == (["z4d1", "z4d10", "z4d2"], [])
@@ -69,6 +73,38 @@ def test_services_follow_the_rings_in_force(directory: DataDirectory) -> None:
     assert follow_rings(directory) == ([], ["z1d1"])
     assert "storage-z1d1" not in storage_names(directory)
     assert (directory.devices_dir / "z1d1").is_dir()
+
+
+def opens_as_replacement(directory: DataDirectory, name: str) -> bool:
+    """Open a device as its service does."""
+    with closing(open_device(load_config(StorageConfig, directory.config_file(f"storage-{name}")), name)) as device:
+        return is_replacement(device.filling)
+
+
+def test_a_new_cluster_makes_each_device_once(directory: DataDirectory) -> None:
+    """That holds for a device that is added later, too."""
+    follow_rings(directory)
+    install(directory.ring_file, with_devices(load(directory.ring_file), {"z2d1": 2, "z3d1": 3, "z4d1": 4}, 2))
+    follow_rings(directory)
+    for name in ("z2d1", "z4d1"):
+        assert not opens_as_replacement(directory, name)
+        shutil.rmtree(directory.devices_dir / name)
+        follow_rings(directory)
+        with pytest.raises(RingsteadError, match=rf"not mounted.*ringstead device replace {name}"):
+            opens_as_replacement(directory, name)
+
+
+def test_an_earlier_cluster_fills_an_emptied_device_as_a_replacement(directory: DataDirectory) -> None:
+    """It knows that although the disk is missing at its first start with a record. An added device replaces nothing."""
+    for path in directory.config_dir.glob("storage-*.toml"):
+        path.write_text(path.read_text().replace("create_devices = false\n", ""))
+    StoredDevice.create(directory.devices_dir / "z3d1", "z3d1")
+    install(directory.ring_file, with_devices(load(directory.ring_file), {"z2d1": 2, "z3d1": 3, "z4d1": 4}, 2))
+    follow_rings(directory)
+    assert opens_as_replacement(directory, "z2d1")
+    assert not opens_as_replacement(directory, "z4d1")
+    shutil.rmtree(directory.devices_dir / "z4d1")
+    assert opens_as_replacement(directory, "z4d1")
 
 
 def test_an_operators_settings_stay(directory: DataDirectory) -> None:

@@ -19,6 +19,7 @@ from tests.support.small_cluster import ring_devices
 TIB = 1024 * GIB
 WELL = DeviceState(total_bytes=2 * TIB, free_bytes=TIB)
 FENCED, FULL, FILLING = (replace(WELL, **{how: "why"}) for how in ("fenced", "full", "filling"))
+REPLACED = replace(FILLING, replacement=True)
 THREE = build_ring(ring_devices(3), part_power=6, replicas=3, seed=5)
 SIX = build_ring(ring_devices(6), part_power=6, replicas=3, seed=5)
 
@@ -29,6 +30,16 @@ SIX = build_ring(ring_devices(6), part_power=6, replicas=3, seed=5)
         (3, {}, Level.WELL, "all data has 3 copies"),
         (3, {0: DOWN}, Level.FEWER_COPIES, "2 of 3 copies: do not stop z2 or z3"),
         (3, {0: FILLING}, Level.FEWER_COPIES, "2 of 3 copies: do not stop z2 or z3"),
+        (6, {0: REPLACED, 3: REPLACED}, Level.FEWER_COPIES, "2 of 3 copies: do not stop z2 or z3"),
+        (
+            3,
+            {0: REPLACED, 1: REPLACED},
+            Level.FAILING,
+            (
+                "100% of the partitions are lost: 127.0.0.1/d0 and 127.0.0.2/d1 were replaced by empty devices; "
+                "mount their former disks, or run `ringstead device accept-loss` if those are gone for good"
+            ),
+        ),
         (
             3,
             {0: DOWN, 1: DOWN},
