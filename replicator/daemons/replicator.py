@@ -51,7 +51,7 @@ from ring.moves import MoveOrders
 from ring.ring import Ring
 from storage_node.polling import next_change
 from storage_node.timestamp import Clock, wall_clock_us
-from storage_node.wire.operations import FoundRings, GetRings
+from storage_node.wire.operations import FoundRings, FoundStatistics, GetRings, GetStatistics
 
 MIB: Final = 1024 * 1024
 TAKEOVER_ROUNDS: Final = 3
@@ -272,6 +272,7 @@ class Replicator:
         self._began_s, began_us = trio.current_time(), self._reached_us()
         self._note_rings()
         await self._see_who_follows()
+        await self._relieve_full_devices()
         self._obey()
         await self._filling.look()
         found = await self._rounds.run(self._manner_of, self._hold, self._is_held, self._look_first)
@@ -365,6 +366,7 @@ class Replicator:
         self._followed_s = math.inf
         self._open = {}
         self._rounds.open = None
+        self._rounds.relieved = frozenset()
         self._moved_before = None
         self._move_done = False
         cells = np.flatnonzero(self._rounds.membership.moves).tolist()
@@ -411,6 +413,30 @@ class Replicator:
         if have == kept:
             self._followed_s = trio.current_time()
 
+    async def _relieve_full_devices(self) -> None:
+        """Let full devices give up the partitions that move away from them, before the move has ended.
+
+        Otherwise a move off a full device would wait for that device to take what it has missed, and it would get its room
+        only after the move. A copy goes once all other primaries of all rings have it, and every process asks those by now.
+        """
+        if len(self._epochs) < 2 or self._began_s < self._followed_by_all_s():
+            return
+        epochs = self._epochs
+        answers = await gather(self.peers, tuple(self.peers.by_id), GetStatistics())
+        if epochs == self._epochs_now():
+            self._rounds.relieved |= {
+                device
+                for device, answer in answers.items()
+                if isinstance(answer, FoundStatistics) and answer.statistics is not None and answer.statistics.full
+            }
+
+    def _followed_by_all_s(self) -> float:
+        """From when no request goes by the old rings alone, and the last writes that did can be compared.
+
+        Rounds skip writes younger than settle_s. So this waits once for processes to load the new ring, and once more.
+        """
+        return self._followed_s + max(self.settings.move_s_min, 2 * self.settings.settle_s)
+
     def _kept_devices(self) -> set[int]:
         """The devices that the newest ring has: all others are given up."""
         return {device.id for device in self.peers.ring.disks}
@@ -419,9 +445,7 @@ class Replicator:
         """Take note of the cells that lie where all rings say, and end the move when none is missing."""
         if len(self._epochs) < 2 or self._epochs != self._epochs_now():
             return
-        # Rounds skip writes younger than settle_s. So wait once for processes to load the new ring, and once more for
-        # their last writes under the old ring to be compared.
-        since_s = self._followed_s + max(self.settings.move_s_min, 2 * self.settings.settle_s)
+        since_s = self._followed_by_all_s()
         if self._began_s < since_s:
             return
         silent = self._kept_devices().intersection(found.silent)

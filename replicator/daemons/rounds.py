@@ -132,6 +132,8 @@ class Rounds:
         self._alike: set[Cell] = set()
         self.filled: frozenset[Cell] = frozenset()
         """Cells about which the rings in force disagree and in which a device held something when that round began."""
+        self.relieved: frozenset[int] = frozenset()
+        """Full devices, for as long as a move lasts. Where only an older ring has them, they count as handoffs."""
 
     @property
     def membership(self) -> Membership:
@@ -161,8 +163,11 @@ class Rounds:
             for space, found in digests.items()
             for number in np.flatnonzero(occupied(found.values(), membership.moves)).tolist()
         )
+        if lost:  # a full device may have the last copies
+            self.relieved = frozenset()
+        wanted = Membership(self._peers.rings, self.relieved) if self.relieved else membership
         differing: list[tuple[int, Difference]] = [
-            (space, difference) for space, found in digests.items() for difference in membership.differences(found)
+            (space, difference) for space, found in digests.items() for difference in wanted.differences(found)
         ]
         work = [(space, difference) for space, difference in differing if self._is_ours(difference)]
         elsewhere = frozenset(
@@ -325,7 +330,9 @@ class Rounds:
         found = []
         for number in range(1 << fan_out_bits):
             part = within.part(number, fan_out_bits)
-            primaries = self._peers.members(part.start)
+            ring = self._peers.ring
+            relieved = self.relieved.difference(device.id for device in ring.primaries(ring.partition(part.start)))
+            primaries = tuple(device for device in self._peers.members(part.start) if device not in relieved)
             here = {device: (parts[number],) for device, parts in digests.items()}
             if differing_parts(here, primaries, 0):
                 others = tuple(device for device in concerned.everyone if device not in primaries)

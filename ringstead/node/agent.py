@@ -35,7 +35,7 @@ from ring.generations import TooManyMoves
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node import peers, protocol
 from ringstead.node.compute import host_report
-from ringstead.node.planning import plan_change
+from ringstead.node.planning import is_due, plan_change
 from ringstead.node.record import NewDisk, Place, Record, as_plain, without_classes
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.node.settings import inheritable
@@ -177,7 +177,9 @@ class Agent:
 
     async def _next_step(self, record: Record) -> None:
         rings, rollout = self._follower.rings, record.rollout
-        if rollout is None or len(rings) > 1 or rings[0].epoch < record.epoch:
+        if rollout is None or rings[0].epoch < record.epoch:
+            return
+        if len(rings) > 1 and not (rollout.more and is_due(rollout.members, rings)):
             return
         change = None
         if rollout.more:

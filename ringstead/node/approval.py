@@ -10,7 +10,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from proxy.monitoring.health.asking import ask_statistics
+from proxy.monitoring.health.asking import ask_statistics, states_of
+from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.bodies import NO_CENSUS, Census
 from proxy.monitoring.health.body_loss import removal_warnings
 from proxy.monitoring.health.census import USUAL_S_MAX, CensusTaker
@@ -26,6 +27,7 @@ from ringstead.node.protocol import Report, ask_reports
 from ringstead.node.record import Disk, Member, Record
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.rings.change import now_us
+from ringstead.rings.move_rules import Conditions, layouts_in_use, refusal, same_placement, waits
 from ringstead.rings.policy_advice import known_policies, policy_warnings
 from ringstead.settings.sizes import size_text
 from storage_node.wire.operations import Statistics
@@ -45,6 +47,8 @@ class Survey:
     """The numbers of the compute hosts."""
     policies: PolicyTable = field(default_factory=PolicyTable)
     census: Census = NO_CENSUS
+    states: dict[int, DeviceState] = field(default_factory=dict)
+    """What `devices` means for requests."""
 
     def missing(self, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
         """New disks that do not answer. A move to one would never end."""
@@ -137,12 +141,23 @@ class Survey:
             return None  # only newcomers go: no ring knows them, and other new nodes need not be ready for this
         for member, disk in self.missing(members):
             raise RingsteadError(f"the new disk {disk.name} of {member} does not answer; start it, or `node leave` it")
-        return plan_change(members, self.record.replicas, self.rings)
+        return self.change_to(members)
+
+    def change_to(self, members: tuple[Member, ...]) -> Change | None:
+        """`plan`, whether or not the new disks answer yet. Raises RingsteadError for a change that could not finish."""
+        conditions = Conditions(self.states, layouts_in_use(self.policies, self.census))
+        change = plan_change(members, self.record.replicas, self.rings, waits(self.rings, conditions))
+        if change is not None and (reason := refusal(self.rings, change.end, conditions, self._held_bytes())):
+            raise RingsteadError(reason)
+        return change
 
     def moves(self, after: Ring) -> MovePreview:
-        """What is copied on the way to a ring."""
-        held = {number: float(each.log_live_bytes + each.blob_bytes) for number, each in self.devices.items() if each}
-        return preview(self.rings[0], after, held)
+        """What is copied on the way to a ring. Going back to one that is still in force copies nothing."""
+        before = next((ring for ring in self.rings if same_placement(ring, after)), self.rings[0])
+        return preview(before, after, self._held_bytes())
+
+    def _held_bytes(self) -> dict[int, float]:
+        return {number: float(each.log_live_bytes + each.blob_bytes) for number, each in self.devices.items() if each}
 
     def too_small(self, change: Change, moved: MovePreview) -> list[str]:
         """A warning for each disk that has no room for what it receives."""
@@ -189,4 +204,6 @@ async def take_survey(registry: Registry, cluster: Cluster, key_file: Path, *, r
     devices = await ask_statistics(cluster)
     taker, up = CensusTaker(ObjectStore(cluster)), [number for number, figures in devices.items() if figures]
     census = await (taker.take_for_loss(up, within_s=USUAL_S_MAX) if removing else taker.take(up))
-    return Survey(record, cluster.rings, devices, reports, frozenset(hosts), policies, census)
+    return Survey(
+        record, cluster.rings, devices, reports, frozenset(hosts), policies, census, states_of(cluster, devices)
+    )

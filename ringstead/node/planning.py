@@ -4,9 +4,8 @@ The ring in force and the list of members are all that the builder needs, so any
 to lose. Replicas are kept as far apart as the zones allow, even where that fills a small zone first.
 
 Invariants:
-- The number of replicas never falls.
-- While data moves, a further ring is made only to give up disks, and it moves nothing but their replicas. Otherwise a node
-  that dies during a move would block both that move and its own replacement.
+- The number of replicas falls only if the change that raised it is undone while its data moves.
+- While data moves, `ringstead.rings.move_rules` decides whether a further ring is made, and what it moves.
 """
 
 from __future__ import annotations
@@ -19,15 +18,14 @@ import numpy as np
 
 from ring.builder.memory import Memory
 from ring.builder.new_ring import build_ring
-from ring.builder.rebalance import make_plan, rebalance
 from ring.builder.topology_file import OVERLOAD_MAX, Design, Settings
 from ring.device_classes import is_bodies_only
-from ring.generations import GENERATIONS_MAX
 from ring.layouts import body_weight
 from ring.ring import NO_DEVICE, Ring
 from ring.topology import Topology
 from ringstead.errors import RingsteadError
 from ringstead.node.record import Member, Record, Rollout
+from ringstead.rings.move_rules import Start, Wait, plan_step, rings_with_shares, same_placement, start_of
 
 _ADVICE_PART_POWER: Final = 10
 _NOW_MIN: Final = 0
@@ -73,31 +71,41 @@ def ring_of_equals(member: Member, zone_count: int, replicas: int) -> Ring:
     return build_ring(devices, _ADVICE_PART_POWER, replicas, seed=0, overload=OVERLOAD_MAX)
 
 
-def plan_change(members: tuple[Member, ...], replicas: int, rings: Sequence[Ring]) -> Change | None:
-    """None if the newest of the rings in force is right already. Raises RingsteadError."""
-    before, moving = rings[0], len(rings) > 1
-    design = _design(members, replicas, before, hold=moving)
-    memory = Memory.of(before)
+def plan_change(
+    members: tuple[Member, ...], replicas: int, rings: Sequence[Ring], waiting: Sequence[Wait] = ()
+) -> Change | None:
+    """None if the newest of the rings in force is right already. Raises RingsteadError.
+
+    `waiting`: what holds up the move that is under way.
+    """
+    before = rings[0]
+    design = _design(members, replicas, rings)
+    start = start_of(rings, design.holders(), design.settings.replicas, waiting)
     try:
-        plan = make_plan(design, memory, _NOW_MIN)
+        plan, step = plan_step(start, design, Memory.of(before), rings, _NOW_MIN, before.epoch + 1)
     except ValueError as error:
         raise RingsteadError(str(error)) from error
-    if not plan.move_count and design.holders() == list(before.disks):
-        return None
-    step = rebalance(plan, memory, _NOW_MIN, before.epoch + 1)
     now = step.memory.ring
     end = Ring(part_power=now.part_power, seed=now.seed, epoch=now.epoch, devices=now.devices, table=plan.change.after)
-    gives_up = any(design.topology.get(device.id) is None for device in before.disks)
-    if moving and not gives_up:
-        return Change(members, before, before, end, plan.step_count, more=True)
-    if len(rings) >= GENERATIONS_MAX:
+    if same_placement(end, before):
+        return None
+    if start is not Start.LATER and not same_placement(now, before):
+        return Change(members, before, now, end, plan.step_count, more=step.waiting > 0)
+    if any(design.topology.get(device.id) is None for device in before.disks):
         raise RingsteadError(f"{len(rings)} rings are in force; wait until data has moved (`ringstead rebalance`)")
-    return Change(members, before, now, end, plan.step_count, more=step.waiting > 0)
+    return Change(members, before, before, end, plan.step_count, more=True)
 
 
-def _design(members: Sequence[Member], replicas: int, ring: Ring, *, hold: bool) -> Design:
+def is_due(members: Sequence[Member], rings: Sequence[Ring]) -> bool:
+    """Whether the next ring of an approved change can be made now. This is much cheaper than planning it."""
+    disks = sorted((device for member in members for device in member.devices()), key=lambda device: device.id)
+    return start_of(rings, disks, rings[0].replica_count, ()) is not Start.LATER
+
+
+def _design(members: Sequence[Member], replicas: int, rings: Sequence[Ring]) -> Design:
     disks = [device for member in members for device in member.devices()]
     usable = sum(disk.weight > 0 for disk in disks)
+    ring = next(iter(rings_with_shares(rings, disks)), rings[0])  # an undo goes back to that ring's replica count
     if usable < ring.replica_count <= sum(body_weight(disk) > 0 for disk in disks):
         raise RingsteadError(
             f"that leaves {usable} of the {ring.replica_count:g} disks that records need; the others hold only bodies"
@@ -108,8 +116,8 @@ def _design(members: Sequence[Member], replicas: int, ring: Ring, *, hold: bool)
             "join another node first, or use `ringstead node replace`"
         )
     count = max(ring.replica_count, min(replicas, usable))
-    settings = Settings(ring.part_power, count, min_part_hours=int(hold), overload=OVERLOAD_MAX, seed=ring.seed)
-    hosts = [device for device in ring.devices if device is not None and device.kind != "disk"]
+    settings = Settings(rings[0].part_power, count, min_part_hours=0, overload=OVERLOAD_MAX, seed=ring.seed)
+    hosts = [device for device in rings[0].devices if device is not None and device.kind != "disk"]
     return Design(settings, Topology.of([*disks, *hosts]))
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from ring.builder.files import BuilderFiles, design_of
+from ring.topology import Device
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.rings.in_force import load_generations
 
@@ -34,6 +35,15 @@ def who() -> str:
     except (KeyError, OSError):
         user = f"uid {os.getuid()}"
     return f"{user}@{socket.gethostname()}"
+
+
+def disks_in_force(topology_file: Path) -> list[Device]:
+    """The disks of all rings in force, if this is the file of a one-machine cluster. Raises RingsteadError.
+
+    A removed disk keeps its id, name and port until its move has ended, so a new one must take others.
+    """
+    ring_file = DataDirectory(topology_file.parent).ring_file
+    return [disk for ring in load_generations(ring_file).rings for disk in ring.disks] if ring_file.exists() else []
 
 
 def ensure_builder(directory: DataDirectory) -> Path:

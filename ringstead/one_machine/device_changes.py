@@ -12,6 +12,7 @@ from ring.device_classes import with_class, with_weight
 from ring.ring import Ring
 from ring.topology import Device, Topology
 from ringstead.errors import ClusterDown, UsageError
+from ringstead.one_machine.builder import disks_in_force
 from ringstead.one_machine.growth import follow_rings, missing_devices
 from ringstead.one_machine.layout import DEVICES_PER_ZONE_MAX, NODE, REPLICAS_MAX, DataDirectory, load_shape
 from ringstead.processes.control import ask, control_path
@@ -32,12 +33,12 @@ class DeviceChanges:
             disks = _disks(topology)
             if sum(disk.zone == zone for disk in disks) >= DEVICES_PER_ZONE_MAX:
                 raise UsageError(f"a zone on one machine has at most {DEVICES_PER_ZONE_MAX} devices; choose another")
-            known = [*disks, *self.ring.disks]
+            known = [*disks, *disks_in_force(self.files.path)]
             used = [marker.parent.name for marker in self.directory.devices_dir.glob("*/device.json")]
             names = dict.fromkeys([*used, *(disk.name for disk in known)], zone)
             ports = [disk.port for disk in known]
             (new,) = missing_devices(names, 1, len(names) + 1, load_shape(self.directory).port, ports)
-            number = topology.next_id(device.id for device in self.ring.devices if device)
+            number = topology.next_id(device.id for device in (*known, *self.ring.devices) if device)
             return [*disks, Device(number, 1, zone, NODE, new.port, new.name, weight)]
 
         return self._change("add a device", change)[-1]

@@ -6,7 +6,7 @@ copy of terabytes that must not get in the clients' way, and the question when i
 Idea: the builder computes the next step (never more than one replica of a partition at a time); `install` puts its ring in
 force at this node, whence it spreads; the replicators copy, under the operator's orders, which spread the same way; when
 they find that nothing is left to do the old ring goes out of force. A next step waits until the one before is done, so that
-of each partition a majority stays where it is.
+of each partition a majority stays where it is. A change of the devices does not wait (move_rules.py).
 
 New devices of a one-machine cluster get their services before the ring names them, so that the first write finds them up.
 """
@@ -19,13 +19,14 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ring.builder.files import BuilderFiles, State
+from ring.builder.memory import Memory
 from ring.builder.move_preview import MovePreview, preview
-from ring.builder.rebalance import make_plan, rebalance
 from ring.generations import Generations, TooManyMoves, install
 from ring.moves import MoveOrders, give_orders
 from ring.ring import Ring
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.processes.control import ask, control_path
+from ringstead.rings.move_rules import Conditions, Start, Wait, plan_step, refusal, same_placement, start_of
 from ringstead.settings.config import ProxyConfig
 
 _MOVERS: Final = ("replicator", "rebuilder")
@@ -55,38 +56,63 @@ class NextStep:
     """It was computed now and is in no file yet."""
     waiting: int
     """Replicas that a later step moves."""
+    memory: Memory | None = None
+    """For the builder's files, if it is `fresh`."""
+    start: Start = Start.STEP
+
+    def refusal(self, rings: Sequence[Ring], conditions: Conditions, held_bytes: Mapping[int, float]) -> str:
+        """Why it could not finish, and what to do; empty if it may start."""
+        reason = refusal(rings, self.ring, conditions, held_bytes)
+        if reason and not self.fresh:
+            return f"{reason}; the builder has made this ring already, so run `ringstead ring undo` first"
+        return reason
 
     def preview(self, before: Ring, held_bytes: Mapping[int, float]) -> MovePreview:
         """What it copies, with what devices hold now."""
         return preview(before, self.ring, held_bytes)
 
 
-def next_step(files: BuilderFiles, in_force: Ring, now_min: int, seed: int | None = None) -> NextStep:
+def next_step(
+    files: BuilderFiles,
+    in_force: Ring,
+    now_min: int,
+    seed: int | None = None,
+    *,
+    older: Sequence[Ring] = (),
+    held_up: Sequence[Wait] = (),
+) -> NextStep:
     """The next step from the ring in force to the topology file.
+
+    During a move, `older` are the other rings in force, and `held_up` is what the move waits for.
 
     Raises NothingToMove, RingsteadError (the files are another cluster's), and as `ring.builder.rebalance.make_plan`.
     """
     state = files.read()
-    memory = state.memory
+    memory, rings = state.memory, (in_force, *older)
     if (memory is not None and memory.ring.seed != in_force.seed) or state.design.settings.seed != in_force.seed:
         raise RingsteadError(f"{files.path} belongs to another cluster: its seed is not that of the ring in force")
     if memory is not None and memory.ring.epoch > in_force.epoch:
-        return NextStep(memory.ring, state, fresh=False, waiting=0)
+        made = memory.ring
+        start = start_of(rings, list(made.disks), made.replica_count, held_up, made)
+        return NextStep(made, state, fresh=False, waiting=0, start=start)
     if memory is not None and memory.ring.dumps() != in_force.dumps():
         raise RingsteadError(
             f"{files.path} is out of date: the ring in force has epoch {in_force.epoch} and was built from other "
             "files; use those files, or run `ringstead ring undo`"
         )
-    plan = make_plan(state.design, memory, now_min, seed)
-    done = rebalance(plan, memory, now_min, max(state.epoch_floor, in_force.epoch) + 1)
-    changed = memory is None or memory.ring.devices != done.memory.ring.devices
+    design, epoch = state.design, max(state.epoch_floor, in_force.epoch) + 1
+    start = start_of(rings, design.holders(), design.settings.replicas, held_up)
+    plan, done = plan_step(start, design, memory, rings, now_min, epoch, seed)
+    if start is not Start.STEP and same_placement(done.memory.ring, in_force):
+        start = Start.LATER
+    changed = memory is None or start is Start.REPLACE or memory.ring.devices != done.memory.ring.devices
     if not (done.moved or plan.change.dropped or changed):
         if done.waiting:
             raise NothingToMove(
                 f"{done.locked} partitions moved less than min_part_hours ago; the next step has to wait for that"
             )
         raise NothingToMove("nothing moves: the ring in force already matches the topology file")
-    return NextStep(done.memory.ring, state, fresh=True, waiting=done.waiting)
+    return NextStep(done.memory.ring, state, fresh=True, waiting=done.waiting, memory=done.memory, start=start)
 
 
 def begin(
@@ -103,22 +129,17 @@ def begin(
     `before_install` is called when the builder has written its ring, and nobody follows it yet. A start that dies in
     between is carried on by the next one: the builder's ring is then ahead of the one in force.
     """
-    if generations.moving:
+    if generations.moving and step.start in (Start.STEP, Start.LATER):
         raise MoveUnderWay(
             f"data is still moving to the ring with epoch {generations.newest.epoch} (`ringstead rebalance` shows the "
             "progress); the next change begins when that is done"
         )
     if step.fresh:
-        now_min = int(time.time()) // 60
         with files.lock(words):
             state = files.read()
             if state.contents != step.state.contents:
                 raise RingsteadError(f"{files.path} was changed meanwhile; nothing was started, review the plan again")
-            plan = make_plan(state.design, state.memory, now_min)
-            done = rebalance(plan, state.memory, now_min, step.ring.epoch)
-            if done.memory.ring.dumps() != step.ring.dumps():
-                raise RingsteadError("the plan has changed; nothing was started, review it again")
-            files.change(state, state.design, done.memory, words, write_ring=True)
+            files.change(state, state.design, step.memory, words, write_ring=True)
 
     def ordered(orders: MoveOrders) -> MoveOrders:
         return MoveOrders(
@@ -173,6 +194,8 @@ class Progress:
     groups: int = 0
     """Of so many. In `share` a group counts like a cell."""
     rebuilder_paused: bool = False
+    waits: tuple[str, ...] = ()
+    """What holds it up, each with its remedy. Filled in by whoever has asked the devices."""
 
     @property
     def under_way(self) -> bool:
@@ -193,7 +216,7 @@ class Progress:
     def left_s(self) -> float | None:
         """How long it still takes, at the speed so far; None if that says nothing yet."""
         done = self.moved - self.moved_before + self.groups - self.groups_left
-        if self.paused or done <= 0 or not self.elapsed_s:
+        if self.paused or self.waits or done <= 0 or not self.elapsed_s:
             return None
         return self.elapsed_s * (self.moving - self.moved + self.groups_left) / done
 
@@ -217,6 +240,7 @@ class Progress:
             "nothing_to_copy": self.nothing_to_copy,
             "fragment_groups": self.groups,
             "fragment_groups_left": self.groups_left,
+            "waits": list(self.waits),
         }
 
 

@@ -14,6 +14,12 @@ DEFAULT_RATES: Final = (256.0 * 1024**2, 128.0 * 1024**2)
 """What replicators do unless told otherwise: all together, and to one device."""
 
 
+def progress_lines(found: Progress) -> str:
+    """`progress_text`, and a line for each thing that the move waits for."""
+    paused = ["the move is paused; `ringstead rebalance resume` continues it"] * (found.paused and found.under_way)
+    return "\n".join([progress_text(found), *paused, *found.waits])
+
+
 def progress_text(found: Progress) -> str:
     """A line about a move."""
     if found.problem:

@@ -14,6 +14,7 @@ from ring.builder.new_ring import build_ring
 from ring.generations import Generations, finish, install
 from ring.moves import MoveOrders
 from ring.ring import Ring
+from storage_node.device.writes.batch import ROOM_FOR_RECORDS
 from storage_node.wire.operations import DeleteObject, ForgetObject, PutCatalog, PutObject, PutRow
 from tests.replicator.fleet import CONTAINER, Fleet, at, fleet_of, ring_of
 
@@ -57,6 +58,28 @@ async def test_data_moves_to_new_devices_and_leaves_the_old():
         entry = fleet.entry(fleet.primaries(KEYS[0])[0], KEYS[0])
         assert entry is not None
         assert entry.deleted
+
+
+@pytest.mark.parametrize("local", [None, [1, 2, 3]], ids=["one machine", "another machine"])
+async def test_a_move_off_a_full_device_ends_and_empties_it(monkeypatch, local):
+    """The device can't take the objects that it has missed, and the move does not wait for that."""
+    async with fleet_of(4, local=local) as fleet:
+        fill(fleet)
+        for key in (b"/a/c/missed%d" % number for number in range(20)):
+            for number in set(fleet.primaries(key)) - {0}:
+                fleet.apply(number, PutObject(fleet.hash(key), key, at(1), b"m", key))
+        full = fleet.device(0)
+        monkeypatch.setattr(full, "_room", lambda: ROOM_FOR_RECORDS)
+        monkeypatch.setattr(full, "_full", lambda *_: "it takes no data")
+        old = fleet.ring
+        drained = [replace(disk, weight=0.0 if disk.id == 0 else disk.weight) for disk in old.disks]
+        moved: list[int] = []
+        fleet.replicator._on_moved = moved.append
+        fleet.peers.adopt((build_ring(drained, old.part_power, 3, old.seed, epoch=2), old), fleet.local_devices())
+        for _ in range(8):
+            await fleet.replicator.run_round()
+        assert (set(moved), full.statistics().object_count) == ({2}, 0)
+        assert all(fleet.data(number, key) == key for key in KEYS[1:] for number in (1, 2, 3))
 
 
 async def test_a_move_is_not_done_while_writes_under_the_old_ring_are_too_young_to_copy():

@@ -29,7 +29,8 @@ from ringstead.commands.groups import Group
 from ringstead.commands.options import RateCommand, config_option, data_option, json_option
 from ringstead.commands.output import zone_text
 from ringstead.errors import RingsteadError, UsageError
-from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
+from ringstead.rings.progress_text import DEFAULT_RATES, progress_lines
+from ringstead.rings.progress_text import progress_text as progress_text
 
 if TYPE_CHECKING:
     from proxy.monitoring.health.bodies import Census
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from ring.moves import MoveOrders
     from ringstead.commands.cluster.device_status import DeviceStatus
     from ringstead.commands.cluster.ring_home import RingHome
-    from ringstead.rings.change import Progress
+    from ringstead.rings.change import NextStep, Progress
     from ringstead.settings.config import ProxyConfig
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -129,9 +130,9 @@ def rate_options(function: F) -> F:
 @rate_options
 def plan(home: RingHome, as_json: bool, rate: str | None, device_rate: str | None) -> None:
     """Show what `rebalance start` would copy. Sizes come from the stored data. Nothing changes."""
-    planned, waiting = _planned(home)
-    _say_plan(planned, waiting, _rates(home, rate, device_rate), as_json)
-    _warn_of_policies(home)
+    step, planned = _planned(home)
+    _say_plan(planned, step.waiting, _rates(home, rate, device_rate), as_json)
+    _warn_of_policies(home, step)
 
 
 @command("start")
@@ -139,40 +140,52 @@ def plan(home: RingHome, as_json: bool, rate: str | None, device_rate: str | Non
 @click.option("-y", "--yes", is_flag=True, help="Don't ask.")
 def start(home: RingHome, as_json: bool, rate: str | None, device_rate: str | None, yes: bool) -> None:
     """Activate the next ring on all nodes, and start moving data."""
-    from ringstead.rings.change import MoveUnderWay
-
-    if home.generations().moving:
-        raise MoveUnderWay("data still moves to the present ring; `ringstead rebalance` shows the progress")
-    planned, waiting = _planned(home)
+    step, planned = _planned(home, starting=True)
+    rates = _rates(home, rate, device_rate)
     if not as_json:
-        _say_plan(planned, waiting, _rates(home, rate, device_rate), as_json=False)
-    _warn_of_policies(home)
+        _say_plan(planned, step.waiting, rates, as_json=False)
+    _warn_of_policies(home, step)
     if not as_json and sys.stdin.isatty() and not yes and not click.confirm("Begin?", default=True):
         raise RingsteadError("nothing was changed")
-    epoch = _begin(home, rate, device_rate)
+    _begin(home, step, planned, rate, device_rate)
+    epoch = step.ring.epoch
     if as_json:
-        click.echo(json.dumps({"epoch": epoch, **_plan_json(planned, waiting, _rates(home, rate, device_rate))}))
+        click.echo(json.dumps({"epoch": epoch, **_plan_json(planned, step.waiting, rates)}))
     else:
         click.echo(f"The ring with epoch {epoch} is in force; `ringstead rebalance watch` shows the progress.")
 
 
-def _planned(home: RingHome) -> tuple[MovePreview, int]:
-    """What the next step copies, and how many replicas wait for a later one."""
-    from ringstead.rings.change import next_step
+def _planned(home: RingHome, *, starting: bool = False) -> tuple[NextStep, MovePreview]:
+    """The next step, and what it copies. Raises RingsteadError if it could not finish; `starting`: or has to wait."""
+    from ringstead.commands.move_conditions import conditions_of
+    from ringstead.rings.change import MoveUnderWay, NothingToMove, next_step
+    from ringstead.rings.move_rules import Start, waits
 
     home.require_topology_file()
-    ring = home.generations().newest
-    step = next_step(home.files, ring, int(time.time()) // 60)
-    return step.preview(ring, held_bytes(home.settings)), step.waiting
+    rings, conditions = home.generations().rings, conditions_of(home.settings)
+    under_way = MoveUnderWay("data still moves to the present ring; `ringstead rebalance` shows the progress")
+    try:
+        step = next_step(
+            home.files, rings[0], int(time.time()) // 60, older=rings[1:], held_up=waits(rings, conditions)
+        )
+    except NothingToMove:
+        if starting and len(rings) > 1:
+            raise under_way from None
+        raise
+    if starting and step.start is Start.LATER:
+        raise under_way
+    held = held_bytes(home.settings)
+    if reason := step.refusal(rings, conditions, held):
+        raise RingsteadError(reason)
+    return step, step.preview(rings[0], held)
 
 
-def _warn_of_policies(home: RingHome) -> None:
+def _warn_of_policies(home: RingHome, step: NextStep) -> None:
     """Say on standard error what the next step means for the storage policies."""
     from proxy.monitoring.health.body_loss import removal_warnings
     from proxy.monitoring.health.census import CensusTaker
     from proxy.store.store import ObjectStore
     from ringstead.commands.access import open_cluster, run_command
-    from ringstead.rings.change import next_step
     from ringstead.rings.policy_advice import known_policies, policy_warnings
 
     async def read() -> tuple[PolicyTable, Census]:
@@ -181,8 +194,7 @@ def _warn_of_policies(home: RingHome) -> None:
             taker = CensusTaker(store)
             return await known_policies(store), await (taker.take_for_loss() if removing else taker.take())
 
-    ring = home.generations().newest
-    after = next_step(home.files, ring, int(time.time()) // 60).ring
+    ring, after = home.generations().newest, step.ring
     removing = bool({disk.id for disk in ring.disks} - {disk.id for disk in after.disks})
     table, census = run_command(read)
     if table.policies or table.deleted or census.spreads or not census.finished:
@@ -190,17 +202,12 @@ def _warn_of_policies(home: RingHome) -> None:
             click.echo(f"Warning: {warning}.", err=True)
 
 
-def _begin(home: RingHome, rate: str | None, device_rate: str | None) -> int:
-    """Start the next step; -> its epoch."""
-    from ringstead.rings.change import begin, next_step
+def _begin(home: RingHome, step: NextStep, planned: MovePreview, rate: str | None, device_rate: str | None) -> None:
+    from ringstead.rings.change import begin
 
-    generations = home.generations()
-    step = next_step(home.files, generations.newest, int(time.time()) // 60)
-    planned = step.preview(generations.newest, held_bytes(home.settings))
     given = {"bytes_per_s": rate, "device_bytes_per_s": device_rate}
     rates = {name: parse_rate(text) for name, text in given.items() if text is not None}
-    begin(home.files, generations, step, planned, "rebalance start", rates, lambda: _give_services(home))
-    return step.ring.epoch
+    begin(home.files, home.generations(), step, planned, "rebalance start", rates, lambda: _give_services(home))
 
 
 def _give_services(home: RingHome) -> None:
@@ -352,10 +359,10 @@ def _limit(text: str | None, before: float) -> float:
 
 
 def _show(home: RingHome, *, as_json: bool) -> None:
-    from ringstead.rings.change import progress
+    from ringstead.commands.move_conditions import follow_move
 
-    found = progress(home.settings, home.generations())
-    click.echo(json.dumps(found.as_json()) if as_json else progress_text(found))
+    found = next(follow_move(home.settings, home.generations()))
+    click.echo(json.dumps(found.as_json()) if as_json else progress_lines(found))
     if not found.answering:
         _require_cluster(home)
 
@@ -379,6 +386,7 @@ def watch(home: RingHome, as_json: bool, timeout_s: float | None) -> None:
     """Show a progress bar until the move is done. Without a terminal, it prints lines."""
     import threading
 
+    from ringstead.commands.move_conditions import follow_move
     from ringstead.rings.change import progress
 
     generations = home.generations()
@@ -387,8 +395,7 @@ def watch(home: RingHome, as_json: bool, timeout_s: float | None) -> None:
     if not progress(home.settings, generations).answering:
         _require_cluster(home)
     with _bar(as_json) as show:
-        while True:
-            found = progress(home.settings, generations)
+        for found in follow_move(home.settings, generations):
             show(found)
             if not found.under_way:
                 return
@@ -423,10 +430,10 @@ class _bar:  # noqa: N801 (used as a function)
 
     def _draw(self, found: Progress) -> None:
         share = 1.0 if not found.under_way else found.share
-        self._progress.update(self._task, completed=share, description=progress_text(found))
+        self._progress.update(self._task, completed=share, description=progress_lines(found))
 
     def _say(self, found: Progress) -> None:
-        text = progress_text(found)
+        text = progress_lines(found)
         if text != self._last:
             self._last = text
             click.echo(json.dumps(found.as_json()) if self._as_json else text)
@@ -452,7 +459,6 @@ def grow(
     Exit code 3: all that was asked for is there.
     """
     from ringstead.commands.cluster.ring_growth import add_missing, not_in_force
-    from ringstead.rings.change import MoveUnderWay
 
     home.require_topology_file()
     if home.directory is None:
@@ -462,17 +468,18 @@ def grow(
     if zones is None and devices_per_zone is None:
         raise UsageError("give the new size: `--zones N`, `--devices-per-zone N`")
     generations = home.generations()
-    if generations.moving:
-        raise MoveUnderWay("data still moves to the present ring; grow when that is done (`ringstead rebalance watch`)")
     add_missing(home, zones, devices_per_zone)
     added = not_in_force(home, generations.newest)
     if not added:
         if not as_json:
             click.echo("The cluster already has that size.")
         click.get_current_context().exit(NOTHING_EXIT)
-    epoch = _begin(home, rate, device_rate)
+    step, planned = _planned(home, starting=True)
+    _begin(home, step, planned, rate, device_rate)
     names = ", ".join(added)
     if as_json:
-        click.echo(json.dumps({"added": added, "epoch": epoch}))
+        click.echo(json.dumps({"added": added, "epoch": step.ring.epoch}))
+    elif generations.moving and not planned.replicas:
+        click.echo(f"{names} joined; when the present move has ended, `ringstead rebalance start` moves data there.")
     else:
         click.echo(f"{names} joined; data moves there (`ringstead rebalance watch` shows the progress).")

@@ -9,6 +9,7 @@ from ring.ring import Ring
 from ring.topology import Device, Topology
 from ringstead.commands.cluster.ring_home import RingHome
 from ringstead.errors import UsageError
+from ringstead.one_machine.builder import disks_in_force
 from ringstead.one_machine.growth import missing_devices
 from ringstead.one_machine.layout import DEVICES_PER_ZONE_MAX, NODE, REPLICAS_MAX, ZONES_MAX, load_shape
 
@@ -38,6 +39,7 @@ def add_missing(home: RingHome, zones: int | None, devices_per_zone: int | None)
         state = home.files.read()
         topology = state.design.topology
         here = [device for device in topology if device.kind == "disk" and device.node == NODE]
+        in_force = disks_in_force(home.files.path)
         present = len({device.zone for device in here})
         if zones is not None and zones < present:
             raise UsageError(f"there are {present} zones; for fewer, empty one (`ringstead ring drain z{present}`)")
@@ -46,9 +48,10 @@ def add_missing(home: RingHome, zones: int | None, devices_per_zone: int | None)
             zones or present,
             devices_per_zone or shape.devices_per_zone,
             shape.port,
-            [device.port for device in here],
+            [device.port for device in (*here, *in_force)],
         )
         taken = [] if state.memory is None else [d.id for d in state.memory.ring.devices if d is not None]
+        taken += [device.id for device in in_force]
         for new in fresh:
             device = Device(topology.next_id(taken), 1, new.zone, NODE, new.port, new.name, new.weight)
             topology = Topology.of([*topology, device])

@@ -137,12 +137,15 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.clocks import with_clocks
     from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
+    from proxy.store.policy_table import PolicyTable
     from proxy.store.store import ObjectStore
-    from ringstead.commands.cluster.status_findings import of_held_tasks, of_pending, of_pools_down
+    from ringstead.commands.cluster.status_findings import of_held_tasks, of_pending, of_pools_down, of_wait
     from ringstead.commands.cluster.status_replication import link_findings, read_links
     from ringstead.processes.findings import of_all_silent, with_findings
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
+    from ringstead.rings.move_rules import Conditions, layouts_in_use, waits
+    from ringstead.rings.policy_advice import known_policies
 
     on_node = _is_node(settings)
     here: list[SilentService] = []
@@ -161,6 +164,10 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         forecast = await RoomHistory(store).soonest(room_of(rings[0], states), layout_health(census, rings[0], states))
         pending, elsewhere, counted = await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [])
         can_read = EXIT_CODES[judge(rings, states).level] != EXIT_FAILING
+        held_up = []
+        if len(rings) > 1 and up_in(states):
+            table = await known_policies(store) if can_read else PolicyTable()
+            held_up = waits(rings, Conditions(states, layouts_in_use(table, census)))
         links, now_us = await read_links(settings, store) if can_read else None, store.now_us()
 
     def ask_process(name: str, operation: str) -> dict[str, Any]:
@@ -175,6 +182,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     silent = [*here, *elsewhere]
     findings = of_all_silent(silent, settings.title)
     controller = _controller_figures(ask_process)
+    findings += map(of_wait, held_up)
     if pending is not None:
         findings.append(of_pending(pending, verdict))
     if controller.get("pools_down"):
@@ -186,13 +194,14 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     verdict, findings = with_findings(verdict, findings)
     host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
     scheme = "https" if on_node and settings.tls_certificate_file else "http"
+    move = progress(settings, load_generations(settings.ring_file), ask_replicator=bool(daemons))
     return ClusterStatus(
         f"{scheme}://{tcp_address(host, settings.port)}",
         rings[0].epoch,
         rings[0].replica_count,
         with_reasons(with_fragments(devices, census), settings),
         ask_process("supervisor", "status").get("services", []),
-        progress(settings, load_generations(settings.ring_file), ask_replicator=bool(daemons)),
+        replace(move, waits=tuple(map(str, held_up))),
         daemons,
         controller,
         verdict,

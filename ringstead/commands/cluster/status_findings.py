@@ -11,6 +11,7 @@ from ringstead.node.pending import Pending
 from ringstead.processes.findings import Finding as Finding
 from ringstead.processes.findings import of_silent as of_silent
 from ringstead.processes.findings import with_findings as with_findings
+from ringstead.rings.move_rules import Wait
 
 
 def of_pending(pending: Pending, verdict: Verdict) -> Finding:
@@ -21,6 +22,11 @@ def of_pending(pending: Pending, verdict: Verdict) -> Finding:
     if level == Level.FEWER_COPIES:
         text = f"{verdict.copies} of {pending.copies} copies: {text}"
     return Finding(level, text, "run `ringstead node apply`")
+
+
+def of_wait(wait: Wait) -> Finding:
+    """A ring move does not end until the operator acts."""
+    return Finding(Level.ATTENTION, wait.text, wait.remedy)
 
 
 def of_held_tasks(count: int) -> Finding:

@@ -13,19 +13,19 @@ import click
 from ring.device_classes import class_text, weight_of
 from ring.topology import Device
 from ringstead.commands.figures import age_text, parse_rate, size_text
+from ringstead.commands.move_conditions import follow_move
 from ringstead.commands.node.session import change_record, connected, survey, takes_classes, this_node
 from ringstead.commands.options import DEVICE_CLASS, RateCommand, bodies_only_option, json_option
 from ringstead.commands.output import count_text, print_table, zone_text
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.approval import Survey
-from ringstead.node.planning import Change, plan_change, warnings
+from ringstead.node.planning import Change, warnings
 from ringstead.node.record import NO_CLASSES_YET, Member
 from ringstead.node.state import Node
-from ringstead.rings.change import progress
 from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
 from ringstead.rings.policy_advice import suggestion
-from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
+from ringstead.rings.progress_text import DEFAULT_RATES, progress_lines
 
 F = TypeVar("F", bound=Callable[..., Any])
 _LOOK_S: Final = 1.0
@@ -47,7 +47,7 @@ def plan(as_json: bool) -> None:
     """Show what `node apply` would move; nothing changes."""
     node = this_node()
     found = survey(node, removing=True)
-    change = plan_change(found.record.members, found.record.replicas, found.rings)
+    change = found.change_to(found.record.members)
     described = None if change is None else _describe(node, found, change, None)
     if as_json:
         click.echo(json.dumps({"plan": described}))
@@ -223,9 +223,10 @@ def _wait(node: Node) -> None:
     """Until the last step is done, or this node has left. Interrupting this does not stop the move."""
     settings, generations = node.proxy(), load_generations(node.directory.ring_file)
     said = ""
+    moves = follow_move(settings, generations)
     while not node.left_file.exists():
-        found = progress(settings, generations)
-        text = progress_text(found)
+        found = next(moves)
+        text = progress_lines(found)
         if not found.under_way:
             try:
                 record = connected(node, lambda registry, _: registry.read())

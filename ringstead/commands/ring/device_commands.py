@@ -41,6 +41,7 @@ from ringstead.commands.ring.devices import (
     yes_option,
 )
 from ringstead.commands.ring.operator import EXIT_ERROR, Operator, RingCommand, RingCommandError, finish, pass_operator
+from ringstead.one_machine.builder import disks_in_force
 
 
 def changed(design: Design, devices: Sequence[Device]) -> Design:
@@ -80,6 +81,7 @@ def add(
         if ring is not None and ring.transition_power is not None:
             raise RingCommandError("a part power increase is under way: finish or cancel it before adding devices")
         taken = [device.id for device in ring.devices if device is not None] if ring is not None else []
+        taken += [disk.id for disk in disks_in_force(operator.files.path)]
         topology, fresh = state.design.topology, []
         if devices:
             options.pop("kind")

@@ -123,11 +123,11 @@ def test_copies_leave_the_first_machine_one_at_a_time() -> None:
     assert plan_change(record.members, 3, [ring]) is None
 
 
-def test_during_a_move_only_dead_disks_are_replaced() -> None:
-    """Growth waits for the move; giving up a node does not, and moves nothing else."""
+def test_during_a_move_only_the_replicas_of_dead_disks_move() -> None:
+    """A new node gets its replicas after the move; giving up a node does not wait, and moves nothing else."""
     first = first_ring(nodes(3), 6, 1)
     second = planned(nodes(4), first).now
-    assert planned(nodes(5), second, first).now is second
+    assert np.array_equal(planned(nodes(5), second, first).now.table, second.table)
     third = planned(nodes(6).without(1), second, first).now
     assert 0 not in holders([third])
     assert np.array_equal(third.table != second.table, second.table == 0)

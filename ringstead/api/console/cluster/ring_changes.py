@@ -17,7 +17,14 @@ from ring.device_classes import class_text, weight_of
 from ring.moves import MoveOrders, give_orders
 from ring.ring import Ring
 from ring.topology import Device, tier_name
-from ringstead.api.console.cluster.ring_plans import ONE_MACHINE, Plan, directory_of, next_plan, with_topology
+from ringstead.api.console.cluster.ring_plans import (
+    ONE_MACHINE,
+    Plan,
+    conditions_of,
+    directory_of,
+    next_plan,
+    with_topology,
+)
 from ringstead.api.console.cluster.survey import sentence
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
@@ -43,6 +50,7 @@ from ringstead.errors import RingsteadError
 from ringstead.rings.change import Progress, now_us, progress
 from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
+from ringstead.rings.move_rules import waits
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
@@ -62,10 +70,13 @@ async def ring_page(visit: Visit) -> Page:
         Tile("Partitions", ring.part_count),
         Tile("Devices", len(list(ring.disks))),
     ]
-    blocks: list[Block] = [Beside(tiles), *([_progress(found)] if found.under_way else [])]
+    blocks: list[Block] = [Beside(tiles)]
+    if found.under_way:
+        held_up = waits(generations.rings, await conditions_of(visit))
+        blocks.append(_progress(replace(found, waits=tuple(map(str, held_up)))))
     try:
         if plan := await next_plan(visit):
-            blocks += _plan_blocks(plan, generations.state.orders, found.under_way)
+            blocks += _plan_blocks(plan, generations.state.orders)
         elif not found.under_way:
             advice = "" if directory_of(visit).exists else "Plan changes with `ringstead rebalance plan`."
             blocks.append(Notice("No data is moving", "good", [advice]))
@@ -97,9 +108,9 @@ def _distribution(ring: Ring) -> Table[Device]:
 def _progress(found: Progress) -> Notice:
     limit = f"At most {size_text(found.bytes_per_s)}/s." if found.bytes_per_s else ""
     return Notice(
-        "The move is paused" if found.paused else "Data is moving",
-        "warn" if found.paused or found.problem else "busy",
-        [Meter(found.share, sentence(progress_text(found)), progress=True), limit],
+        "The move is paused" if found.paused else "The move is waiting" if found.waits else "Data is moving",
+        "warn" if found.paused or found.problem or found.waits else "busy",
+        [Meter(found.share, sentence(progress_text(found)), progress=True), *map(sentence, found.waits), limit],
         [Button("/ring/resume" if found.paused else "/ring/pause"), Button("/ring/throttle")],
     )
 
@@ -112,8 +123,8 @@ def _summary(plan: Plan, orders: MoveOrders) -> str:
     return f"{moves.replicas:,} replicas move: {size_text(moves.size_bytes)}, about {duration} at {size_text(rate)}/s."
 
 
-def _plan_blocks(plan: Plan, orders: MoveOrders, under_way: bool) -> Iterator[Block]:
-    buttons = [Button("/ring/discard"), *[Button("/ring/start", primary=True)] * (not under_way)]
+def _plan_blocks(plan: Plan, orders: MoveOrders) -> Iterator[Block]:
+    buttons = [Button("/ring/discard"), *[Button("/ring/start", primary=True)] * plan.can_start]
     yield Notice("A change is planned", "busy", [_summary(plan, orders), *plan.notes], buttons)
     yield plan_table(plan)
 

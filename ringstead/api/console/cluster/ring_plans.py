@@ -18,7 +18,7 @@ from ring.builder.files import BuilderFiles
 from ring.builder.move_preview import MovePreview
 from ring.ring import Ring
 from ring.topology import Device
-from ringstead.api.console.cluster.survey import survey
+from ringstead.api.console.cluster.survey import sentence, survey
 from ringstead.api.console.frame.routes import Rule
 from ringstead.api.console.frame.view import Refused
 from ringstead.api.console.frame.visit import Visit
@@ -31,6 +31,7 @@ from ringstead.one_machine.device_changes import DeviceChanges, start_new_servic
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.rings.change import NothingToMove, begin, next_step
 from ringstead.rings.in_force import load_generations
+from ringstead.rings.move_rules import Conditions, Start, layouts_in_use, waits
 from ringstead.rings.policy_advice import known_policies, policy_warnings
 
 T = TypeVar("T")
@@ -45,6 +46,8 @@ class Plan:
     moves: MovePreview
     notes: Sequence[str]
     start: Callable[[float], Awaitable[None]]
+    can_start: bool = True
+    """False if it is refused, or has to wait for the move that is under way."""
 
     @property
     def digest(self) -> str:
@@ -82,11 +85,18 @@ async def with_topology(visit: Visit, work: Callable[[DeviceChanges], T]) -> T:
         raise Refused(str(error), 409) from error
 
 
+async def conditions_of(visit: Visit) -> Conditions:
+    """What the rules of ring changes depend on."""
+    found = await survey(visit)
+    return Conditions(found.states, layouts_in_use(await known_policies(visit.backend.store), found.census))
+
+
 async def next_plan(visit: Visit) -> Plan | None:
     """None if the ring in force is the one that is wanted. Raises Refused, RingsteadError, StoreError."""
     held_bytes = {disk.device.id: disk.used_bytes for disk in (await survey(visit)).disks}
     if ONE_MACHINE.allows(visit):
-        plan = await with_topology(visit, lambda changes: _plan_of_file(visit, changes, held_bytes))
+        conditions = await conditions_of(visit)
+        plan = await with_topology(visit, lambda changes: _plan_of_file(visit, changes, held_bytes, conditions))
         if plan is None:
             return None
         said = removal_warnings((await survey(visit)).census, plan.before, plan.after)
@@ -115,9 +125,12 @@ async def survey_of_nodes(visit: Visit, *, removing: bool = False) -> Survey:
 async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> Plan | None:
     """How the cluster gets to these members. Raises as `next_plan`."""
     registry, directory, rollout = Registry(visit.backend.store), directory_of(visit), found.record.rollout
-    if rollout is not None and rollout.members == members == found.record.members:
-        return None  # approved already
+    approved = rollout is not None and rollout.members == members == found.record.members
+    if approved and not any(state.full for state in found.states.values()):
+        return None
     change = await trio.to_thread.run_sync(found.plan, members)
+    if approved and (change is None or change.now is change.before or len(found.rings) == 1):
+        return None  # only a move that waits for a full disk is planned again
     if change is None and members == found.record.members:
         return None
 
@@ -137,21 +150,34 @@ async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> 
     return Plan(change.before, change.end, moves, notes, start)
 
 
-def _plan_of_file(visit: Visit, changes: DeviceChanges, held_bytes: Mapping[int, float]) -> Plan | None:
-    directory, ring = changes.directory, changes.ring
+def _plan_of_file(
+    visit: Visit, changes: DeviceChanges, held_bytes: Mapping[int, float], conditions: Conditions
+) -> Plan | None:
+    directory = changes.directory
+    rings = load_generations(directory.ring_file).rings
+    ring, now_min = rings[0], int(visit.backend.clock()) // 60
     try:
-        step = next_step(changes.files, ring, int(visit.backend.clock()) // 60)
+        step = next_step(changes.files, ring, now_min, older=rings[1:], held_up=waits(rings, conditions))
     except NothingToMove:
         return None
     moves = step.preview(ring, held_bytes)
     if not moves.replicas and (*step.ring.disks, step.ring.replica_count) == (*ring.disks, ring.replica_count):
         return None  # only hosts were entered
 
+    reason = step.refusal(rings, conditions, held_bytes)
+
     def install(rates: Mapping[str, float]) -> None:
+        if reason:
+            raise Refused(sentence(reason), 409)
         generations = load_generations(directory.ring_file)
         begin(changes.files, generations, step, moves, "rebalance start", rates, lambda: start_new_services(directory))
 
     later = [f"{step.waiting:,} replicas wait for a further step. Start it when this one is done."] * bool(step.waiting)
     return Plan(
-        ring, step.ring, moves, later, lambda rate: with_topology(visit, lambda _: install({"bytes_per_s": rate}))
+        ring,
+        step.ring,
+        moves,
+        [f"It can't start: {reason}."] if reason else later,
+        lambda rate: with_topology(visit, lambda _: install({"bytes_per_s": rate})),
+        can_start=not reason and step.start is not Start.LATER,
     )

@@ -18,6 +18,7 @@ from ringstead.commands.cluster.rebalance import progress_text
 from ringstead.commands.cluster.ring_home import open_home
 from ringstead.one_machine.layout import DataDirectory, open_directory
 from ringstead.rings.change import Progress, progress
+from ringstead.rings.move_rules import same_placement
 from tests.support.command_line import call
 
 
@@ -69,7 +70,31 @@ def test_a_ring_change_from_its_plan_to_its_start(data: Path) -> None:
     assert (data / "config" / "storage-z4d1.toml").exists()
     assert "no device answers" in run("rebalance", *option, code=1)
     assert "still mov" in run("rebalance", "start", *option, code=1)
-    assert "still mov" in run("rebalance", "grow", "--zones", "6", *option, code=1)
+    assert "when the present move has ended" in run("rebalance", "grow", "--zones", "5", *option)
+
+
+def test_a_change_is_undone_while_its_data_moves(data: Path) -> None:
+    """The ring of before is in force again at once."""
+    option, ring = ("--data", str(data)), ("ring", "--file", str(data / "ring.toml"))
+    run("rebalance", "grow", "--zones", "4", *option)
+    finish(data / "cluster.ring", 2)
+    run(*ring, "drain", "z1")
+    run("rebalance", "start", *option)
+    run(*ring, "undo")
+    run("rebalance", "start", *option)
+    undone, _, before = Generations(data / "cluster.ring").rings
+    assert same_placement(undone, before)
+
+
+def test_a_dead_device_is_removed_and_another_added_during_a_move(data: Path) -> None:
+    """The new one does not get the id of the removed one, which is still in force."""
+    option, ring = ("--data", str(data)), ("ring", "--file", str(data / "ring.toml"))
+    run("rebalance", "grow", "--zones", "5", *option)
+    run(*ring, "remove", "z5d1", "--yes")
+    run("rebalance", "start", *option)
+    run(*ring, "add", "r1z5-127.0.0.1:29111/z5d2", "100")
+    run("rebalance", "start", *option)
+    assert [disk.id for disk in Generations(data / "cluster.ring").newest.disks] == [0, 1, 2, 3, 5]
 
 
 def test_a_ring_that_the_builder_has_made_already_is_what_starts(data: Path) -> None:

@@ -1,0 +1,40 @@
+"""The conditions of a ring change, and what its move waits for, as commands ask for them."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from proxy.store.store import ObjectStore
+from ring.generations import Generations
+from ringstead.commands.access import open_cluster, run_command
+from ringstead.rings.change import Progress, progress
+from ringstead.rings.move_conditions import ask_conditions
+from ringstead.rings.move_rules import Conditions, waits
+from ringstead.settings.config import ProxyConfig
+
+_ASK_S: Final = 10.0
+"""How often a command that follows a move asks all devices."""
+
+
+def conditions_of(settings: ProxyConfig) -> Conditions:
+    """As of now. Raises RingsteadError."""
+
+    async def ask() -> Conditions:
+        async with open_cluster(settings) as cluster:
+            return await ask_conditions(ObjectStore(cluster))
+
+    return run_command(ask)
+
+
+def follow_move(settings: ProxyConfig, generations: Generations) -> Iterator[Progress]:
+    """The progress whenever the next one is taken, with what the move waits for."""
+    conditions, asked_s, epochs = Conditions(), -math.inf, list[int]()
+    while True:
+        found = progress(settings, generations)
+        if found.under_way and (found.epochs != epochs or time.monotonic() >= asked_s + _ASK_S):
+            conditions, asked_s, epochs = conditions_of(settings), time.monotonic(), found.epochs
+        yield replace(found, waits=tuple(map(str, waits(generations.rings, conditions))))
