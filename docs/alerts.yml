@@ -18,7 +18,9 @@ groups:
           summary: Some data has fewer copies than it should
           description: The first line of `ringstead status` says what must not be stopped now.
       - alert: RingsteadObjectsUnreadable
-        expr: max(ringstead_layout_lost) == 1 or sum(ringstead_rebuilder_unreadable) > 0
+        expr: >-
+          max(ringstead_layout_lost) == 1 or sum(ringstead_rebuilder_unreadable) > 0
+          or sum(ringstead_auditor_lost_bodies) > 0
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -23,6 +23,8 @@ left: `relist` decides that (proxy.removal.orphans). Other rows depend on all ve
 `relist_versions` checks those, once for each object in a page. It also checks an object under a later deletion, which
 may be a null version that should be listed.
 
+Records whose body is gone are found by a walk of their own (body_audit.py).
+
 Invariants: no entry or row is removed for want of anything; memory is bounded (UNMENDED_MAX).
 """
 
@@ -39,6 +41,7 @@ import trio
 from replicator.comparing.listing import gather
 from replicator.copying.repair import Repairer, ReplaceFragment, Verdict
 from replicator.daemons.audit_position import AuditPosition, load_position, save_position
+from replicator.daemons.body_audit import BodyAudit, IsGone
 from replicator.daemons.daemon import Daemon, Rate
 from replicator.pace import Pace
 from replicator.peers import Peer, Peers
@@ -122,6 +125,8 @@ class AuditorStatistics(NamedTuple):
     entries_per_s: float
     bytes_per_s: float
     paused: bool
+    lost_bodies: int = 0
+    """Records that name a body with fewer than K fragments."""
 
 
 @dataclass
@@ -145,12 +150,14 @@ class Auditor:
         relist_versions: Relist | None = None,
         now_us: Callable[[], int] = wall_clock_us,
         replace_fragment: ReplaceFragment | None = None,
+        is_gone: IsGone | None = None,
     ) -> None:
         self._peers = peers
         self.settings = settings
         self.entries_pace = Pace(settings.entries_per_s)
         self.throttle = Throttle(settings.bytes_per_s, settings.bytes_per_s)
         self._repairer = Repairer(peers, self.throttle, replace_fragment)
+        self.bodies = BodyAudit(peers, is_gone, self.entries_pace, settings.interval_s) if is_gone else None
         self._relist = relist
         self._relist_versions = relist_versions
         self._now_us = now_us
@@ -181,6 +188,7 @@ class Auditor:
             entries_per_s=self.entries_pace.rate_per_s,
             bytes_per_s=self.throttle.bytes_per_s,
             paused=self.entries_pace.paused,
+            lost_bodies=len(self.bodies.lost) if self.bodies else 0,
         )
 
     def _done_part(self, name: str) -> float:
@@ -226,6 +234,8 @@ class Auditor:
         """Work until cancelled, on whatever devices this machine has in the rings in force."""
         async with trio.open_nursery() as nursery:
             task_status.started()
+            if self.bodies is not None:
+                nursery.start_soon(self.bodies.run)
             scrubs: dict[int, tuple[Peer, trio.CancelScope]] = {}
             while True:
                 local = {peer.device.id: peer for peer in self._peers.current}

@@ -50,7 +50,7 @@ class Held(NamedTuple):
 
 
 class BodyCounts(NamedTuple):
-    """What rebuilders and converters have counted in their last rounds. Each node counts other bodies."""
+    """What rebuilders, converters and auditors have counted in their last rounds. Each node counts other bodies."""
 
     degraded: int = 0
     """Bodies that lack a fragment. This includes the next two."""
@@ -62,12 +62,15 @@ class BodyCounts(NamedTuple):
     """Fragments to move."""
     unconverted: int = 0
     """Objects that wait for their conversion."""
+    lost_bodies: int = 0
+    """Records that name a body with fewer than K fragments, or with none. Some of them may be `unreadable` too."""
 
     @classmethod
     def of_daemons(cls, daemons: Mapping[str, Any]) -> BodyCounts:
         """Of one node, from what its daemons' process answers to `status`."""
-        rebuilder, converter = (daemons.get(name, {}).get("statistics", {}) for name in ("rebuilder", "converter"))
-        return cls.total([{**rebuilder, "unconverted": converter.get("backlog", 0)}])
+        names = ("rebuilder", "converter", "auditor")
+        rebuilder, converter, auditor = (daemons.get(name, {}).get("statistics", {}) for name in names)
+        return cls.total([{**rebuilder, "unconverted": converter.get("backlog", 0)}, auditor])
 
     @classmethod
     def total(cls, nodes: Collection[Mapping[str, Any]]) -> BodyCounts:
@@ -83,6 +86,7 @@ class BodyCounts(NamedTuple):
             (self.unreadable, "can't be read", "can't be read"),
             (self.misplaced, "fragment has to move", "fragments have to move"),
             (self.unconverted, "object waits for conversion", "objects wait for conversion"),
+            (self.lost_bodies, "object has lost its body", "objects have lost their bodies"),
         )
         return ", ".join(f"{count:,} {one if count == 1 else several}" for count, one, several in parts if count)
 
@@ -150,6 +154,8 @@ class LayoutHealth:
     """Too few devices take fragments, so new objects get the ring's replicas and are converted later."""
     room: Room | None
     """What can still be stored, if all new data had this layout."""
+    doubted: bool = False
+    """The auditor has found lost bodies. They may be of this layout, with no fragment left for the census to find."""
 
     @property
     def degraded(self) -> bool:
@@ -177,6 +183,10 @@ class LayoutHealth:
             )
         elif self.degraded:
             said.append(f"some objects have {self.fragments} of {width} {unit}" + ", none to spare" * (self.spare == 0))
+        elif self.doubted and not self.lost:
+            said.append(
+                "no bodies are left" if self.fragments is None else f"the bodies that are left have all their {unit}"
+            )
         elif not self.lost:
             said.append("no large objects" if self.fragments is None else f"every object has all its {unit}")
         return "; ".join(said + ["new large objects are stored replicated"] * self.diverted)
@@ -220,6 +230,7 @@ def layout_health(census: Census, ring: Ring, states: Mapping[int, DeviceState])
                 layout in lost,
                 not all(is_safe(policy, taking.home(layout.groups[0])) for policy in policies),
                 layout_room(ring, states, layout),
+                census.counts.lost_bodies > 0,
             )
         )
     return tuple(found)

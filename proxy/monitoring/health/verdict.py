@@ -75,11 +75,13 @@ class Verdict:
     """Why one failing disk loses data even when no copy is missing. It does not raise the level: it may be intended."""
     lost_partitions: int = 0
     """Partitions that wait for their disks, or for the operator to accept their loss (ring/lost.py)."""
+    lost_bodies: int = 0
+    """Objects whose body the auditor has found to be gone."""
 
     @property
     def lost(self) -> bool:
         """Whether objects are lost. That alone is not FAILING: load balancers would stop serving all others."""
-        return any(one.lost for one in self.layouts)
+        return self.lost_bodies > 0 or any(one.lost for one in self.layouts)
 
     def __str__(self) -> str:
         return f"{self.text}; {self.remedy}" if self.remedy else self.text
@@ -117,6 +119,9 @@ def judge(
         level, text, remedy = Level.FAILING, case.failing(), case.remedy()
     elif lost := [one.title for one in layouts if one.lost]:
         level, text = Level.FEWER_COPIES, f"some objects of {listed(lost, 'and')} are lost: too few fragments are left"
+    elif gone := census.counts.lost_bodies:
+        what = "1 object is" if gone == 1 else f"{gone:,} objects are"
+        level, text = Level.FEWER_COPIES, f"{what} lost: too few fragments are left, as the auditor has found"
     elif (service.copies < service.wanted).any() or any(one.degraded for one in layouts):
         level, text = Level.FEWER_COPIES, case.fewer(copies, wanted)
     elif census.counts.degraded:
@@ -140,6 +145,7 @@ def judge(
         layouts,
         _caveat(service, rings[0], states),
         service.lost,
+        census.counts.lost_bodies,
     )
 
 
@@ -193,6 +199,8 @@ class _Case:
                 return ""
             return "conditional writes and changes of settings fail; reads and other writes work"
         names = list(self.names.largest(self._down() & self.kept))
+        if not names and self.census.counts.lost_bodies:
+            return "the daemons' log names the lost objects: upload them again, or delete them"
         if not names and not self._down() and any(one.degraded for one in self.layouts):
             return "missing fragments are rebuilt from the others (`ringstead daemon rebuilder`)"
         if not names:

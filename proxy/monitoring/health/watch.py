@@ -94,7 +94,7 @@ class HealthWatch:
         unsettled, problem = await trio.to_thread.run_sync(self._unsettled), self._problem()
         conditions = tuple(ring.epoch for ring in rings), {number: _condition(one) for number, one in states.items()}
         census = await self._census_for(conditions, states)
-        if census.spreads:
+        if census.layouts:
             census = replace(census, counts=await trio.to_thread.run_sync(self._counts))
         case = conditions, unsettled, problem, census
         if self._of_devices is None or case != self._judged:
@@ -244,9 +244,9 @@ def replicator_backlog(folder: Path, now_s: Callable[[], float]) -> int:
 
 
 def rebuilder_counts(folder: Path, now_s: Callable[[], float]) -> BodyCounts:
-    """What this machine's rebuilder has counted, as its service has left it in the folder."""
+    """What this machine's rebuilder and auditor have counted, as their service has left it in the folder."""
     figures = {
-        family.name.removeprefix("ringstead_rebuilder_"): value
+        family.name.removeprefix("ringstead_rebuilder_").removeprefix("ringstead_auditor_"): value
         for family in left_here(folder, now_s())
         for _, value in family.samples
     }

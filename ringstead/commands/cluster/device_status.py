@@ -96,7 +96,7 @@ class DeviceStatus:
         elif self.full:
             said.append(f"{title} is full: {self.full}")
         if self.filling:
-            said.append(f"{title} is being filled: other replicas answer for it (`ringstead daemon replicator`)")
+            said.append(f"{title} is being filled from the other replicas (`ringstead daemon replicator`)")
         if self.corrupt:
             said.append(f"{title} found {self.corrupt} damaged reads since it started")
         return said

@@ -227,7 +227,7 @@ def _print(name: str, described: dict[str, Any], as_json: bool) -> None:
     if described["full"]:
         click.echo(f"{name} is full: {described['full']}")
     if described["filling"]:
-        click.echo(f"{name} is being filled: other replicas answer for it")
+        click.echo(f"{name} is being filled from the other replicas")
     for note in described["notes"]:
         click.echo(f"when it was opened: {note}")
     for field, value in described.items():

@@ -355,7 +355,9 @@ def _policy_lines(found: ClusterStatus) -> list[tuple[str, str]]:
         style = "red" if one.lost or not one.readable else "yellow" * (one.degraded or one.diverted)
         lines.append((f"{one.title}: {one.text}{room}", style))
     counts = BodyCounts.total([found.bodies])
-    return lines + [(counts.text, "red" if counts.unreadable else "yellow" * bool(counts.degraded))] * any(counts)
+    return lines + [
+        (counts.text, "red" if counts.unreadable or counts.lost_bodies else "yellow" * bool(counts.degraded))
+    ] * any(counts)
 
 
 def _amount(room: Room) -> str:

@@ -21,6 +21,7 @@ from proxy.sites.service import Sites
 from proxy.sites.work import SiteWork
 from proxy.store.bodies.freeing import Freeing
 from proxy.store.bodies.group_repair import GroupRepair
+from proxy.store.bodies.presence import is_gone
 from proxy.store.bodies.rewriting import replace_fragment
 from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import Aborter, AborterSettings
@@ -123,6 +124,7 @@ def make_store_daemons(
             relist=partial(mend_row, store, now_us=reached_us, orphan_age_s=settings.orphan_age_s),
             relist_versions=partial(mend_versions, store),
             replace_fragment=partial(replace_fragment, store.cluster),
+            is_gone=partial(is_gone, store.cluster),
             now_us=now_us,
         ),
         Updater(peers, clock, settings.updater, store.catalogs.pending.notice),

@@ -48,4 +48,6 @@ def _state(health: LayoutHealth) -> Badge:
         return Badge("lost objects" if health.lost else "unreadable", "bad")
     if health.degraded or health.diverted:
         return Badge("degraded" if health.degraded else "diverted", "warn")
+    if health.doubted:
+        return Badge("may have lost objects", "warn")
     return Badge("healthy", "good")

@@ -12,6 +12,7 @@ from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.verdict import Level, Verdict, judge
 from proxy.monitoring.health.watch import HealthWatch
 from proxy.store.bodies.fragments import remove_fragments
+from proxy.store.bodies.presence import is_gone
 from proxy.store.model import PutObjectRequest, Unavailable
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.streams import BytesBody
@@ -52,6 +53,42 @@ async def drop(small: SmallCluster, *devices: int, name: bytes = b"o0") -> None:
     """Take one object's fragments from these devices, and leave all else."""
     own = [one for one in all_fragments(small) if one.record_key.endswith(name)]
     await remove_fragments(one for one in own if one.replica.device.id in devices)
+
+
+@pytest.mark.parametrize("left", [0, 3])
+async def test_the_auditor_finds_a_record_whose_body_is_gone(left: int) -> None:
+    """It looks again when a device is replaced. The verdict names the loss until the object is deleted."""
+    async with small_cluster(local=False) as small, daemon_node(small) as node:
+        await fill(small)
+
+        async def audited() -> Verdict:
+            await node.notice(small)
+            await node.auditor.bodies.look()
+            counts = BodyCounts.of_daemons({"auditor": {"statistics": node.auditor.statistics()._asdict()}})
+            return judge(small.cluster.rings, await states(small), census=Census(spreads, (CODED,), counts=counts))
+
+        spreads = (await CensusTaker(small.store).take()).spreads
+        assert not (await audited()).lost
+        await drop(small, *range(left, 6))
+        last = next(one for one in reversed(small.nodes.values()) if one not in small.primaries(b"/AUTH_test/coded/o0"))
+        await wipe(small, last)
+        found = await audited()
+        assert found.lost
+        assert found.text.startswith("1 object is lost")
+        assert "every object" not in found.layouts[0].text
+        await small.store.delete_object(ACCOUNT, BUCKET, b"o0")
+        assert not (await audited()).lost
+
+
+async def test_a_body_is_not_gone_while_its_fragments_may_be_on_a_device_that_is_down() -> None:
+    """Three fragments of 4+2 answer, and the fourth is away."""
+    async with small_cluster(local=False) as small:
+        await fill(small, count=1)
+        away = next(one for one in small.nodes.values() if one not in small.primaries(b"/AUTH_test/coded/o0"))
+        await drop(small, *[number for number, one in small.nodes.items() if one is not away][:2])
+        body_id = all_fragments(small)[0].body.id
+        await small.stop(away)
+        assert await is_gone(small.cluster, b"/AUTH_test/coded/o0", body_id) is None
 
 
 async def test_the_verdict_follows_the_devices_that_are_down() -> None:
