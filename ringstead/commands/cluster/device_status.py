@@ -6,7 +6,7 @@ does not answer is shown as down, not waited for.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -60,7 +60,7 @@ class DeviceStatus:
     title: str = ""
     """What people call it: its name, behind its node where there are several."""
     closed: str = ""
-    """Why its process can't open it; empty where it is open, or on another machine."""
+    """Why its process can't open it; empty where it is open, or where that is not known."""
     fragments: int = 0
     """Of its objects, those that are fragments. Estimated from a sample, if there are many."""
     fragment_bytes: int = 0
@@ -136,8 +136,15 @@ def with_fragments(devices: Sequence[DeviceStatus], census: Census) -> list[Devi
     ]
 
 
-def with_reasons(devices: Sequence[DeviceStatus], settings: ProxyConfig) -> list[DeviceStatus]:
-    """The same, and why devices of this machine are down, where their processes know."""
+def with_reasons(
+    devices: Sequence[DeviceStatus], settings: ProxyConfig, not_open: Collection[int] = ()
+) -> list[DeviceStatus]:
+    """The same, and why devices of this machine are down, where their processes know.
+
+    `not_open` are the ids of devices that other nodes run without.
+    """
+    hint = "its node runs without it (not mounted?); `ringstead status` there says why"
+    devices = [replace(one, closed=hint) if not one.up and one.id in not_open else one for one in devices]
     if all(device.up or device.node != settings.node for device in devices):
         return list(devices)
     closed: dict[str, str] = {}

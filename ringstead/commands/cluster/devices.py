@@ -142,7 +142,7 @@ def replace(name: str, allow_folders: bool, data: Path, config: Path | None) -> 
 @data_option
 @service_option
 def accept_loss(yes: bool, data: Path, config: Path | None) -> None:
-    """Give up the data that only replaced disks held, so that lost partitions work again."""
+    """Give up what only replaced disks held. Lost partitions then work again."""
     from proxy.monitoring.health.asking import ask_statistics, states_of
     from proxy.monitoring.health.verdict import judge
     from proxy.store.replicas import loss

@@ -162,7 +162,9 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         store = ObjectStore(cluster)
         census = await CensusTaker(store).take(up_in(states), sizes=True)
         forecast = await RoomHistory(store).soonest(room_of(rings[0], states), layout_health(census, rings[0], states))
-        pending, elsewhere, counted = await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [])
+        pending, elsewhere, counted, closed = (
+            await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [], [])
+        )
         can_read = EXIT_CODES[judge(rings, states).level] != EXIT_FAILING
         held_up = []
         if len(rings) > 1 and up_in(states):
@@ -199,7 +201,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         f"{scheme}://{tcp_address(host, settings.port)}",
         rings[0].epoch,
         rings[0].replica_count,
-        with_reasons(with_fragments(devices, census), settings),
+        with_reasons(with_fragments(devices, census), settings, closed),
         ask_process("supervisor", "status").get("services", []),
         replace(move, waits=tuple(map(str, held_up))),
         daemons,
@@ -220,8 +222,11 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
 
 async def _ask_nodes(
     settings: ProxyConfig, cluster: Cluster, devices: list[DeviceStatus]
-) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]]]:
-    """What waits for approval, and other nodes' silent services and counts of bodies. Nothing without the record."""
+) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]], list[int]]:
+    """What waits for approval, and other nodes' silent services, counts of bodies and ids of disks that are not open.
+
+    Nothing without the record.
+    """
     from proxy.store.model import StoreError
     from proxy.store.store import ObjectStore
     from ringstead.node.pending import pending_changes
@@ -233,7 +238,7 @@ async def _ask_nodes(
     with suppress(StoreError), trio.move_on_after(ASK_TIMEOUT_S):
         record = await Registry(ObjectStore(cluster)).read()
     if record is None:
-        return None, [], []
+        return None, [], [], []
     up = {device.node for device in devices if device.up} - {settings.node}
     running = [member for member in record.members if member.place.address in up]
     reports = await ask_reports(running, settings.cluster_key_file, PROBE_TIMEOUT_S + ASK_TIMEOUT_S)
@@ -242,7 +247,13 @@ async def _ask_nodes(
         for member in running
         for name, pid in (reports[member.number].silent if member.number in reports else {AGENT: 0}).items()
     ]
-    return pending_changes(record, cluster.rings[0]), silent, [report.bodies for report in reports.values()]
+    closed = [
+        disk.id
+        for member in running
+        for disk in member.disks
+        if member.number in reports and disk.name not in reports[member.number].open_disks
+    ]
+    return pending_changes(record, cluster.rings[0]), silent, [report.bodies for report in reports.values()], closed
 
 
 async def _who_is_behind(cluster: Cluster) -> str:

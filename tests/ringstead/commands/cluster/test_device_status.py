@@ -45,3 +45,11 @@ async def test_why_a_device_of_this_machine_is_down(tmp_path: Path) -> None:
         [],
         [],
     ]
+
+
+async def test_a_disk_that_another_node_runs_without_may_not_be_mounted() -> None:
+    """That is not said of one that is down for an unknown reason."""
+    async with small_cluster(3) as cluster:
+        found = device_statuses(cluster.cluster, {0: None, 1: None})
+    told = with_reasons(found, ProxyConfig(node="192.0.2.1"), not_open=[0])
+    assert ["not mounted?" in "".join(device.remarks) for device in told] == [True, False]
