@@ -278,6 +278,7 @@ MOVED = {
 RENAMED = {
     "proxy.http.client_socket": {"Wire": "proxy.http.client_socket.ClientSocket"},
     "proxy.http.leaders": {
+        "RESTING_MAX": "proxy.http.leaders.IDLE_MAX",
         "Crew": "proxy.http.leaders.TaskPool",
         "Member": "proxy.http.leaders.PooledConnection",
     },
@@ -286,7 +287,9 @@ RENAMED = {
         "Grave": "proxy.removal.deleted_accounts.DeletedAccount",
         "Reaping": "proxy.removal.deleted_accounts.DeletedAccounts",
     },
+    "proxy.s3.body.payload": {"EMPTY_SHA256": "old_imports.members.constants.EMPTY_SHA256"},
     "proxy.s3.request.headers": {"check_acl": "proxy.s3.acls.canned_grants"},
+    "proxy.server": {"log": "old_imports.members.constants.server_log"},
     "proxy.store.accounts": {
         "AccountStore": "proxy.store.store.ObjectStore",
         "GRAVES": "proxy.store.accounts.DELETED_ACCOUNTS",
@@ -294,9 +297,14 @@ RENAMED = {
     },
     "proxy.store.bucket_names": {"BucketRegistry": "proxy.store.bucket_names.BucketNames"},
     "proxy.store.cache": {"Known": "proxy.store.cache.Cache"},
-    "proxy.store.containers": {"ContainerStore": "proxy.store.store.ObjectStore"},
+    "proxy.store.containers": {
+        "KNOWN_MAX": "proxy.store.cache.ENTRIES_MAX",
+        "KNOWN_S": "proxy.store.containers.CACHE_S",
+        "ContainerStore": "proxy.store.store.ObjectStore",
+    },
     "proxy.store.object_reads": {"ObjectReads": "proxy.store.store.ObjectStore"},
     "proxy.store.object_writes": {
+        "TOMBSTONE_SUCCESS": "old_imports.members.constants.TOMBSTONE_SUCCESS",
         "ObjectDeletes": "proxy.store.store.ObjectStore",
         "ObjectPuts": "proxy.store.store.ObjectStore",
     },
@@ -306,11 +314,15 @@ RENAMED = {
         "parse_leaving": "proxy.store.leftover_segments.parse_leftover",
     },
     "proxy.store.shared_text": {"Spelled": "proxy.store.shared_text.InternedText"},
+    "proxy.swift.objects.bulk": {"log": "old_imports.members.constants.swift_log"},
     "proxy.swift.unsupported": {
         name: f"old_imports.members.swift.{name}" for name in ("VERSIONING", "SYMLINKS", "QUOTAS", "WEB", "ETAG_QUOTES")
     },
     "replicator.daemons.reaper": {"Graves": "replicator.daemons.reaper.DeletedAccounts"},
+    "replicator.daemons.replicator": {"PATIENCE_ROUNDS": "replicator.daemons.replicator.TAKEOVER_ROUNDS"},
+    "ring.ring": {"MAGIC": "ring.ring.FILE_MAGIC", "VERSION": "ring.ring.FILE_VERSION"},
     "ringstead.api.compute.creation": {"usual_cards": "old_imports.members.compute_api.usual_cards"},
+    "ringstead.api.core.server": {"log": "old_imports.members.constants.api_log"},
     "ringstead.api.identity.catalog": {
         name: f"ringstead.api.identity.versions.{name}" for name in ("version", "versions")
     },
@@ -322,6 +334,7 @@ RENAMED = {
         name: f"ringstead.api.identity.assignments.{name}"
         for name in ("check_held", "held", "list_assignments", "list_held", "set_held")
     },
+    "ringstead.commands.cloud.client": {"PATIENCE_S": "ringstead.commands.cloud.client.CONNECT_TIMEOUT_S"},
     "ringstead.commands.cloud.first_boot": {"with_first_boot": "old_imports.members.commands.with_first_boot"},
     "ringstead.commands.cloud.pools": {
         "PASSWORD_BYTES_MAX": "ringstead.commands.cloud.logins.PASSWORD_BYTES_MAX",
@@ -338,7 +351,10 @@ RENAMED = {
         "task_list": "ringstead.commands.cloud.tasks.task_list",
         "task_wait": "ringstead.commands.cloud.tasks.task_wait",
     },
+    "ringstead.commands.output": {"TABLE_WIDTH": "old_imports.members.constants.TABLE_WIDTH"},
+    "ringstead.processes.control": {"log": "old_imports.members.constants.control_log"},
     "ringstead.services.controller.control_api": {
+        "A": "old_imports.members.constants.A",
         "DEFAULT_PROJECT": "ringstead.services.controller.old_messages.reading.DEFAULT_PROJECT",
         "QUOTA_FIELDS": "ringstead.services.controller.old_messages.compute.QUOTA_FIELDS",
         "disk_bytes": "ringstead.services.controller.old_messages.compute.disk_bytes",
@@ -348,12 +364,27 @@ RENAMED = {
         "new_server": "ringstead.services.controller.old_messages.compute.new_server",
         "new_volume": "ringstead.services.controller.old_messages.compute.new_volume",
     },
+    "ringstead.services.controller.released": {
+        "DEFAULT_PROJECT": "scheduler.service.service.DEFAULT_PROJECT",
+        "EXTEND_S_MAX": "scheduler.service.volumes.EXTEND_S_MAX",
+        "PLACE_S_MAX": "scheduler.service.tasks.PLACE_S_MAX",
+        "PROBE_TIMEOUT_S": "scheduler.service.pools.PROBE_TIMEOUT_S",
+        "QUOTA_FIELDS": "ringstead.services.controller.old_messages.compute.QUOTA_FIELDS",
+        "VCPU_RATIO_MIN": "scheduler.service.hosts.VCPU_RATIO_MIN",
+        "WAIT_S_MAX": "scheduler.service.tasks.WAIT_S_MAX",
+    },
     "ringstead.services.controller.service": {"pool_settings": "scheduler.xen.connect.pool_settings"},
     "ringstead.services.daemons.control": {"Desk": "ringstead.services.daemons.control.DaemonControl"},
     "ringstead.services.daemons.store_daemons": {
-        "StoreGraves": "ringstead.services.daemons.store_daemons.StoreDeletedAccounts"
+        "LEAVINGS_PAGE": "old_imports.members.constants.LEAVINGS_PAGE",
+        "StoreGraves": "ringstead.services.daemons.store_daemons.StoreDeletedAccounts",
     },
     "ringstead.services.storage.control": {"DeviceDesk": "ringstead.services.storage.control.DeviceControl"},
+    "ringstead.settings.config": {"T": "old_imports.members.constants.T"},
+    "scheduler.lifecycle.networking.security_groups": {
+        "PORTS_MAX": "old_imports.members.constants.PORTS_MAX",
+        "PROTOCOLS": "old_imports.members.constants.PROTOCOLS",
+    },
     "scheduler.lifecycle.operations": {
         "Found": "scheduler.lifecycle.takeover_operations.Found",
         "POWER_STATES": "scheduler.lifecycle.server_operations.POWER_STATES",
@@ -378,11 +409,19 @@ RENAMED = {
         "withdraw": "scheduler.lifecycle.creation_operations.withdraw",
         "withdraw_adoption": "scheduler.lifecycle.takeover_operations.withdraw_adoption",
     },
+    "scheduler.lifecycle.pools": {"HOST_WEIGHT_MAX": "old_imports.members.constants.HOST_WEIGHT_MAX"},
+    "scheduler.xen.pool.tags": {"PASSPORT": "scheduler.xen.pool.tags.MIGRATION_STATE"},
+    "scheduler.xen.verbs.snapshots": {"SET_ASIDE": "scheduler.xen.pool.tags.SET_ASIDE"},
     "scheduler.xensim.model.database": {
         "GRAVESTONES_MAX": "scheduler.xensim.model.database.TOMBSTONES_MAX",
         "Gravestone": "scheduler.xensim.model.database.Tombstone",
     },
     "scheduler.xen.verbs.transfer": {"Wire": "scheduler.xen.verbs.transfer.TransferConnection"},
+    "storage_node.device.files.suspects": {"TAKEN_NAME": "old_imports.members.constants.TAKEN_NAME"},
+    "storage_node.device.writes.decide": {
+        "BLOB_DATA_BYTES": "old_imports.members.constants.BLOB_DATA_BYTES",
+        "ROOM_FOR_NOTHING": "storage_node.device.writes.batch.ROOM_FOR_NOTHING",
+    },
 }
 """By module as it is called now: names that an earlier version had in it, and what does the same today."""
 

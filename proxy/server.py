@@ -21,6 +21,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Sequence
 
+from old_imports import renamed_in
 from proxy.forwarding import UNIX, TrustedProxies, host_of, may_hide_client
 from proxy.http.message import Handler, Refusal, Request, Response
 from proxy.http.service import AccessLog
@@ -31,6 +32,8 @@ from proxy.monitoring.metrics import Metrics, dialect_of, wants_legacy
 from proxy.networks import PRIVATE_NETWORKS, THIS_MACHINE, is_within, parse_networks
 from proxy.swift.web import crossdomain
 from proxy.swift.web.domains import StorageDomains
+
+__getattr__ = renamed_in(__name__)
 
 __all__ = ["PRIVATE_NETWORKS", "ProxyServer", "host_of"]
 

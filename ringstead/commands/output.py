@@ -11,9 +11,12 @@ from typing import Any
 
 import click
 
+from old_imports import renamed_in
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import decimal_size_text as decimal_size_text
 from scheduler.public_names import zone_label
+
+__getattr__ = renamed_in(__name__)
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 size_text = decimal_size_text

@@ -20,11 +20,14 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
+from old_imports import renamed_in
 from ringstead.processes.control_client import ANSWER_BYTES_MAX as ANSWER_BYTES_MAX
 from ringstead.processes.control_client import Answer as Answer
 from ringstead.processes.control_client import ask as ask
 from ringstead.processes.control_client import control_path as control_path
 from ringstead.processes.sockets import listen
+
+__getattr__ = renamed_in(__name__)
 
 REQUEST_BYTES_MAX: Final = 512 * 1024
 """The largest request is a new server with its user data, keys and metadata."""

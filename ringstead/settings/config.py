@@ -16,6 +16,7 @@ Rejected: environment variables beside the file (two places to look), includes a
 
 from __future__ import annotations
 
+from old_imports import renamed_in
 from ringstead.errors import ConfigError
 from ringstead.settings.cloud_config import (
     NETWORK_SOCKET,
@@ -40,6 +41,8 @@ from ringstead.settings.common_config import (
     setting,
 )
 from ringstead.settings.store_config import DaemonsConfig, ProxyConfig, StorageConfig, check_collector, check_issuers
+
+__getattr__ = renamed_in(__name__)
 
 __all__ = [
     "API_WRITER",

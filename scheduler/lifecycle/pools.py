@@ -21,6 +21,7 @@ from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final
 
+from old_imports import renamed_in
 from ring.topology import Device
 from scheduler.disk_ids import cached_image, is_companion
 from scheduler.drivers.access import KnownHosts
@@ -43,6 +44,8 @@ from scheduler.lifecycle.requests import SERVER_OVERHEAD_MIB, memory_claim_mib
 from scheduler.lifecycle.zones import ZonesById, zone_of_host, zones_of_pool
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, Zone
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
+
+__getattr__ = renamed_in(__name__)
 
 MIB: Final = 1 << 20
 UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")

@@ -2,14 +2,15 @@
 """Checks that the classes of earlier versions still have their public attributes, and their methods the same arguments.
 
     .venv/bin/python tests/compat/check_members.py            exit 1 and a line for each thing that is gone
-    .venv/bin/python tests/compat/check_members.py --write D  writes members.json and importable.json of this checkout to D
+    .venv/bin/python tests/compat/check_members.py --write D  records the names of this checkout in the folder D
 
-Earlier versions' lists are the */members.json beside this file. An attribute that the class's source still assigns or reads
-on `self` counts as present, because only instances may have it.
+Earlier versions' lists are the */members.json beside this file. A key names a class, or a module whose functions are listed.
+An attribute that the class's source still assigns or reads on `self` counts as present, because only instances may have it.
 """
 
 from __future__ import annotations
 
+import ast
 import importlib
 import inspect
 import json
@@ -30,15 +31,19 @@ def lost_members(recorded: Mapping[str, Members]) -> list[str]:
     """A line for each class, member or argument that is gone."""
     lost = []
     for path, members in recorded.items():
-        module, _, name = path.rpartition(".")
-        kind = getattr(importlib.import_module(module), name, None)
-        lost += [path] if kind is None else [f"{path}.{line}" for line in _lost_of(kind, members)]
+        try:
+            kind = pkgutil.resolve_name(path)
+        except (ImportError, AttributeError):
+            lost.append(path)
+        else:
+            lost += [f"{path}.{line}" for line in _lost_of(kind, members)]
     return lost
 
 
 def _lost_of(kind: type, members: Members) -> Iterator[str]:
     for member, arguments in members.items():
         found = inspect.getattr_static(kind, member, None)
+        found = found.__func__ if isinstance(found, classmethod | staticmethod) else found
         if found is None and not hasattr(kind, member) and not re.search(rf"self\.{member}\b", _source(kind)):
             yield member
         elif arguments and inspect.isfunction(found):
@@ -72,6 +77,22 @@ def definitions() -> Iterator[tuple[str, str, Any]]:
                 yield module, name, value
 
 
+def constants(root: Path) -> dict[str, list[str]]:
+    """By module, the public names that the source in a folder assigns at its top level."""
+    found = {}
+    for path in sorted(path for top in PACKAGES for path in (root / top).rglob("*.py")):
+        module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        assignments = [
+            node for node in ast.parse(path.read_text()).body if isinstance(node, ast.Assign | ast.AnnAssign)
+        ]
+        targets = [each for node in assignments for each in getattr(node, "targets", None) or [node.target]]
+        names = {node.id for target in targets for node in ast.walk(target) if isinstance(node, ast.Name)}
+        public = sorted(name for name in names if not name.startswith("_"))
+        if public and "._" not in module and ".migrations." not in module:
+            found[module] = public
+    return found
+
+
 def members_of(kind: type) -> Members:
     """Those that we define: what is inherited from Python or a library changes with their versions."""
     ours = [base for base in kind.__mro__ if base.__module__.partition(".")[0] in PACKAGES]
@@ -98,9 +119,14 @@ def write(folder: Path) -> None:
         importable.setdefault(module, {})[name] = _arguments(value)
         if inspect.isclass(value) and (found := members_of(value)):
             members[f"{module}.{name}"] = found
-    for file, content in (("members.json", members), ("importable.json", importable)):
-        lines = (f"{json.dumps(key)}: {json.dumps(value)}" for key, value in content.items())
-        (folder / file).write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    _write(folder / "members.json", members)
+    _write(folder / "importable.json", importable)
+    _write(folder / "constants.json", constants(Path.cwd()))
+
+
+def _write(path: Path, content: Mapping[str, object]) -> None:
+    lines = (f"{json.dumps(key)}: {json.dumps(value)}" for key, value in content.items())
+    path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
 def main() -> int:

@@ -73,6 +73,17 @@ def test_functions_and_classes_of_earlier_versions_can_be_imported() -> None:
     assert set(gone) == REPLACED
 
 
+def test_constants_of_earlier_versions_can_be_imported() -> None:
+    """Each public name that a module assigned is still in that module."""
+    assert [
+        f"{module}.{name}"
+        for file in sorted(HERE.glob("*/constants.json"))
+        for module, names in json.loads(file.read_text()).items()
+        for name in names
+        if not hasattr(importlib.import_module(module), name)
+    ] == []
+
+
 @pytest.mark.parametrize("number", RECORDS)
 def test_classes_of_earlier_versions_keep_their_members(number: str) -> None:
     """Each public attribute is there, and each method takes the arguments that it took."""

@@ -20,6 +20,7 @@ from functools import partial
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
+from old_imports import renamed_in
 from proxy.concurrency import for_each
 from proxy.http.message import Response
 from proxy.store.names import ObjectName
@@ -37,6 +38,8 @@ from proxy.swift.summaries import (
     summary_headers,
     with_white_space,
 )
+
+__getattr__ = renamed_in(__name__)
 
 _LINE_BYTES_MAX = 3 * 1300
 """A name's bytes, percent-encoded, and slashes."""

@@ -14,12 +14,15 @@ from typing import Any, Final, cast
 
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from old_imports import renamed_in
 from proxy.certificates import https_with_context
 from proxy.forwarding import TrustedProxies, is_forwarded
 from proxy.http.limits import HttpLimits
 from ringstead.api.core.asgi_server import AsgiServer
 from ringstead.api.core.upgrades import Upgrades
 from ringstead.settings.config import ProxyConfig
+
+__getattr__ = renamed_in(__name__)
 
 CONNECTIONS_MAX: Final = 1024
 IDLE_S: Final = 75.0

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
+from old_imports import renamed_in
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.sizes import LIMIT as LIMIT
 from ringstead.commands.sizes import SIZE as SIZE
@@ -37,6 +38,8 @@ from scheduler.lifecycle.stage_words import stage_text
 
 if TYPE_CHECKING:
     from scheduler.service.service import Request
+
+__getattr__ = renamed_in(__name__)
 
 A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., Any])

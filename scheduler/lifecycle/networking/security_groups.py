@@ -14,6 +14,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import displayed, names_for
@@ -28,6 +29,8 @@ from scheduler.networks.rules import default_rules, meaning, new_rule
 from scheduler.records import store
 from scheduler.records.networks import PortRecord, Protection, RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
+
+__getattr__ = renamed_in(__name__)
 
 RULES_MAX: Final = 1000
 """In one group."""
