@@ -15,20 +15,21 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import boto3
 import swiftclient
 
+from tests.compat.changes import LOCKED_UNTIL, TAGS, body, make_changes
 from tests.support.cluster import TestCluster
 
 HERE = Path(__file__).parent
 ACCENTS = "čeština"
 BUCKET = "made-by-s3"
 MIB = 1024**2
-LOCKED_UNTIL = datetime(2099, 1, 1, tzinfo=UTC)
+CHANGED = "changed"
+"""The bucket of `make_changes`."""
 ACCOUNT_ACL = '{"read-only":["other"]}'
 
 
@@ -53,6 +54,10 @@ class Sample:
             region_name=keys["AWS_DEFAULT_REGION"],
         )
         self.manifest: dict[str, Any] = {"format": number, "objects": [], "gone": [], "users": [], "cloud": {}}
+
+    def ask(self, operation: str, **arguments: object) -> Any:
+        """Send one S3 request."""
+        return getattr(self.s3, operation)(**arguments)
 
     def note(self, container: str, name: str, data: bytes, **more: Any) -> None:
         """An object that must be there as it is now."""
@@ -174,6 +179,17 @@ class Sample:
         put("converted", "once-wide", 800_001)
         run("bucket", "convert", "converted", "--policy", "narrow", "--wait")
 
+    def fill_changes(self) -> None:
+        """Objects whose tags, locks and versions changed, and that then moved to the policy `narrow`."""
+        make_changes(self.ask, CHANGED)
+        self.cluster.ringstead("bucket", "convert", CHANGED, "--policy", "narrow", "--wait")
+        self.s3.put_object_tagging(Bucket=CHANGED, Key="held", Tagging={"TagSet": TAGS})
+        self.swift.post_object(CHANGED, "conditional", {"X-Object-Meta-B": "2"})
+        self.note(CHANGED, "conditional", body("conditional"), meta={"b": "2"})
+        for key in ("held", "pruned", "retained", "tagged"):
+            self.note(CHANGED, key, body(key))
+        self.manifest["gone"] += [[CHANGED, "hidden"], [CHANGED, "released"]]
+
     def fill_cloud(self, folder: Path) -> None:
         """A user, an image, a volume, a server."""
         run = self.cluster.ringstead
@@ -199,6 +215,7 @@ def make_sample(target: Path) -> None:
             sample.fill_s3()
             sample.fill_cloud(Path(scratch))
             sample.fill_policies()
+            sample.fill_changes()
         finally:
             cluster.stop()
         for name_left in ("logs", "run"):

@@ -20,9 +20,11 @@ from ringstead.settings.config import StorageConfig
 from scheduler.records.schema import open_database
 from storage_node.device.files.old_format import enable_format, enable_format_2, format_of, is_format_1
 from storage_node.wire.operations import PutObject
+from tests.compat.changes import check_changes
+from tests.compat.make_sample import CHANGED, Sample
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
-from tests.support.releases import LAST_RELEASE, source_of
+from tests.support.releases import LAST_RELEASE, SECOND_RELEASE, source_of
 from tests.support.sizes import full_size_only
 
 
@@ -52,7 +54,7 @@ def test_rollback_works_until_the_new_format_is_enabled(tmp_path: Path) -> None:
     assert (first / "index").exists()
 
 
-def test_rollback_to_the_last_release_works_until_format_3_is_enabled(tmp_path: Path) -> None:
+def test_rollback_to_release_0_2_works_until_format_3_is_enabled(tmp_path: Path) -> None:
     """Formats 1 and 2 can go back to 0.2 with their index, and only format 1 to 0.1."""
     first, second = sample(1, tmp_path), sample(2, tmp_path / "second")
     assert call(cli, ["upgrade", "rollback", "--data", str(first), "--to", "0.2"]).code == 0
@@ -94,9 +96,10 @@ def test_a_new_cluster_has_format_4(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_last_release_opens_a_device_until_it_has_format_3(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("release", "number"), [(SECOND_RELEASE, 2), (LAST_RELEASE, 3)])
+def test_a_release_opens_a_device_until_it_has_a_newer_format(release: str, number: int, tmp_path: Path) -> None:
     """Its check finds nothing wrong with a new device or an old one that this release has written to. Then it refuses."""
-    old, config = source_of(LAST_RELEASE, tmp_path / "old"), StorageConfig(devices_dir=sample(2, tmp_path) / "devices")
+    old, config = source_of(release, tmp_path / "old"), StorageConfig(devices_dir=sample(number, tmp_path) / "devices")
     paths = [config.devices_dir / "z1d1", config.devices_dir / "new"]
     for path in paths:
         with closing(open_device(config, path.name)) as device:
@@ -109,8 +112,16 @@ def test_the_last_release_opens_a_device_until_it_has_format_3(tmp_path: Path) -
         )
 
     assert check().stdout == "[[], []]\n"
-    enable_format(paths[0], 3)
-    assert "is of format ringstead-device 3" in check().stderr
+    enable_format(paths[0])
+    assert "is of format ringstead-device 4" in check().stderr
+
+
+def test_a_format_is_never_lowered(tmp_path: Path) -> None:
+    """The `upgrade finish` of an earlier release asks for that release's format."""
+    open_device(StorageConfig(devices_dir=tmp_path), "new").close()
+    for number in (2, 3):
+        enable_format(tmp_path / "new", number)
+        assert format_of(tmp_path / "new") == 4
 
 
 def test_the_database_is_copied_before_its_schema_changes(tmp_path: Path) -> None:
@@ -150,24 +161,40 @@ def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> N
 
 
 @pytest.mark.cluster
-def test_finish_waits_for_the_services_of_the_last_release(tmp_path: Path) -> None:
-    """A process that was not restarted is connected to the devices. It would misread the new format."""
-    old, data = source_of(LAST_RELEASE, tmp_path / "old"), sample(2, tmp_path)
-    (data / "cluster.copy").touch()
+def test_the_last_release_has_the_cluster_back_until_finish(tmp_path: Path) -> None:
+    """It reads what this release changed. `finish` waits for its services; then they and its rollback are refused."""
+    old, data = source_of(LAST_RELEASE, tmp_path / "old"), sample(3, tmp_path)
+    cluster = TestCluster(data, "--workers", "1")
+    rollback, finish = (["upgrade", word, "--data", str(data)] for word in ("rollback", "finish"))
     script = """if True:
         import pathlib, sys, trio
         from ringstead.commands.access import cluster_settings, open_cluster
         async def stay():
-            async with open_cluster(cluster_settings(pathlib.Path(sys.argv[1]), None)):
-                print("connected", flush=True)
+            async with open_cluster(cluster_settings(pathlib.Path(sys.argv[1]), None)) as cluster:
+                print(sum(replica.client.connected for replica in cluster.replicas.values()), flush=True)
                 await trio.to_thread.run_sync(sys.stdin.read)
         trio.run(stay)"""
-    cluster, finish = TestCluster(data, "--workers", "1").start(), ["upgrade", "finish", "--data", str(data)]
+    old_service = [sys.executable, "-c", script, data]
     try:
-        with subprocess.Popen([sys.executable, "-c", script, data], cwd=old, stdin=PIPE, stdout=PIPE) as service:
-            assert service.stdout.readline() == b"connected\n"
+        Sample(cluster.start(), 3).fill_changes()
+        cluster.stop()
+        assert call(cli, rollback).out.count("is ready for release 0.3") == 6
+
+        cluster.source = old
+        check_changes(Sample(cluster.start(), 3).ask, CHANGED)
+        assert list((old / "proxy" / "__pycache__").glob("server.*")), "the proxy does not run the release"
+        cluster.stop()
+
+        cluster.source = None
+        cluster.start()
+        with subprocess.Popen(old_service, cwd=old, stdin=PIPE, stdout=PIPE) as service:
+            assert service.stdout.readline() == b"6\n"
             assert "earlier release" in call(cli, finish).error
-            assert {format_of(path) for path in (data / "devices").iterdir()} == {2}
-        assert "The upgrade is finished" in call(cli, finish).out
+            assert {format_of(path) for path in (data / "devices").iterdir()} == {3}
+        assert "all devices have format 4" in call(cli, finish).out
+        check_changes(Sample(cluster, 4).ask, CHANGED)
+        refused = subprocess.run(old_service, cwd=old, input="", capture_output=True, text=True, check=False)
+        assert "the server speaks versions 6 to" in refused.stdout + refused.stderr
     finally:
         cluster.stop()
+    assert "has format 4, which release 0.3 can't read" in call(cli, rollback).error

@@ -17,7 +17,8 @@ from ringstead.cli import cli
 from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
 from storage_node.wire.operations import LIST_ROWS_MAX, ListEntries, Space
-from tests.compat.make_sample import ACCOUNT_ACL, LOCKED_UNTIL
+from tests.compat.changes import LOCKED_UNTIL
+from tests.compat.make_sample import ACCOUNT_ACL
 from tests.compat.test_format import sample
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call

@@ -6,11 +6,13 @@ version begins what the other continues, so every step of `write` goes to anothe
 
 from __future__ import annotations
 
+import itertools
 import random
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from tests.compat.changes import Ask, check_changes, make_changes
 from tests.nodes.checker import Checker
 from tests.nodes.site import Host, Site, until
 
@@ -27,6 +29,7 @@ class Features:
         self._users: list[Checker] = []
         self._versions: list[tuple[dict[str, str], bytes]] = []
         self._buckets: list[str] = []
+        self._changed_buckets: list[str] = []
 
     def write(self, first: Host, second: Host, third: Host) -> None:
         """Add a bucket with an encrypted multipart object under two more versions, a key and a user; then verify all."""
@@ -60,6 +63,11 @@ class Features:
         self._ask(first, "delete_object", **place)
         self.verify()
 
+    def change(self, *hosts: Host) -> None:
+        """Add a bucket whose objects get new tags and locks and lose versions, through the nodes in turn."""
+        self._changed_buckets.append(f"changed-{len(self._changed_buckets)}")
+        make_changes(self._in_turn(*hosts), self._changed_buckets[-1])
+
     def write_coded(self, host: Host) -> None:
         """Add a large object in a new bucket, which gets the cluster's default policy."""
         place, body = {"Bucket": "coded", "Key": "file"}, random.Random(0).randbytes(PART_BYTES)
@@ -77,8 +85,14 @@ class Features:
                 stored = {version["VersionId"] for version, _ in self._versions if version["Bucket"] == bucket}
                 assert {version["VersionId"] for version in listing["Versions"]} == stored
                 assert [marker["IsLatest"] for marker in listing["DeleteMarkers"]] == [True]
+            for bucket in self._changed_buckets:
+                check_changes(self._in_turn(host), bucket)
             for user in self._users:
                 assert self._ask(host, "list_buckets", user)["Buckets"] == []
+
+    def _in_turn(self, *hosts: Host) -> Ask:
+        turns = itertools.cycle(hosts)
+        return lambda operation, **arguments: self._ask(next(turns), operation, **arguments)
 
     def _ask(self, host: Host, operation: str, user: Checker | None = None, **arguments: object) -> Any:
         """One S3 request. A read is repeated after 503 or a broken connection: a node may just have been restarted."""

@@ -22,7 +22,7 @@ from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
 from tests.support import bmcs
 from tests.support.guest import demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
-from tests.support.releases import LAST_RELEASE, source_of
+from tests.support.releases import SECOND_RELEASE, source_of
 from tests.support.service_user import STRANGER, add_service_user
 from tests.support.sizes import full_size_only
 
@@ -192,11 +192,11 @@ def test_hosts_join_fail_and_leave(tmp_path: Path) -> None:
         run(one, "reconcile")
 
 
-def test_a_node_of_the_last_release_admits_a_host(tmp_path: Path) -> None:
+def test_a_node_of_release_0_2_admits_a_host(tmp_path: Path) -> None:
     """It changes the cluster record without dropping the host, and knows the host after its own upgrade."""
     with TestHosts(2, agents=False) as hosts:
         one, two = hosts.hosts
-        old = source_of(LAST_RELEASE, tmp_path / "old")
+        old = source_of(SECOND_RELEASE, tmp_path / "old")
         disk = hosts.folder / "disk"
         disk.mkdir()
         common = ("--workers", "1", "--allow-folders")

@@ -21,7 +21,7 @@ from storage_node.wire.operations import ListEntries, Space
 from tests.nodes.checker import BUCKET, Checker
 from tests.nodes.features import Features
 from tests.nodes.site import QUICK, Host, open_site
-from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, source_of
+from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, SECOND_RELEASE, source_of
 from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600)]
@@ -41,8 +41,19 @@ def holds_fragments(disk: Path) -> bool:
 
 
 def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None:
-    """While nodes go forward and back, each reads what the others wrote and loses nothing; policies wait for `finish`."""
-    old = source_of(LAST_RELEASE, tmp_path / "old")
+    """While nodes go forward and back, each reads what the others wrote and changed, and loses nothing."""
+    upgrade_joined_nodes(tmp_path, LAST_RELEASE, 3)
+
+
+@full_size_only
+def test_joined_nodes_are_upgraded_from_release_0_2(tmp_path: Path) -> None:
+    """They skip a release, and policies wait for `finish`."""
+    upgrade_joined_nodes(tmp_path, SECOND_RELEASE, 2)
+
+
+def upgrade_joined_nodes(tmp_path: Path, release: str, old_format: int) -> None:
+    """Upgrade three nodes of a release under load, take one of them back and forward again, and finish."""
+    old = source_of(release, tmp_path / "old")
     with open_site(tmp_path, 3) as site:
         one, two, three = hosts = site.hosts
         for host in hosts:
@@ -77,9 +88,10 @@ def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None
 
         with checker.load():
             restart(three, None)
+            features.change(three, one)
             features.write(one, three, two)
             restart(two, None, new_disk=True)
-            assert formats(two) == [("not upgraded", 2), ("upgraded", 2), ("upgraded", 2)]
+            assert formats(two) == [(state, old_format) for state in ("not upgraded", "upgraded", "upgraded")]
             assert f"first upgrade {one.address}" in two.run("upgrade", "finish", code=1)
             features.write(two, one, three)
             restart(three, old)  # not the first node: its controller's database does not go back
@@ -87,13 +99,15 @@ def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None
             restart(one, None)
             restart(three, None)
             for host in hosts:
-                assert "ringstead upgrade finish" in host.run(*CREATE_POLICY, code=1)
+                if old_format == 2:
+                    assert "ringstead upgrade finish" in host.run(*CREATE_POLICY, code=1)
                 host.run("upgrade", "finish")
                 checker.until_written(3)
         assert formats(one) == [("upgraded", 4)] * 3
         one.until_well()
         one.run(*CREATE_POLICY)
         features.write_coded(two)
+        features.change(*hosts)
         assert all(map(holds_fragments, (one.folder / "sdb", two.folder / "sdc", three.folder / "sdb")))
         features.verify()
         assert "kept" in one.run("flavor", "list")

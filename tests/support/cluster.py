@@ -78,6 +78,8 @@ class TestCluster:
         self.options = (*options, "--xen" if xen else "--no-xen", "--api" if api else "--no-api")
         self.supervisor: subprocess.Popen[bytes] | None = None
         self.output = ""
+        self.source: Path | None = None
+        """The source of an earlier release, if `start` is to run that."""
         self.shared = False
         """Whether other tests use it too. Then nothing may kill or fence its parts."""
 
@@ -107,7 +109,12 @@ class TestCluster:
         """Run `ringstead up` until it says that it is up. Raises ClusterFailed with what it said instead."""
         command = [sys.executable, "-m", "ringstead", "up", "--data", str(self.data), "--port", str(self.port)]
         self.supervisor = subprocess.Popen(
-            [*command, *self.options], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, bufsize=0
+            [*command, *self.options],
+            cwd=self.source,
+            env=self.source and {**os.environ, "PYTHONPATH": str(self.source)},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            bufsize=0,
         )
         self.output = _read_until(self.supervisor, UP_LINE, START_TIMEOUT_S)
         if UP_LINE not in self.output:

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 FIRST_RELEASE = "e4adeb6"
-LAST_RELEASE = "3757f56"
+SECOND_RELEASE = "3757f56"
+LAST_RELEASE = "99711067"
 
 
 def source_of(commit: str, folder: Path) -> Path:
