@@ -29,7 +29,7 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, TypeAlias
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl, unquote_to_bytes
 
 from proxy.access.actions import Action
 from proxy.access.facts import (
@@ -294,10 +294,13 @@ def _second(context: Context) -> Value:
     return str(int(context.now_s))
 
 
+def copy_source_path(value: bytes) -> bytes:
+    """BUCKET/KEY from x-amz-copy-source, for policies and for the copy itself. As at AWS, `+` is a space."""
+    return unquote_to_bytes(value.partition(b"?versionId=")[0].replace(b"+", b" ")).removeprefix(b"/")
+
+
 def _copy_source(text: str) -> str:
-    """BUCKET/KEY, however the client has written it."""
-    raw = text.partition("?versionId=")[0].encode("latin-1")
-    return unquote(raw, errors="replace").removeprefix("/")
+    return copy_source_path(text.encode("latin-1")).decode(errors="replace")
 
 
 def _requested_tags(context: Context) -> dict[str, str]:

@@ -28,6 +28,7 @@ from functools import partial
 from urllib.parse import unquote_to_bytes
 
 from proxy.access.authorization import Refused
+from proxy.access.conditions import copy_source_path
 from proxy.access.facts import tags_as_headers
 from proxy.access.manifests import segment_links
 from proxy.access.operations import NEEDS
@@ -279,9 +280,8 @@ def parse_copy_source(value: bytes) -> CopySource:
 
     The question mark of the version is not encoded, one in the key is. Raises InvalidArgument and errors of names.
     """
-    raw, mark, version_id = value.partition(b"?versionId=")
-    path = unquote_to_bytes(raw).removeprefix(b"/")
-    bucket, slash, key = path.partition(b"/")
+    _, mark, version_id = value.partition(b"?versionId=")
+    bucket, slash, key = copy_source_path(value).partition(b"/")
     if not (bucket and slash and key):
         raise invalid_argument(
             "x-amz-copy-source",

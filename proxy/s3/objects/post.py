@@ -18,7 +18,7 @@ import hmac
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from urllib.parse import urlencode, urlsplit, urlunsplit
+from urllib.parse import quote, urlencode, urlsplit, urlunsplit
 
 from proxy.access.authorization import Who
 from proxy.access.facts import IN_FORM, UNSIGNED_PAYLOAD, VERSION_2, VERSION_4, Signature, tags_as_headers
@@ -251,7 +251,7 @@ def _answer(request: Request, fields: Mapping[str, str], bucket: bytes, key: byt
     """A redirect, a document or nothing, as the form asks."""
     etag = f'"{info.etag}"'
     host = request.headers.get(b"host", b"").decode("latin-1")
-    location = f"{request.scheme}://{host}{request.path.decode('latin-1').rstrip('/')}/{key.decode()}"
+    location = f"{request.scheme}://{host}{request.path.decode('latin-1').rstrip('/')}/{quote(key)}"
     headers: HeaderList = [(b"etag", etag.encode()), *checksum_headers(info.metadata)]
     headers += encryption_headers(info.envelope, _headers(fields), written=True)
     if info.consistency.degraded:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import base64
 import zlib
-from urllib.parse import quote
+from urllib.parse import quote, quote_plus
 
 import pytest
 
 from proxy.s3.errors import S3Error
 from proxy.s3.objects.copying import CopySource, parse_copy_source
+from tests.proxy.iam.client import deny, policy
 from tests.proxy.s3.client import S3World
 
 LARGE = bytes(range(256)) * 4096 * 2
@@ -23,7 +24,7 @@ COPY = "x-amz-copy-source"
         (b"/bucket/key", CopySource(b"bucket", b"key")),
         (b"bucket%2Fa%2Fb", CopySource(b"bucket", b"a/b")),
         (b"bucket//a//b/", CopySource(b"bucket", b"/a//b/")),
-        (b"bucket/a%20b+c%25", CopySource(b"bucket", b"a b+c%")),
+        (b"bucket/a%20b+c%25", CopySource(b"bucket", b"a b c%")),
         (b"bucket/%3FversionId", CopySource(b"bucket", b"?versionId")),
         (b"bucket/key?versionId=null", CopySource(b"bucket", b"key", "null")),
         (b"bucket/a%3FversionId%3Dx?versionId=y", CopySource(b"bucket", b"a?versionId=x", "y")),
@@ -94,6 +95,23 @@ async def test_sources_of_every_odd_name(world: S3World, key: str) -> None:
     await main("PUT", "/bucket/" + key, b"data")
     assert (await main("PUT", "/bucket/copy", headers={COPY: "bucket/" + quote(key)})).status == 200
     assert (await main("GET", "/bucket/copy")).body == b"data"
+
+
+async def test_a_plus_in_a_source_is_a_space(world: S3World) -> None:
+    """For copies of objects and of parts, and for a policy's condition on the source."""
+    main = world.main
+    for key in ("a b", "a+b"):
+        etag = (await main("PUT", f"/bucket/{key}", key.encode())).headers["etag"]
+        source = {COPY: f"bucket/{quote_plus(key)}?versionId=null"}
+        assert (await main("PUT", "/bucket/copy", headers=source)).text("ETag") == etag
+        upload = (await main("POST", "/bucket/parts", query="uploads")).text("UploadId")
+        part = await main("PUT", "/bucket/parts", headers=source, query=f"partNumber=1&uploadId={upload}")
+        assert part.text("ETag") == etag
+    condition = {"StringEquals": {"s3:x-amz-copy-source": "bucket/a b"}}
+    denial = policy(deny("s3:PutObject", "bucket/*", Principal="*", Condition=condition))
+    assert (await main("PUT", "/bucket", denial.encode(), query="policy")).status == 204
+    answers = [await main("PUT", "/bucket/copy", headers={COPY: f"bucket/{key}"}) for key in ("a+b", "a%20b", "a%2Bb")]
+    assert [answer.status for answer in answers] == [403, 403, 200]
 
 
 async def test_sources_that_are_not_there(world: S3World) -> None:

@@ -74,6 +74,8 @@ async def test_forms_are_stored(world: S3World) -> None:
     ]
     for sign in (sign_v2, sign_v4):
         fields = {"key": "dir/${filename}", **sign(main, policy(*extra)), "x-amz-meta-a": "1", "Content-Type": "text/x"}
+        odd = await post(main, {**fields, "key": "a +?#%", "success_action_status": "201"}, b"data")
+        assert odd.xml.findtext("Location") == "http://localhost/bucket/a%20%2B%3F%23%25"
         made = await post(main, {**fields, "success_action_status": "201"}, b"data")
         assert (made.status, made.xml.findtext("Key")) == (201, "dir/a.txt")
         assert made.xml.findtext("ETag") == f'"{hashlib.md5(b"data").hexdigest()}"'
