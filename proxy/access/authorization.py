@@ -38,8 +38,8 @@ from proxy.access.account_acl import ACTIONS_OF, level_of
 from proxy.access.actions import LISTS, LOCKS, OF_ACCOUNTS, ON_OBJECTS, POLICY_UPKEEP, READS, REPLICATES, WRITES, Action
 from proxy.access.bucket_policy import compiled
 from proxy.access.conditions import NO_FACTS, Context, RequestFacts, with_bucket_tags
-from proxy.access.container_acl import may_read, may_write, owns, without_project
-from proxy.access.identity_policy import direct_names, needs_tags, verdict_of
+from proxy.access.container_acl import is_own, may_read, may_write, owns, without_project
+from proxy.access.identity_policy import combined, direct_names, needs_tags, verdict_of
 from proxy.access.policy import BUCKET_ARN
 from proxy.access.shortcut import shortcut
 from proxy.http.message import Request
@@ -88,6 +88,7 @@ _TAGGING: Final = "sys:tagging"
 _ADMINISTER_ACCOUNT: Final = Action.ADMINISTER_ACCOUNT
 _CREATE_BUCKET: Final = Action.CREATE_BUCKET
 _DELETE_OBJECTS: Final = Action.DELETE_OBJECTS
+_OF_DELETE_OBJECTS: Final = (Action.DELETE_OBJECT, Action.DELETE_OBJECT_VERSION)
 _LIST_BUCKET: Final = Action.LIST_BUCKET
 _TAGS_BUCKET: Final = frozenset((Action.CREATE_BUCKET, Action.TAG_RESOURCE))
 ONLY_FOR_OWNERS: Final = POLICY_UPKEEP | {Action.MANAGE_BUCKET}
@@ -234,7 +235,9 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
     by_policy = False
     if policy is not None or is_iam:
         if action is _DELETE_OBJECTS:
-            return _EACH_KEY
+            if is_own(user, settings.account) or any(_may_some(who, one, resource) for one in _OF_DELETE_OBJECTS):
+                return _EACH_KEY
+            return _refusal(who, action, settings, "nothing allows them to delete any object")
         context = Context(action, user, who.facts, now_s, resource.tags, settings.account)
         if action in _TAGS_BUCKET:
             context = with_bucket_tags(context)
@@ -268,6 +271,22 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
     if by_policy and _counts(settings, who.part_of or action, user):
         return _POLICY
     return _by_acls(who, action, resource)
+
+
+def _may_some(who: Who, action: Action, resource: Resource) -> bool:
+    """Whether `may` could say yes for some key and some values of condition keys. Denials are not looked at."""
+    user, settings = who.user, resource.settings
+    if user is not None and user.reader and action not in _CHANGES_NOTHING:
+        return False
+    if owns(user, settings.account) or _by_acls(who, action, resource).allowed:
+        return True
+    if user is not None and user.iam is not None and user.account == settings.account:
+        if combined(user.iam.policies).allows_some(action):
+            return True
+        names = user.names[1:]  # a grant to the whole project needs an IAM policy too
+    else:
+        names = user.names if user is not None else ()
+    return bool(settings.policy) and compiled(settings.policy).allows_some(action, names)
 
 
 def _by_acls(who: Who, action: Action, resource: Resource) -> Decision:
@@ -377,12 +396,14 @@ def _opens(signed: SignedUrl, action: Action, resource: Resource) -> bool:
 class Refused(Exception):
     """Somebody may not do what they asked for. The message is for the operator's log, not for them."""
 
-    def __init__(self, who: Who, decision: Decision, *, missing: bool = False) -> None:
+    def __init__(self, who: Who, decision: Decision, *, missing: bool = False, final: bool = False) -> None:
         super().__init__(decision.reason)
         self.anonymous = who.user is None
         """Nobody said who asks: they may do so, and try again."""
         self.missing = missing
         """The account has no such container."""
+        self.final = final
+        """No other key of the container and nothing in the request's body could change this, so the body stays unread."""
 
 
 def owned(
@@ -479,9 +500,11 @@ async def authorize(
             and may(listing, _LIST_BUCKET, Resource(settings, prefix=key), now_s).allowed
         ):
             return settings  # who may list the bucket may know that there is no such object
-        decision = may(who, action, resource._replace(grants=grants), now_s) if grants else decision
+        if grants:
+            resource = resource._replace(grants=grants)
+            decision = may(who, action, resource, now_s)
     if not decision.allowed:
-        raise Refused(who, decision, missing=missing is not None)
+        raise Refused(who, decision, missing=missing is not None, final=not _may_some(who, action, resource))
     if missing is not None:
         raise missing
     return settings

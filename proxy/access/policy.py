@@ -62,9 +62,11 @@ class Statement:
 
     def is_about(self, names: Sequence[str], values: Mapping[str, Value]) -> bool:
         """Whether it is about somebody's requests with these values of condition keys, as far as the resource fits."""
-        if self.principals is not None and self.principals.isdisjoint(names) is not self.not_principal:
-            return False
-        return all(condition.holds(values) for condition in self.conditions)
+        return self.names_caller(names) and all(condition.holds(values) for condition in self.conditions)
+
+    def names_caller(self, names: Sequence[str]) -> bool:
+        """Whether its principals include a caller with these names."""
+        return self.principals is None or self.principals.isdisjoint(names) is self.not_principal
 
 
 class Part:
@@ -126,6 +128,10 @@ class Policy:
         denying, allowing = self.parts(context.action, names, self.values(context) if self.is_conditional else ())
         denial = denying.label(arn) if denying is not None and denying.applies(arn) else ""
         return denial, allowing is not None and allowing.applies(arn)
+
+    def allows_some(self, action: Action, names: tuple[str, ...] = ()) -> bool:
+        """Whether a statement allows a caller this action, on any resource and under any conditions."""
+        return any(one.allows and one.covers(action) and one.names_caller(names) for one in self.statements)
 
     def _choose(
         self, action: Action | str, names: tuple[str, ...], values: tuple[Value, ...]

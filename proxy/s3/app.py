@@ -253,6 +253,11 @@ class S3App:
         """`_admit`, with the condition keys whose values are not in the request's head."""
         needs = NEEDS[call.operation]
         if needs.from_body:
+            try:
+                await self._admit(call)
+            except S3Error as error:
+                if not isinstance(error.__cause__, Refused) or error.__cause__.final:
+                    raise
             await read_ahead(call)
         if needs.from_upload:
             await self._upload_admission.admit(call, self._admit)

@@ -3,6 +3,7 @@
 Problem: a request is authorized before its operation reads the body.
 
 Idea: these bodies are short. They are read ahead, kept for the operation, and translated into the headers that say the same.
+A caller whom no body could help is refused before that (`Refused.final`).
 
 Invariant: policies and operation read a document with the same functions. So one that gives no values here because it is
 malformed is refused by the operation, after the authorization.

@@ -186,9 +186,9 @@ class SwiftApp:
         if signed:
             scope = SignedUrl(*target, container_only=await tempurl.check_signature(service, request, target))
         elif token:
-            user = service.identity.known_token(token) or await callers.user_of(service, token)
-            if callers.SERVICE_TOKEN in headers and user is not None:
-                user = await callers.with_service_token(service, user, headers[callers.SERVICE_TOKEN])
+            user = service.identity.known_token(token)
+            if user is None or callers.SERVICE_TOKEN in headers:
+                user = await callers.caller_of(service, headers)
         if callers.ACCOUNT_ACL_HEADER in headers and not signed:
             callers.requested_account_acl(headers)  # as in Swift, whatever the request is about
         request.caller = user

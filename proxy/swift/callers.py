@@ -41,6 +41,14 @@ async def user_of(service: Service, token: bytes) -> User | None:
     return await service.identity.by_token(token) if token.startswith(_OUR_TOKENS) else None
 
 
+async def caller_of(service: Service, headers: Mapping[bytes, bytes]) -> User | None:
+    """The user of a request's tokens, if it has any. Raises BadCredentials, Unavailable."""
+    user = await user_of(service, headers.get(b"x-auth-token") or headers.get(b"x-storage-token", b""))
+    if user is not None and SERVICE_TOKEN in headers:
+        return await with_service_token(service, user, headers[SERVICE_TOKEN])
+    return user
+
+
 async def with_service_token(service: Service, user: User, token: bytes) -> User:
     """The user, vouched for if this is a token of a service. Any other is ignored. Raises Unavailable."""
     try:

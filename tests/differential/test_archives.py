@@ -122,7 +122,7 @@ def test_rights_and_quotas(both: Both) -> None:
     extract(both, "", body, **unauthorized)
     extract(both, "", body, x_auth_token="AUTH_tkwrong", **unauthorized)
     both.ask("POST", "c", x_container_read=".r:*,.rlistings", x_container_meta_quota_bytes="3")
-    extract(both, "", body, **unauthorized)
+    extract(both, "", body, by=None, differs="Archives without a right", ignore=("Response Body", "Errors"))
     extract(both, "", body)
     extract(both, "", body, by="root")
     both.ask("GET", "open")

@@ -11,7 +11,10 @@ Rejected: `proxy.slow_answers`. Its work goes on beside the request, but only th
 
 The rules and messages are those of Swift's middleware bulk.
 
-Invariants: nothing is done for the archive's own request, so it needs no right; a file that is cut off is not stored.
+Invariants:
+- The archive of a sender who can store no file at its path is not read. A user's archive for a whole account is, because
+  it names the containers, and any of them may admit that user. Little is skipped until one has.
+- A file that is cut off is not stored.
 """
 
 from __future__ import annotations
@@ -22,10 +25,12 @@ from typing import Final
 
 import trio
 
+from proxy.access.authorization import Action, Refused
 from proxy.http.message import BodyReader, ClientDisconnected, Handler, Request, Response, parse_query
 from proxy.store.events.publisher import ORIGIN
 from proxy.store.streams import EMPTY_BODY
-from proxy.swift.call import Call, Service
+from proxy.swift import callers
+from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError, page, response_to
 from proxy.swift.listings import TEXT_XML, XML
 from proxy.swift.objects.decompression import BadArchive, Expanded
@@ -45,7 +50,9 @@ from proxy.swift.summaries import (
 SKIPPED_BYTES_MAX: Final = 16 * 1024**3
 """Of headers, and of entries that are not stored. They cost time to expand, and count towards no quota."""
 FIRST_SKIPPED_BYTES_MAX: Final = 64 * 1024**2
-"""The same while the sender has shown no right in the account."""
+"""The same before the first file, so that an archive of directories alone costs little."""
+STRANGERS_SKIPPED_BYTES_MAX: Final = 1024**2
+"""The same while the sender has shown no right to store files."""
 
 _COMPRESSIONS: Final = {"tar": "", "tar.gz": "gzip", "tar.bz2": "bzip2"}
 _META: Final = b"x-object-meta-"
@@ -74,20 +81,21 @@ class _Extraction:
     """The work on one archive, as the stream of its answer (a `ResponseStream`)."""
 
     def __init__(self, service: Service, call: Call, compression: str, answer: Handler) -> None:
+        self._service = service
         self._settings = settings = service.settings
         self._call = call
         self._answer = answer
         self._origin = ORIGIN.get()
         self.media_type = summary_format(call)
         body = Expanded(call.request.body, compression) if compression else call.request.body
-        self._archive = TarStream(body, settings.archive_entry_count_max, FIRST_SKIPPED_BYTES_MAX)
+        self._archive = TarStream(body, settings.archive_entry_count_max, STRANGERS_SKIPPED_BYTES_MAX)
         self._base = (call.container + b"/" + call.name).rstrip(b"/")
         self._seen_containers: set[bytes] = set()
         self._container_count = self._file_count = 0
         """Of those that were created."""
         self._errors: list[tuple[str, str]] = []
         self._failure_status = 400
-        self._begun = self._ended = False
+        self._may_store = self._begun = self._ended = False
 
     async def read(self) -> bytes:
         """Work until it is time for white space, or for the summary."""
@@ -122,6 +130,8 @@ class _Extraction:
             raise SwiftError(406)
         if self._call.request.body.length == 0 and b"content-length" not in self._call.headers:
             raise SwiftError(411)
+        if not self._begun:
+            await self._admit()
         while len(self._errors) < self._settings.archive_failure_count_max:
             file = await self._archive.next_file()
             if file is None:
@@ -132,6 +142,18 @@ class _Extraction:
         if self._errors:
             return self._failure_status, ""
         return (201, "") if self._file_count else (400, "Invalid Tar File: No Valid Files")
+
+    async def _admit(self) -> None:
+        """Raises BadCredentials, or Refused where no file of any name could be stored."""
+        call = self._call
+        user = call.user = call.request.caller = await callers.caller_of(self._service, call.headers)
+        try:
+            await authorized(self._service, call, Action.PUT_OBJECT, call.account, call.container, call.name + b"/")
+        except Refused as refused:
+            if refused.final and (call.container or user is None or user.reader):
+                raise
+        else:
+            self._may_store, self._archive.skipped_bytes_max = True, FIRST_SKIPPED_BYTES_MAX
 
     def _outcome_of(self, error: Exception) -> tuple[int, str]:
         if isinstance(error, BadArchive):
@@ -201,8 +223,9 @@ class _Extraction:
         except Exception as error:
             self._archive.check()
             response = response_to(error, request.path)
-        outer.caller, outer.account = request.caller, outer.account or request.account
-        if request.caller is not None and request.account:
+        outer.account = outer.account or request.account
+        was_authorized = bool(request.account)
+        if self._may_store or (method == "PUT" and was_authorized):
             self._archive.skipped_bytes_max = SKIPPED_BYTES_MAX
         return response.status
 

@@ -9,26 +9,28 @@ deleted first, several at a time, and then the containers. A name that is listed
 found: a second DELETE could remove an older version that the first one has restored.
 
 Invariants: never more than `bulk_delete_count_max` names, nor a body longer than they could be; each name is deleted by a
-DELETE of its own (see subrequests); an account is never deleted.
+DELETE of its own (see subrequests); an account is never deleted; a long list is read only if the caller may delete one of
+its first names.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from old_imports import renamed_in
+from proxy.access.authorization import Action, Refused
 from proxy.concurrency import for_each
 from proxy.http.message import Response
 from proxy.store.names import ObjectName
-from proxy.swift.call import NO_PARAMETERS, Call, Service, read_whole
+from proxy.swift.call import NO_PARAMETERS, Call, Service, authorized, read_whole
 from proxy.swift.errors import SwiftError, translated
 from proxy.swift.listings import TEXT
-from proxy.swift.paths import check_utf8, quote_name
-from proxy.swift.settings import SwiftSettings
+from proxy.swift.paths import check_lengths, check_utf8, quote_name
 from proxy.swift.subrequests import subrequest
 from proxy.swift.summaries import (
     late_error,
@@ -38,11 +40,16 @@ from proxy.swift.summaries import (
     summary_headers,
     with_white_space,
 )
+from ring.text import plain_utf8
 
 __getattr__ = renamed_in(__name__)
 
 _LINE_BYTES_MAX = 3 * 1300
 """A name's bytes, percent-encoded, and slashes."""
+FIRST_BYTES_MAX = 64 * 1024
+"""Of a list, while its sender has shown no right. Only the names say which containers' ACLs count."""
+_FIRST_NAMES_MAX = 100
+"""Among so many names that right is looked for."""
 _LIST_TYPES = (b"text/plain", b"application/x-www-form-urlencoded")
 """The second is what curl sends unless it is told otherwise."""
 
@@ -74,7 +81,7 @@ async def bulk_delete(service: Service, call: Call) -> Response:
     """POST or DELETE ?bulk-delete: 200 with a summary."""
     try:
         check_acceptable(call)
-        paths = parse_paths(await _read_list(call, service.settings), service.settings.bulk_delete_count_max)
+        paths = parse_paths(await _read_list(service, call), service.settings.bulk_delete_count_max)
     except SwiftError as error:
         return summary(call, Tally(), status_line(error.status), error.message)
     return await summarized(service, call, partial(_delete_paths, service, call, paths))
@@ -86,13 +93,46 @@ def check_acceptable(call: Call) -> None:
         raise SwiftError(406)
 
 
-async def _read_list(call: Call, settings: SwiftSettings) -> bytes:
-    """Raises SwiftError 406, 411, 413."""
+async def _read_list(service: Service, call: Call) -> bytes:
+    """Raises SwiftError 403, 406, 411, 413."""
     if not (call.headers.get(b"content-type") or b"text/plain").startswith(_LIST_TYPES):
         raise SwiftError(406)
     if call.request.body.length == 0 and b"content-length" not in call.headers:
         raise SwiftError(411)
-    return await read_whole(call.request.body, settings.bulk_delete_count_max * _LINE_BYTES_MAX)
+    body = call.request.body if call.sees_secrets else _GuardedList(service, call)
+    return await read_whole(body, service.settings.bulk_delete_count_max * _LINE_BYTES_MAX)
+
+
+class _GuardedList:
+    """The body of somebody who is not the account's owner (a `BodyReader`)."""
+
+    def __init__(self, service: Service, call: Call) -> None:
+        self._service = service
+        self._call = call
+        self.length = call.request.body.length
+        self._start = b""
+
+    async def read(self) -> bytes:
+        """The next piece. Raises SwiftError 403 at FIRST_BYTES_MAX, unless the names so far show a right."""
+        piece = await self._call.request.body.read()
+        if len(self._start) <= FIRST_BYTES_MAX:
+            self._start += piece
+            if len(self._start) > FIRST_BYTES_MAX and not await self._may_delete_some():
+                raise SwiftError(403, f"None of the first {_FIRST_NAMES_MAX} names may be deleted")
+        return piece
+
+    async def _may_delete_some(self) -> bool:
+        call, settings = self._call, self._service.settings
+        for line in dict.fromkeys(plain_utf8(self._start).split(b"\n")[:_FIRST_NAMES_MAX]):
+            container, _, name = unquote_to_bytes(line.strip()).lstrip(b"/").partition(b"/")
+            action = Action.DELETE_OBJECT if name else Action.DELETE_BUCKET
+            with suppress(Refused, SwiftError):
+                check_utf8(container + name)
+                check_lengths(container, name, settings)
+                if container:
+                    await authorized(self._service, call, action, call.account, container, name)
+                    return True
+        return False
 
 
 def parse_paths(data: bytes, count_max: int) -> list[bytes]:

@@ -28,6 +28,8 @@ Version = tuple[int, int]
 
 BODY_BYTES_MAX: Final = 1 << 20
 """Of a request that is read whole. User data, the largest field, has 64 KiB."""
+SIGN_IN_BYTES_MAX: Final = 64 << 10
+"""Of a body that is read before its sender is known."""
 BODY_S_MAX: Final = 60.0
 _TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
 
@@ -76,7 +78,7 @@ class Call:
 
     async def json(self) -> Any:
         """The body, whatever JSON it is. Its media type may be wrong, as it is after `curl -d`."""
-        body = plain_utf8(await read_body(self.request))
+        body = plain_utf8(await read_body(self.request, BODY_BYTES_MAX if self.authenticated else SIGN_IN_BYTES_MAX))
         try:
             return orjson.loads(body)
         except orjson.JSONDecodeError as error:

@@ -59,8 +59,7 @@ def ec2_routes(backend: Backend) -> list[Route]:
 async def _answer(call: Call, verifier: sigv4.Verifier) -> Response:
     name, status, given = "", 200, Fields({})
     try:
-        body = await read_body(call.request)
-        call.authenticated = await _signer(call, verifier, body)
+        call.authenticated, body = await _signed_body(call, verifier)
         given = parse_parameters(call.request.scope["query_string"] + b"&" + body)
         name = given.text("Action")
         document = render(f"{name}Response", {"requestId": call.request_id, **await _run(call, name, given)}, NAMESPACE)
@@ -89,24 +88,25 @@ async def _run(call: Call, name: str, given: Fields) -> Json:
     return await action.handler(call, given)
 
 
-async def _signer(call: Call, verifier: sigv4.Verifier, body: bytes) -> User:
+async def _signed_body(call: Call, verifier: sigv4.Verifier) -> tuple[User, bytes]:
+    """Who signed the request, and its body. The signature covers the body, which is read once the key is known."""
     """The signature always covers the body."""
     scope = call.request.scope
     query, headers = scope["query_string"], dict(scope["headers"])
     if not sigv4.has_claim(query, headers):
         raise ApiError(401, "the request must be signed with Signature Version 4", "AuthFailure")
     token = headers.get(b"x-amz-security-token") or call.request.query_params.get("X-Amz-Security-Token", "").encode()
-    digest = hashlib.sha256(body).hexdigest()
     try:
-        claim = sigv4.parse_claim(query, headers | {b"x-amz-content-sha256": digest.encode()}, "ec2")
+        claim = sigv4.parse_claim(query, headers | {b"x-amz-content-sha256": sigv4.UNSIGNED.encode()}, "ec2")
         user, secret = await call.backend.identity.by_access_key(claim.access_key, token)
-        signed = replace(claim, payload=digest)
+        body = await read_body(call.request)
+        signed = replace(claim, payload=hashlib.sha256(body).hexdigest())
         verifier.verify(signed, secret, scope["method"], scope["raw_path"], query, headers, call.backend.clock())
     except S3Error as error:
         raise ApiError(401, error.message, "AuthFailure") from None
     except (UnknownUser, BadCredentials):
         raise ApiError(401, "the access key or security token is not valid", "AuthFailure") from None
-    return user
+    return user, body
 
 
 def _own_code(error: Exception, action: str) -> str | None:

@@ -39,7 +39,7 @@ from ringstead.api.console.frame.sessions import RENEW_S
 from ringstead.api.console.frame.view import ROOT, Button, Done, Form, Notice, Page, Refused, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
-from ringstead.api.core.call import json_response, read_body
+from ringstead.api.core.call import BODY_BYTES_MAX, SIGN_IN_BYTES_MAX, json_response, read_body
 from ringstead.api.core.errors import api_error
 from ringstead.errors import ClusterDown, RingsteadError
 
@@ -117,8 +117,9 @@ class Site:
             raise Refused("Sign in first.", 401)
         if method == "POST":
             _check_origin(visit)
-            if not route.takes_file:
-                visit.extend(decode(await read_body(visit.request)))
+            if not route.takes_file and route.allows(visit):
+                bytes_max = BODY_BYTES_MAX if visit.signed_in else SIGN_IN_BYTES_MAX
+                visit.extend(decode(await read_body(visit.request, bytes_max)))
             if route.kind == "action":
                 return self._response(visit, await _audited(route, visit))
         _check_rule(route, visit)
