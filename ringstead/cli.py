@@ -79,7 +79,7 @@ _SECTIONS: Mapping[str, str] = {
     "Object storage": "bucket storage-policy key remote notify import",
     "Servers and volumes": "server volume image flavor keypair template task",
     "Networks": "network subnet port security-group router floating-ip load-balancer certificate qos",
-    "Backups": "backup restore",
+    "Backups": "backup restore promote-copy",
     "Hosts and zones": "host pool az zone controller reconcile",
     "Disks and data placement": "device rebalance ring daemon fsck",
     "Tools": "config serve completion bench xensim version",
@@ -255,6 +255,27 @@ def up(data: Path, api: bool | None, api_port: int | None, **options: Any) -> No
         api=api,
         api_port=api_port,
     )
+
+
+@cli.command("promote-copy")
+@data_option
+def promote_copy(data: Path) -> None:
+    """Make a copied, moved or restored folder the real cluster or node.
+
+    Stop the copy and the original first. From the next start on it expires objects, replicates and drives pools.
+    """
+    from ringstead.one_machine.copies import promote
+    from ringstead.one_machine.layout import DataDirectory, load_shape
+    from ringstead.one_machine.up import lock
+
+    directory = DataDirectory(data.absolute())
+    load_shape(directory)
+    with lock(directory):
+        promoted = promote(directory)
+    if promoted:
+        click.echo(f"{data} is no longer a copy. Its rules apply from its next start. Never start the original again.")
+    else:
+        click.echo(f"{data} is not a copy; nothing was changed.")
 
 
 @cli.command()

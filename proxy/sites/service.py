@@ -151,6 +151,8 @@ class Sites:
 
     def client(self, remote: Remote, bucket: str) -> RemoteClient:
         """For a bucket of a remote; the caller closes it."""
+        if self.store.cluster.is_copy:
+            raise SiteError("this cluster is a copy, and contacts no other site; do this in the original")
         address = self.registry.address(remote, bucket)
         if address.host_style and bucket and not _BUCKET.fullmatch(bucket):
             raise SiteError(

@@ -302,7 +302,7 @@ class Archives:
             query = replace(query, marker=page.next_marker)
 
     def _has_expired(self, info: ObjectInfo) -> bool:
-        due_s = delete_at_of(info.metadata)
+        due_s = None if self._cluster.is_copy else delete_at_of(info.metadata)
         return due_s is not None and due_s * 1_000_000 <= self._now_us()
 
 

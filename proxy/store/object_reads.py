@@ -334,7 +334,7 @@ class Reads:
 
     def _check_time(self, info: ObjectInfo) -> None:
         """Raise NoSuchObject for what has expired: the expirer may not have been there yet."""
-        if DELETE_AT in info.metadata and not OPEN_EXPIRED.get():
+        if DELETE_AT in info.metadata and not OPEN_EXPIRED.get() and not self.cluster.is_copy:
             due_s = delete_at_of(info.metadata)
             if due_s is not None and due_s * 1_000_000 <= self._now_us():
                 raise ended(info)

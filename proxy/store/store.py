@@ -73,8 +73,11 @@ class ObjectStore:
         self, cluster: Cluster, now_us: Callable[[], int] | None = None, *, master_keys: MasterKeys = no_master_keys
     ) -> None:
         self.cluster = cluster
-        self.reached_us = now_us or cluster.time.reached_us
-        """The time that a majority of the machines has reached, or 0. Only this says that data is old enough to delete."""
+        self.reached_us: Callable[[], int] = (lambda: 0) if cluster.is_copy else now_us or cluster.time.reached_us
+        """The time that a majority of the machines has reached, or 0. Only this says that data is old enough to delete.
+
+        In a copy it is always 0.
+        """
         self.now_us = now_us = now_us or cluster.time.now_us
         """The best guess of the time: for dates, and for refusing what has expired."""
         self.catalogs = catalogs = Catalogs(cluster)

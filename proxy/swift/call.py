@@ -48,6 +48,10 @@ class Service:
         self.sites: Sites
         """For container sync. The app sets it."""
 
+    def expiry_time_s(self) -> float:
+        """The time by which X-Delete-At is judged. In a copy of a cluster it never comes."""
+        return 0.0 if self.store.cluster.is_copy else self.clock()
+
 
 class Call:
     """One request to an account, a container or an object."""

@@ -28,7 +28,7 @@ from ringstead.processes.neighbours import Neighbours
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
-from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
+from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
 from ringstead.settings.config import ApiConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
@@ -81,6 +81,7 @@ async def _serve_alone(port: ApiPort, task_status: trio.TaskStatus[None]) -> Non
         MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
+        is_copy=is_copy(config.cluster_key_file),
         ssl_context=client_context(config.cluster_key_file),
     )
     sources = partial(sources_of, cluster.replicas)
@@ -118,7 +119,7 @@ async def _serve(
     config, proxy = port.config, port.proxy
     key = load_cluster_key(config.cluster_key_file)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
-    store.reads.source = ReadThrough(store, key)
+    store.reads.source = None if cluster.is_copy else ReadThrough(store, key)
     Neighbours(store, proxy.socket_dir, config.title)  # so that the proxies follow the console's changes
 
     def now_s() -> float:

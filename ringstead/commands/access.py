@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+import click
 import trio
 
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
@@ -76,6 +77,17 @@ def cluster_settings(data: Path, config: Path | None) -> ProxyConfig:
     )
 
 
+def _guard_copy(settings: ProxyConfig) -> None:
+    """Keep the rest of this command from the network if it works on a copy. Raises ConfigError for a node's copy."""
+    from ringstead.one_machine.copies import check_node_folder
+    from ringstead.settings.isolation import isolated
+
+    if (directory := DataDirectory(settings.ring_file.parent)).member_file.exists():
+        check_node_folder(directory)
+    if (context := click.get_current_context(silent=True)) is not None:
+        context.with_resource(isolated(settings.cluster_key_file))
+
+
 @asynccontextmanager
 async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
     """Connections to every device, as a proxy has them."""
@@ -83,10 +95,11 @@ async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
     from ringstead.rings.following import RingFollower
     from ringstead.rings.in_force import addresses
     from ringstead.rings.spread import sources_of
-    from ringstead.settings.cluster_key import load_wire_key
+    from ringstead.settings.cluster_key import is_copy, load_wire_key
     from ringstead.settings.wire_tls import client_context
     from storage_node.cluster_time import MajorityClock
 
+    _guard_copy(settings)
     follower = RingFollower(settings)
     clock = MajorityClock(random.SystemRandom().randint(COMMAND_WRITER_FIRST, COMMAND_WRITER_LAST))
     cluster = Cluster(
@@ -95,6 +108,7 @@ async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
         clock,
         addresses(settings),
         follower.local_devices(),
+        is_copy=is_copy(settings.cluster_key_file),
         ssl_context=client_context(settings.cluster_key_file),
     )
     async with trio.open_nursery() as nursery:

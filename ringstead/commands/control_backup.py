@@ -131,6 +131,8 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
     from ringstead.control_data.backup import normal
     from ringstead.control_data.bucket_records import BUCKET_KINDS
     from ringstead.control_data.store_records import read_records
+    from ringstead.one_machine.copies import holds_copy
+    from ringstead.one_machine.layout import DataDirectory
     from ringstead.settings.master_keys import MasterKeyFile
 
     proxy = plans.settings_after(backup, ProxyConfig, normal(proxy_file))
@@ -140,7 +142,10 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
         path = backup.places.controller_file or proxy_file.with_name("controller.toml")
         if path.exists() or (backup.places.controller_file and proxy.node == backup.node):
             controller = plans.settings_after(backup, ControllerConfig, path)
-            steps.append(plans.scheduler_step(backup, controller, overwrite=overwrite))
+            if plans.has_saved_database(backup, controller) and holds_copy(DataDirectory(backup.places.folder)):
+                click.echo("This is a copy, so the scheduler's records are left out: its database is the original's.")
+            else:
+                steps.append(plans.scheduler_step(backup, controller, overwrite=overwrite))
         else:
             click.echo("No controller is set up here. On its machine, restore with --only scheduler.")
     if "files" in parts:

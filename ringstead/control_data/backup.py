@@ -24,7 +24,7 @@ from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path
 from ringstead.control_data.store_records import read_records
 from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import ConfigError
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import is_copy, load_cluster_key
 from ringstead.settings.config import ControllerConfig, ProxyConfig, ServiceConfig
 from ringstead.settings.config_file import load, load_any, read_document
 
@@ -91,7 +91,7 @@ def _owners(path: Path) -> tuple[str, str]:
 
 async def _scheduler(config: ControllerConfig | None, stored: StoredDatabase) -> bytes:
     """From the database itself where that is the active one, else from its copy in the store."""
-    if config is not None:
+    if config is not None and not (config.database and is_copy(config.cluster_key_file)):  # that is the original's
         path = sqlite_path(config)
         if path is None:
             from ringstead.control_data import postgresql

@@ -13,6 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 from collections.abc import Callable, Sequence
@@ -41,6 +42,7 @@ from ringstead.control_data.store_records import (
     with_saved_policies,
 )
 from ringstead.errors import ClusterDown, UsageError
+from ringstead.one_machine.home import HOME_NAME
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.config import ControllerConfig, ServiceConfig
@@ -103,6 +105,8 @@ def file_steps(backup: Backup, *, overwrite: bool) -> list[Step]:
             continue  # of a move that has ended
         if has_cluster and (one.link or path.name == "cluster.copy"):
             continue  # removed on purpose
+        if path.name == HOME_NAME:
+            one = _without_machine(one)
         if not os.path.lexists(path):
             steps.append(Step(ADD, str(path), partial(_write, one)))
         elif path.suffix == ".toml" and not path.with_suffix(".memory").exists() and path.read_bytes() != one.data:
@@ -139,6 +143,15 @@ def record_steps(
     return steps
 
 
+def has_saved_database(backup: Backup, config: ControllerConfig) -> bool:
+    """Whether the settings name the database that the backup's controller named. Raises ConfigError."""
+    saved = _find(backup, backup.places.controller_file) if backup.places.controller_file else None
+    if saved is None or not config.database:
+        return False
+    then = parse(ControllerConfig, text_of(saved.data), base=saved.path.parent, source=str(saved.path))
+    return then.database == config.database
+
+
 def scheduler_step(backup: Backup, config: ControllerConfig, *, overwrite: bool) -> Step:
     """For the database that the settings name now, whichever it was. Raises RingsteadError."""
     path = sqlite_path(config)
@@ -156,6 +169,13 @@ def scheduler_step(backup: Backup, config: ControllerConfig, *, overwrite: bool)
     if _runs(config):
         raise UsageError(f"stop the controller before {_SCHEDULER} are restored, or leave them out with --only")
     return Step(REPLACE if used else ADD, _SCHEDULER, action)
+
+
+def _without_machine(home: SavedFile) -> SavedFile:
+    """A restore to the original path replaces the original, also on a new machine."""
+    with suppress(ValueError, KeyError, TypeError):
+        return replace(home, data=json.dumps({"path": json.loads(home.data)["path"]}).encode())
+    return home
 
 
 def _runs(config: ControllerConfig) -> bool:

@@ -42,7 +42,7 @@ from ringstead.node.tokens import SECRET_BYTES, Token
 from ringstead.one_machine import up
 from ringstead.one_machine.layout import LIBVIRT, NODE, DataDirectory, load_shape
 from ringstead.rings.in_force import load_generations
-from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key, make_cluster_key, write_private
+from ringstead.settings.cluster_key import is_copy, load_cluster_key, make_cluster_key, write_private
 from ringstead.settings.config import ApiConfig, ComputeConfig
 from ringstead.settings.config_file import load_any, read_document
 
@@ -160,9 +160,7 @@ def _convertible_ring(directory: DataDirectory) -> Ring:
     generations = load_generations(directory.ring_file)
     interrupted = (directory.path / "node.first").exists()
     if is_copy(directory.key_file):
-        raise UsageError(
-            f"{directory.path} is a copy; if it replaces its original, remove {copy_file(directory.key_file)}"
-        )
+        raise UsageError(f"{directory.path} is a copy; if it replaces its original, run `ringstead promote-copy`")
     if not interrupted and (directory.member_file.exists() or any(d.node != NODE for d in generations.newest.disks)):
         raise UsageError(f"{directory.path} is not a cluster of `ringstead up` on one machine")
     if generations.moving or generations.newest.transition_power is not None:

@@ -24,6 +24,7 @@ from ringstead.node.hosts import compute_port
 from ringstead.node.record import Place
 from ringstead.node.state import AGENT, COMPUTE, Node
 from ringstead.one_machine import up
+from ringstead.one_machine.copies import check_node_folder, note_home
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import Shape, remove_stale_sockets
 from ringstead.processes import logs
@@ -46,11 +47,13 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
     """Run until told to stop. `loads` is as for `ringstead up`. Raises RingsteadError."""
     if node.left_file.exists():
         raise ConfigError(left_text(node))
-    check_address(node)
     directory = node.directory
+    check_node_folder(directory)
+    check_address(node)
     notify_socket = os.environ.pop("NOTIFY_SOCKET", "")
     with up.lock(directory), ExitStack() as stack:
         check_port(node.settings.config.listen, node.settings.config.port, "port")
+        note_home(directory)
         remove_stale_sockets(directory)
         node.write_certificates()
         shape = node.write_services()

@@ -4,21 +4,21 @@ Problem: somebody copies the folder of a cluster, or restores a backup next to i
 original's key, addresses and records: its services would take the original's ports, devices on other machines would let it
 in, and its controller would drive the original's Xen pools.
 
-Idea: `cluster.home` says where a folder was when it was last used. A folder that finds itself elsewhere is a copy, unless
-the one at the old place is gone and this is the same directory under another name. A copy gets `cluster.copy`, a random id.
-With that file beside the cluster key
+Idea: a start recognizes a copy (home.py) and gives it `cluster.copy`, a random id. With that file beside the cluster key
 
 - devices and their clients prove another key to each other (settings/cluster_key.py): neither side lets the other in,
   whatever the addresses are;
 - devices listen at Unix sockets in the copy's own folder, at no port;
-- no controller runs.
+- nothing expires, and nothing outside is contacted (settings/isolation.py).
+
+A copy of a node's folder does not start: it holds only a part of the data, and its disks and peers are the original's.
 
 What the settings of the copy say of places outside of it is the original's: devices there stop the start.
 
 Folders that were last used by a release without `cluster.home` are copies if the process that their lock names still runs:
 nobody else can have written that lock, and here it was not held.
 
-To let a copy take the original's place its operator removes `cluster.copy`.
+To let a copy take the original's place its operator promotes it, which removes `cluster.copy`.
 
 Rejected: a new cluster key (users' and pools' secrets are sealed with it); other ports in the copied rings (they are in
 several files with checksums, and say nothing to devices on other machines).
@@ -29,19 +29,21 @@ Invariant: everything here is done before the first service starts.
 from __future__ import annotations
 
 import dataclasses
-import json
+import fcntl
 import os
 import secrets
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from ringstead.errors import RingsteadError
+from ring.durable import sync_directory
+from ringstead.errors import ClusterBusy, ConfigError, RingsteadError
+from ringstead.one_machine.home import HOME_NAME as HOME_NAME
+from ringstead.one_machine.home import home_of, is_twin, original_of, read_home, write_home
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.settings.cluster_key import copy_file, is_copy, write_private
-from ringstead.settings.config import DaemonsConfig, ServiceConfig
+from ringstead.settings.config import ServiceConfig
 from ringstead.settings.config_file import load_any, render
-
-HOME_NAME: Final = "cluster.home"
+from ringstead.settings.isolation import OFF_IN_COPY, PROMOTE
 
 
 def lock_owner(directory: DataDirectory) -> int:
@@ -59,57 +61,70 @@ def settle_in(directory: DataDirectory, former_owner: int) -> list[str]:
     """
     if not directory.exists:
         return []
-    home = directory.path / HOME_NAME
-    notes = []
-    original = _original(directory.path, home, former_owner)
+    last = read_home(directory)
+    original = original_of(directory, last) if last else _running_elsewhere(directory.path, former_owner)
     if original:
         write_private(copy_file(directory.key_file), secrets.token_hex(16) + "\n")
-    if is_copy(directory.key_file):
-        _check_devices(directory)
-        for path in sorted(directory.config_dir.glob("*.toml")):
-            _bring_home(path, directory, original)
-        notes.append(
-            f"{directory.path} is a copy{f' of {original}' if original else ''}: it exchanges nothing with the original, "
-            f"and no controller runs here. To let it take the original's place, stop both and remove "
-            f"{copy_file(directory.key_file)}."
-        )
-    return notes
+    if not is_copy(directory.key_file):
+        return []
+    _check_devices(directory)
+    original = original or (last.copy_of if last else "")
+    for path in sorted(directory.config_dir.glob("*.toml")):
+        _bring_home(path, directory, original, strict=True)
+    write_home(directory, dataclasses.replace(home_of(directory), copy_of=original))
+    return [f"{directory.path} is a copy{f' of {original}' if original else ''}: {OFF_IN_COPY}; {PROMOTE}."]
 
 
 def note_home(directory: DataDirectory) -> None:
     """Write down where this folder is, so that copies of it know that they are some."""
-    home = directory.path / HOME_NAME
-    here = {"path": str(directory.path.resolve()), "inode": directory.path.stat().st_ino}
-    if _read(home) != here:
-        write_private(home, json.dumps(here) + "\n")
+    last = read_home(directory) if is_copy(directory.key_file) else None
+    write_home(directory, dataclasses.replace(home_of(directory), copy_of=last.copy_of if last else ""))
 
 
-def _original(here: Path, home: Path, former_owner: int) -> str:
-    """Where the cluster is that this folder is a copy of; empty if it is none."""
-    known = _read(home)
-    if known is None:
-        return _running_elsewhere(here, former_owner)
-    path = Path(str(known.get("path")))
-    if path == here.resolve():
-        return ""
-    return str(path) if _is_twin(path, here) or known.get("inode") != here.stat().st_ino else ""
+def holds_copy(directory: DataDirectory) -> bool:
+    """Whether a folder is a copy, even if it has not been started since it was copied."""
+    last = read_home(directory)
+    return is_copy(directory.key_file) or bool(last and original_of(directory, last))
 
 
-def _read(home: Path) -> dict[str, Any] | None:
-    try:
-        found = json.loads(home.read_text())
-    except (OSError, ValueError):
-        return None
-    return found if isinstance(found, dict) else None
+def check_node_folder(directory: DataDirectory) -> None:
+    """Raises ConfigError if this is a copy of a node's folder."""
+    last = read_home(directory)
+    # Earlier releases did not keep a node's record up to date, and recorded no host name.
+    if last and last.host_name and (original := original_of(directory, last)):
+        raise ConfigError(
+            f"{directory.path} is a copy of the node's folder {original}; if it replaces that one, run "
+            "`ringstead promote-copy`"
+        )
 
 
-def _is_twin(path: Path, here: Path) -> bool:
-    """Whether another folder holds the cluster that this one holds."""
-    keys = DataDirectory(path).key_file, DataDirectory(here).key_file
-    try:
-        return not os.path.samefile(path, here) and keys[0].read_bytes() == keys[1].read_bytes()
-    except OSError:
+def promote(directory: DataDirectory) -> bool:
+    """Make a copy the real cluster or node; False if it is that already.
+
+    To be called with the supervisor's lock held. Raises RingsteadError.
+    """
+    if not holds_copy(directory):
         return False
+    last = read_home(directory)
+    original = (original_of(directory, last) or last.copy_of) if last else ""
+    if original and is_twin(Path(original), directory.path) and _is_running(DataDirectory(Path(original))):
+        raise ClusterBusy(f"the original still runs in {original}; stop it first")
+    if not directory.member_file.exists():
+        for path in sorted(directory.config_dir.glob("*.toml")):
+            _bring_home(path, directory, original, strict=False)
+    write_home(directory, home_of(directory))
+    copy_file(directory.key_file).unlink(missing_ok=True)
+    sync_directory(directory.path)
+    return True
+
+
+def _is_running(directory: DataDirectory) -> bool:
+    try:
+        with (directory.run_dir / "lock").open() as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def _running_elsewhere(here: Path, pid: int) -> str:
@@ -125,7 +140,7 @@ def _running_elsewhere(here: Path, pid: int) -> str:
         return ""
     given = next((words[i + 1] for i, word in enumerate(words[:-1]) if word == b"--data"), b"")
     found = folder / os.fsdecode(given or b"data")
-    return str(found) if _is_twin(found, here) else ""
+    return str(found) if is_twin(found, here) else ""
 
 
 def _check_devices(directory: DataDirectory) -> None:
@@ -135,12 +150,12 @@ def _check_devices(directory: DataDirectory) -> None:
         if not path.resolve().is_relative_to(inside):
             raise RingsteadError(
                 f"{path} leads to {path.resolve()}, which is the original's; copy that as well, or remove the link to do "
-                "without this device"
+                "without this device. If the folder was moved, run `ringstead promote-copy`"
             )
 
 
-def _bring_home(path: Path, directory: DataDirectory, original: str) -> None:
-    """Let a service's settings name places in the copy, and no address but the cluster's own. Raises RingsteadError."""
+def _bring_home(path: Path, directory: DataDirectory, original: str, *, strict: bool) -> None:
+    """Let a service's settings name places in this folder. `strict`: raise RingsteadError for data that is elsewhere."""
     config = load_any(path)
     inside = directory.path.resolve()
     changes: dict[str, Any] = {}
@@ -150,12 +165,10 @@ def _bring_home(path: Path, directory: DataDirectory, original: str) -> None:
             continue
         if original and value.is_relative_to(original):
             changes[field.name] = inside / value.relative_to(original)
-        elif field.name == "log_file":
+        elif strict and field.name == "log_file":
             changes[field.name] = directory.logs_dir / value.name
-        elif field.name in ("devices_dir", "socket_dir", "ring_file", "cluster_key_file", "state_file"):
+        elif strict and field.name in ("devices_dir", "socket_dir", "ring_file", "cluster_key_file", "state_file"):
             raise RingsteadError(f"{path}: {field.name} is {value}, which is the original's; name a place in {inside}")
-    if isinstance(config, DaemonsConfig) and config.metrics_listen:
-        changes["metrics_listen"] = ""
     if changes:
         changed: ServiceConfig = dataclasses.replace(config, **changes)
         write_private(path, render(changed, base=directory.config_dir.absolute(), defaults=False))

@@ -3,7 +3,7 @@
     cluster.toml      what `up` was asked for when it made the directory
     cluster.key       the secret of this cluster (0600)
     cluster.ring      the ring: every device with its address
-    cluster.home      where this folder was when it was last used, and
+    cluster.home      where this folder was when it was last used (home.py), and
     cluster.copy      there if it is a copy of another one (copies.py)
     config/NAME.toml  the settings of each service, made once and then the operator's to edit
     daemons.json      what the operator told the daemons: pauses and rates

@@ -10,6 +10,8 @@ from pathlib import Path
 
 from ringstead.one_machine.hosts.folder import HostsFolder
 from ringstead.one_machine.up import FIRST_PROJECT, Running
+from ringstead.settings.cluster_key import is_copy
+from ringstead.settings.isolation import OFF_IN_COPY
 
 FIRST_SERVER = ("image demo", "server create web --flavor tiny --image demo", "server ssh web")
 
@@ -43,6 +45,7 @@ def next_steps(running: Running) -> list[tuple[str, str]]:
     return [
         ("title", f"Ringstead is up at {running.endpoint}"),
         ("text", f"{size} Ctrl-C stops it; the data stays in {data}."),
+        *([("text", f"This is a copy: {OFF_IN_COPY}.")] if is_copy(running.directory.key_file) else []),
         *([("text", console)] if running.api_url else []),
         *(("text", line) for line in _about_guests(running)),
         ("text", ""),

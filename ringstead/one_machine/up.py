@@ -54,6 +54,7 @@ from ringstead.processes.life import Stop, one_failure, run_until_stopped, settl
 from ringstead.processes.sockets import is_port_free, local_url
 from ringstead.processes.supervisor import ServiceSpec, Supervised, Supervisor
 from ringstead.settings.cluster_key import copy_file, is_copy, write_private
+from ringstead.settings.isolation import service_runs
 
 log = structlog.get_logger("ringstead.up")
 
@@ -195,8 +196,9 @@ def service_specs(directory: DataDirectory, shape: Shape) -> list[ServiceSpec]:
         for kind, names in {**service_names(shape), "storage": storage_names(directory), **alone}.items()
         for name in names
     ]
-    # Before the controller, so that it has stopped when the guests are shut down.
-    return [*specs[:-1], *_host_specs(directory), specs[-1]] if shape.has_hosts else specs
+    if shape.has_hosts:  # before the controller, so that it has stopped when the guests are shut down
+        specs[-1:-1] = _host_specs(directory)
+    return [spec for spec in specs if service_runs(spec.kind, in_copy=is_copy(directory.key_file))]
 
 
 def _host_specs(directory: DataDirectory) -> list[ServiceSpec]:

@@ -55,7 +55,7 @@ from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.services.proxy_listings import listing_operations
-from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
+from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
 from ringstead.settings.config import ProxyConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
@@ -105,12 +105,13 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         addresses(config),
         follower.local_devices(),
         monotonic=trio.lowlevel.current_clock().current_time,  # a third of the cost of trio.current_time
+        is_copy=is_copy(config.cluster_key_file),
         ssl_context=client_context(config.cluster_key_file),
     )
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
     store.writes.pending.enabled = True
-    tracing = load_tracing(config, store)
-    store.reads.source = ReadThrough(store, key)
+    tracing = None if cluster.is_copy else load_tracing(config, store)
+    store.reads.source = None if cluster.is_copy else ReadThrough(store, key)
 
     def now_s() -> float:
         return store.now_us() / 1e6

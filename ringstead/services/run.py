@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
 from typing import Any
 
-from ringstead.errors import RingsteadError
+from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes import logs
 from ringstead.processes.file_limit import raise_file_limit
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle, take_ready_pipe, tie_to_supervisor
+from ringstead.settings.cluster_key import is_copy
 from ringstead.settings.config import (
     ApiConfig,
     ComputeConfig,
@@ -27,13 +27,21 @@ from ringstead.settings.config import (
     ServiceConfig,
     StorageConfig,
 )
+from ringstead.settings.isolation import PROMOTE, isolated, service_runs
 
 Ready = Callable[[], None]
 
 
 def run_service(config: ServiceConfig, read_settings: Callable[[], ServiceConfig] | None = None) -> int:
     """Run one service until it is told to stop; -> the exit code. `read_settings` reads `config` again from its file."""
-    return run_process(config, partial(_SERVICES[config.service], config), read_settings)
+
+    async def main(stop: Stop, ready: Ready) -> None:
+        if not service_runs(config.service, in_copy=is_copy(config.cluster_key_file)):
+            raise ConfigError(f"this cluster is a copy, so no {config.service} runs here; {PROMOTE}")
+        with isolated(config.cluster_key_file):
+            await _SERVICES[config.service](config, stop, ready)
+
+    return run_process(config, main, read_settings)
 
 
 def run_process(

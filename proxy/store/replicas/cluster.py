@@ -263,8 +263,11 @@ class Cluster:
         hub: Hub | None = None,
         open_reader: Callable[[Path], LocalReader] = LocalReader,
         cautious_s: float = CAUTIOUS_S,
+        is_copy: bool = False,
         **client_options: Any,
     ) -> None:
+        self.is_copy = is_copy
+        """This is a copy of a cluster, opened to read what that one had. Nothing in it expires."""
         self.clock = clock
         self.time: LocalTime = clock.time if isinstance(clock, MajorityClock) else LocalTime(clock.now_us)
         """`now_us()` for dates, `reached_us()` for deleting by age."""

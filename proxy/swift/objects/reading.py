@@ -171,7 +171,7 @@ async def describe(service: Service, call: Call, name: ObjectName, *, raw: bool 
 
 async def _check(service: Service, call: Call, account: str, info: ObjectInfo, *, for_bytes: bool = False) -> None:
     """Whether the object is still there, and the caller may read what it is made of."""
-    if expired(info.metadata, service.clock()):
+    if expired(info.metadata, service.expiry_time_s()):
         raise ended(info)
     if info.manifest is not None:
         await check_segments(service, call, account, info, for_bytes=for_bytes)

@@ -85,7 +85,7 @@ async def _follow(
     name, found = await follow_link(service.store, call.who, link, look_up, chain)
     call.linked = name
     info = found if isinstance(found, ObjectInfo) else found.info
-    if expired(info.metadata, service.clock()):
+    if expired(info.metadata, service.expiry_time_s()):
         raise ended(info)
     return name, found
 

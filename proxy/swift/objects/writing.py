@@ -78,7 +78,7 @@ async def post_object(service: Service, call: Call) -> Response:
         await service.store.ensure_container(call.account, call.container)  # Swift says this first
         raise
     info = await service.store.head_object(*name, raw_manifest=True)
-    if expired(info.metadata, service.clock()):
+    if expired(info.metadata, service.expiry_time_s()):
         raise SwiftError(404)
     if DLO in metadata and "-" in info.etag:
         raise SwiftError(400, "X-Object-Manifest can't be set on a static large object")
@@ -107,7 +107,7 @@ async def delete_object(service: Service, call: Call) -> Response:
                 raise SwiftError(412, OTHER_EXPIRY) from None
             return Response(204, [HTML])
         raise
-    if expired(info.metadata, service.clock()) and conditions.if_delete_at_s is None:
+    if expired(info.metadata, service.expiry_time_s()) and conditions.if_delete_at_s is None:
         raise SwiftError(404)
     headers: HeaderList = [HTML]
     if info.consistency.degraded:

@@ -262,7 +262,7 @@ async def _remove_current(service: Service, call: Call, conditions: Conditions, 
         removed = await service.store.delete_object(*target, conditions, NULL)
     else:
         removed = await repeated(partial(remove_current, service.store, target, conditions))
-    if expired(removed.metadata, service.clock()):
+    if expired(removed.metadata, service.expiry_time_s()):
         raise NoSuchObject("the object has expired")
 
 

@@ -16,7 +16,7 @@ _CHANGING_VERBS: Final = frozenset(
 )
 """Also as the first part of a name, as in `add-member`."""
 _WITHOUT_CLUSTER: Final = frozenset(
-    {"bench", "completion", "config", "fsck", "ring", "serve", "up", "version", "xensim"}
+    {"bench", "completion", "config", "fsck", "promote-copy", "ring", "serve", "up", "version", "xensim"}
 )
 """These run services or work on local files, with all their subcommands. `rebalance start` applies a changed ring."""
 

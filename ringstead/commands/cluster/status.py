@@ -94,6 +94,7 @@ class ClusterStatus:
     """The links to other sites; None while requests fail for want of devices."""
     now_us: int = 0
     """The cluster's time, by which the age of their backlogs is judged."""
+    is_copy: bool = False
 
     @property
     def healthy(self) -> bool:
@@ -139,7 +140,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.verdict import judge
     from proxy.store.policy_table import PolicyTable
     from proxy.store.store import ObjectStore
-    from ringstead.commands.cluster.status_findings import of_held_tasks, of_pending, of_pools_down, of_wait
+    from ringstead.commands.cluster.status_findings import of_copy, of_held_tasks, of_pending, of_pools_down, of_wait
     from ringstead.commands.cluster.status_replication import link_findings, read_links
     from ringstead.processes.findings import of_all_silent, with_findings
     from ringstead.rings.change import progress
@@ -191,7 +192,9 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         findings.append(of_pools_down(controller["pools_down"], controller.get("pool_problems", {})))
     if controller.get("held"):
         findings.append(of_held_tasks(controller["held"]))
-    if links is not None:
+    if cluster.is_copy:
+        findings.insert(0, of_copy())
+    elif links is not None:
         findings += link_findings(links)
     verdict, findings = with_findings(verdict, findings)
     host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
@@ -217,6 +220,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         census.counts._asdict(),
         links,
         now_us,
+        cluster.is_copy,
     )
 
 

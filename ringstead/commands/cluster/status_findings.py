@@ -12,6 +12,7 @@ from ringstead.processes.findings import Finding as Finding
 from ringstead.processes.findings import of_silent as of_silent
 from ringstead.processes.findings import with_findings as with_findings
 from ringstead.rings.move_rules import Wait
+from ringstead.settings.isolation import OFF_IN_COPY, PROMOTE
 
 
 def of_pending(pending: Pending, verdict: Verdict) -> Finding:
@@ -27,6 +28,11 @@ def of_pending(pending: Pending, verdict: Verdict) -> Finding:
 def of_wait(wait: Wait) -> Finding:
     """A ring move does not end until the operator acts."""
     return Finding(Level.ATTENTION, wait.text, wait.remedy)
+
+
+def of_copy() -> Finding:
+    """The cluster is a copy of another one."""
+    return Finding(Level.ATTENTION, f"this cluster is a copy: {OFF_IN_COPY}", PROMOTE)
 
 
 def of_held_tasks(count: int) -> Finding:

@@ -13,6 +13,7 @@ from ringstead.node import launch
 from ringstead.node.location import node_file
 from ringstead.node.run import check_address, run_node
 from ringstead.node.state import AGENT, Node
+from ringstead.one_machine.copies import check_node_folder
 
 
 @click.command()
@@ -77,6 +78,7 @@ def restart() -> None:
 
 def start_and_say(node: Node) -> None:
     """Start it, and say where it serves."""
+    check_node_folder(node.directory)
     check_address(node)
     click.echo(f"Starting {node.member} ...", err=True)
     launch.start(node)

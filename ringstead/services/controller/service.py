@@ -47,7 +47,7 @@ from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.services.controller.replica_buckets import open_for_recovery
-from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
+from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.config import ApiConfig, ControllerConfig, ProxyConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
@@ -157,11 +157,6 @@ def _guest_services(config: ControllerConfig) -> GuestServicesRecord:
 
 async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[], None]) -> None:
     """Look after servers and volumes until told to stop. Raises RingsteadError where it cannot begin."""
-    if is_copy(config.cluster_key_file):
-        raise ConfigError(
-            f"this cluster is a copy ({copy_file(config.cluster_key_file)} is there), and the servers and pools that its "
-            "records name are the original's: no controller runs here"
-        )
     key = load_cluster_key(config.cluster_key_file)
     follower = RingFollower(config, backup=True)
     cluster = Cluster(

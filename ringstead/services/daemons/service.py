@@ -11,7 +11,8 @@ What acts on objects as a client would (expirer, lifecycle, reaper, aborter, and
 object) goes through the proxy's own store, connected for good beside the peers: what is to be decided there by majority,
 locks and conditions is decided in one place.
 
-A new daemon is a class in `replicator/` with a method `daemon()` that describes it, and a line in assembly.py.
+A new daemon is a class in `replicator/` with a method `daemon()` that describes it, and a line in assembly.py. It runs
+in a copy of a cluster only if settings/isolation.py names it.
 """
 
 from __future__ import annotations
@@ -63,8 +64,9 @@ from ringstead.services.daemons.control import DaemonControl
 from ringstead.services.daemons.link_figures import leave_link_figures
 from ringstead.services.daemons.node_figures import leave_figures
 from ringstead.services.daemons.state import DaemonState
-from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
+from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
 from ringstead.settings.config import DaemonsConfig
+from ringstead.settings.isolation import daemon_runs
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
 from storage_node.cluster_time import MajorityClock
@@ -90,6 +92,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
+        is_copy=is_copy(config.cluster_key_file),
         ssl_context=client_context(config.cluster_key_file),
     )
     sources = partial(sources_of, cluster.replicas)
@@ -117,7 +120,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         nursery.start_soon(RoomHistory(store).run)
         nursery.start_soon(leave_figures, config.socket_dir, config.title, control, peers, health.families)
         nursery.start_soon(leave_link_figures, config.socket_dir, config.title, _sites(config, store))
-        if config.metrics_listen:
+        if config.metrics_listen and not cluster.is_copy:  # the port is the original's
             await serve_metrics(nursery, config)
         operations = {**control.operations(), "rings": rings}
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
@@ -136,7 +139,8 @@ def _make_daemons(config: DaemonsConfig, peers: Peers, generations: Generations,
         move_orders=lambda: generations.state.orders,
         lifecycle_file=config.state_file.with_name(f"{config.state_file.stem}-lifecycle.json"),
     )
-    return [*(daemon.daemon() for daemon in daemons), *_reporting_daemons(config, store), _site_daemon(config, store)]
+    made = [*(daemon.daemon() for daemon in daemons), *_reporting_daemons(config, store), _site_daemon(config, store)]
+    return [daemon for daemon in made if daemon_runs(daemon.name, in_copy=store.cluster.is_copy)]
 
 
 def _settings_of(config: DaemonsConfig) -> DaemonSettings:
