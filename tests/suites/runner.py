@@ -189,7 +189,7 @@ class Runner:
         """End a suite whose tests have all run. A failure withdraws the passes that it contradicts."""
         if result.counts["failed"]:
             result.problem = "see above"
-        elif not result.counts["passed"] and not self._arguments:
+        elif not result.counts["passed"]:
             result.problem = "no test passed"
         before = self.digests[suite.name]
         if self._not_whole:

@@ -141,6 +141,7 @@ def test_the_full_size_goes_on_after_a_failed_setup(run: Run) -> None:
         ("pytest.skip('no program')", "", 1, "This skip is not listed"),
         ("pathlib.Path('b.txt').write_text('new')", "", 0, "not recorded: its files changed during the run"),
         ("", "-- -k fast", 0, "not recorded: with ARGS"),
+        ("", "-- -k misspelt", 1, "no test passed"),
         ("os._exit(0)", "", 1, "pytest broke off"),
         ("no Python", "", 1, "SyntaxError"),
         ("pytest.skip('listed')\ndef test_fast(): pytest.skip('listed')", "", 1, "no test passed"),
