@@ -1,9 +1,9 @@
 """Runs suites, and records the pass of each as soon as its last test ends. Nothing stops at a failure.
 
 xdist gives each worker whole files, so a run of its own for each suite would leave cores idle at every end. Suites
-therefore share a run of pytest, the longest first. A suite's seconds are then its share of that run: the time of its
-tests, divided by the number of workers. At full size only suites with the same setup share a run, so that each setup
-happens when it is needed.
+therefore share a run of pytest, those with the longest files first. A suite's seconds are then its share of that run: the
+time of its tests, divided by the number of workers. At full size only suites with the same setup share a run, so that
+each setup happens when it is needed.
 """
 
 from __future__ import annotations
@@ -139,7 +139,8 @@ class Runner:
         self._judge(suite, size, result)
 
     def _run_tests(self, suites: list[Suite], size: Size, as_user: bool, beside: Callable[[], None] | None) -> None:
-        suites = sorted(suites, key=lambda suite: -suite.seconds_at(size))
+        counts = Counter(self._suite_of.values())
+        suites = sorted(suites, key=lambda suite: -suite.seconds_at(size) / max(counts[suite.name], 1))
         files = [[file for file, name in self._suite_of.items() if name == suite.name] for suite in suites]
         file_count = sum(map(len, files))
         workers = min(WORKERS[size], file_count) if self._workers is None else self._workers

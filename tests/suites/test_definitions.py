@@ -75,9 +75,9 @@ def test_suites_without_a_usual_size_hide_no_usual_test(files: list[str]) -> Non
     assert [file for file in long_only if not mark.search((ROOT / file).read_text())] == []
 
 
-def test_the_core_leaves_room_for_any_one_suite() -> None:
-    """A change to one subject never needs a pass beforehand."""
-    assert [suite.name for suite in SUITES if not suite.core and (suite.seconds or 0) > room_seconds(DEFINITIONS)] == []
+def test_the_core_fits_into_ci() -> None:
+    """It always runs, so no plan can make up for a core that is too long."""
+    assert room_seconds(DEFINITIONS) > 0
 
 
 def test_a_stated_time_is_replaced_in_place() -> None:

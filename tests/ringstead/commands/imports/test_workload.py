@@ -27,7 +27,7 @@ from tests.support.minio import Minio, s3_client
 from tests.support.sizes import FULL_SIZE
 
 pytestmark = pytest.mark.cluster
-SEEDS = range(1, 41) if FULL_SIZE else range(1)
+SEEDS = range(40 if FULL_SIZE else 1)
 ON, OFF = "Enabled", "Suspended"
 HISTORIES = (
     [("", "", "", ""), (ON, ON, ON, ON), ("", ON, ON, ON), (ON, OFF, ON, OFF), ("", OFF, OFF, ON)]
