@@ -62,7 +62,9 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.suites", description=__doc__)
     parser.add_argument("--jobs", type=int, help="processes of pytest [3 at the usual size, 2 at full size]")
     commands = parser.add_subparsers(dest="command", required=True)
-    run = commands.add_parser("run", help="run the named suites; what follows `--` goes to pytest or their commands")
+    run = commands.add_parser(
+        "run", help="run the named suites; what follows `--` goes to pytest, or to the commands of one suite"
+    )
     run.add_argument("names", nargs="+", metavar="NAME")
     every = commands.add_parser("all", help="run every suite that has not passed with its present files")
     every.add_argument("--since", type=_moment, default=NEVER, metavar="now|DATE", help="ignore older passes")

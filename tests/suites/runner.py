@@ -82,10 +82,7 @@ class Runner:
     def run(self, chosen: Sequence[tuple[Suite, Size]], meanwhile: Callable[[], None] = lambda: None) -> None:
         """Run suites with their setup. `meanwhile` is work for one core; it overlaps the ordinary user's tests."""
         self._planned_count += len(chosen)
-        batches: dict[tuple[bool, Size, object], list[Suite]] = defaultdict(list)
-        for suite, size in chosen:
-            shared = suite.name if suite.commands else suite.setup_at(size) if size is Size.FULL else ()
-            batches[suite.as_user and os.geteuid() == 0, size, shared].append(suite)
+        batches = _batches(chosen)
 
         @cache
         def prepare_once() -> None:
@@ -94,13 +91,13 @@ class Runner:
                 if size is Size.USUAL:
                     self._missing_setup(suite, size)
 
-        for (as_user, size, _), suites in sorted(batches.items(), key=lambda batch: not batch[0][0]):
+        for as_user, size, suites in batches:
             overlaps = as_user and size is Size.USUAL and len(batches) > 1
             if not overlaps:
                 prepare_once()
             ready = self._set_up(suites, size)
             if ready and ready[0].commands:
-                self._run_commands(ready[0], size)
+                self._run_commands(ready[0], size, self._arguments if len(chosen) == 1 else ())
             elif ready:
                 self._run_tests(ready, size, as_user, prepare_once if overlaps else None)
         prepare_once()
@@ -128,11 +125,11 @@ class Runner:
         _say(shlex.join(command))
         return subprocess.run(command, env=_environment(size), check=False).returncode == 0
 
-    def _run_commands(self, suite: Suite, size: Size) -> None:
+    def _run_commands(self, suite: Suite, size: Size, arguments: Sequence[str]) -> None:
         result, began = Result(), time.monotonic()
         for command in suite.commands:
             words = [sys.executable if word == "python" else word for word in shlex.split(command)]
-            outcome = "passed" if self._call(["env", *words, *self._arguments], size) else "failed"
+            outcome = "passed" if self._call(["env", *words, *arguments], size) else "failed"
             result.counts[outcome] += 1
             self.counts[outcome] += 1
         result.seconds = time.monotonic() - began
@@ -221,6 +218,15 @@ class Runner:
         self.results.append(result)
         if result.problem and not result.counts["failed"]:
             self.counts["failed"] += 1
+
+
+def _batches(chosen: Sequence[tuple[Suite, Size]]) -> list[tuple[bool, Size, list[Suite]]]:
+    """Suites that share a run, with whether an ordinary user runs them and at which size. That user's come first."""
+    groups: dict[tuple[bool, Size, Sequence[str], str], list[Suite]] = defaultdict(list)
+    for suite, size in sorted(chosen, key=lambda each: not each[0].as_user):
+        setup = suite.setup_at(size) if size is Size.FULL else ()
+        groups[suite.as_user and os.geteuid() == 0, size, setup, suite.name if suite.commands else ""].append(suite)
+    return [(as_user, size, suites) for (as_user, size, *_), suites in groups.items()]
 
 
 def _environment(size: Size) -> dict[str, str]:
