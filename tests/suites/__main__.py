@@ -154,7 +154,7 @@ def _run_ci(definitions: Definitions, runner: Runner, began: float) -> None:
 
 
 def _print_results(runner: Runner, began: float) -> None:
-    rows = [("suite", "size", "result", "seconds", "stated", "passed", "failed", "skipped", "")]
+    rows: list[tuple[str, ...]] = [("suite", "size", "result", "seconds", "stated", "passed", "failed", "skipped", "")]
     for each in runner.results:
         counts = (str(each.counts[kind]) if each.counts else "" for kind in ("passed", "failed", "skipped"))
         note = each.problem or (each.remark and f"not recorded: {each.remark}")
