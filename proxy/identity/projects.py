@@ -39,7 +39,7 @@ from proxy.identity.users import (
     with_profile,
 )
 from proxy.store.accounts import ACCOUNT_ACL
-from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount
+from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount, Unavailable
 from proxy.store.names import SERVICE_PREFIX, accounts_of
 from proxy.store.records.stored import StoredRecords
 
@@ -154,7 +154,7 @@ class Projects:
         return False
 
     async def check_deletable(self, name: str) -> None:
-        """Raises Conflict while the object store holds something of the project."""
+        """Raises Conflict while the object store holds something of the project, and Unavailable while it may."""
         store = self._identity.store
         if (await self.get(name)).name == DEFAULT_PROJECT:
             raise Conflict(f"the project {name} is built in and can't be deleted")
@@ -162,9 +162,12 @@ class Projects:
             raise Conflict(f"project {name} still has IAM users, roles or policies; delete them first")
         for account in accounts_of(name):
             with suppress(NoSuchAccount, AccountDeleted):
-                if (await store.list_containers(account, ListQuery(limit=1))).items:
+                page = await store.list_containers(account, ListQuery(limit=1))
+                if page.items:
                     where = f" in the account {account}" if account.startswith(SERVICE_PREFIX) else ""
                     raise Conflict(f"project {name} still has buckets{where}; delete them first")
+                if page.account.consistency.degraded:
+                    raise Unavailable(f"too few devices answer to show that project {name} has no buckets; retry")
 
     async def delete(
         self,

@@ -95,6 +95,22 @@ async def test_an_interrupted_deletion_keeps_the_name_and_refuses_grants(world: 
     await replace_project(world)
 
 
+async def test_a_degraded_listing_does_not_show_that_a_project_is_empty() -> None:
+    """The only device of its account that answers has missed its bucket."""
+    async with small_cluster(devices=12, local=False) as small:
+        world = World(small.store)
+        await world.identity.add_user("old", "ada")
+        await small.store.create_container("AUTH_old", b"first", {})
+        await small.store.delete_container("AUTH_old", b"first")
+        behind, *others = small.primaries(b"/AUTH_old")
+        await small.stop(behind)
+        await small.store.create_container("AUTH_old", b"missed", {})
+        await small.start(behind)
+        await small.stop(*others)
+        with pytest.raises(Unavailable, match="no buckets"):
+            await world.projects.check_deletable("old")
+
+
 async def test_a_bucket_that_is_created_meanwhile_stops_the_deletion(world: World) -> None:
     """A later project would inherit it. Enabling the project makes it usable again."""
     with pytest.raises(Conflict, match="still has buckets"):
