@@ -19,10 +19,13 @@ API: Final = "api"
 PORT_LAST: Final = 65535
 
 
-def set_up_api(directory: DataDirectory, wanted: bool | None, port: int | None, shape: Shape) -> list[str]:
+def set_up_api(
+    directory: DataDirectory, wanted: bool | None, port: int | None, shape: Shape, renumber: bool = False
+) -> list[str]:
     """Write its settings for this start; -> what to tell the operator. Raises RingsteadError.
 
     A port that is taken stops the start only if it was asked for now: the object store does not need this service.
+    `renumber`: the port in the settings is another cluster's, so take the one after the store's.
     """
     on = directory.config_file(API)
     off = on.with_suffix(".off")
@@ -34,7 +37,9 @@ def set_up_api(directory: DataDirectory, wanted: bool | None, port: int | None, 
     config = present or ApiConfig(
         **common_settings(directory)(API), devices_dir=directory.devices_dir, port=min(shape.port + 1, PORT_LAST)
     )
-    config = replace(config, listen=shape.host, port=port or config.port)
+    config = replace(
+        config, listen=shape.host, port=port or (min(shape.port + 1, PORT_LAST) if renumber else config.port)
+    )
     notes = []
     if wanted is not False and not _is_free(shape, config.port):
         free = None if port else next((p for p in range(shape.port + 1, PORT_LAST + 1) if _is_free(shape, p)), None)

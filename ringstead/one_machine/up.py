@@ -131,13 +131,14 @@ def _run(
     say: Callable[[str], None],
     announce: Callable[[Running], None],
     loads: Mapping[str, Callable[[], None]],
-    prepare_api: Callable[[Shape], list[str]],
+    prepare_api: Callable[[Shape, bool], list[str]],
 ) -> None:
     # The servers first: what is loaded from here on is of no use to the services.
     former = lock_owner(directory)
     with lock(directory), fork_servers(loads, say) as servers:
         notes = settle_in(directory, former)
         is_new = not directory.exists
+        former_port = 0 if is_new else load_shape(directory).port
         shape, more_notes = open_directory(directory, asked)
         note_home(directory)
         for note in (*notes, *more_notes):
@@ -145,7 +146,7 @@ def _run(
         if is_copy(directory.key_file):
             shape = replace(shape, xen=False)
         _check_port(shape)
-        for note in prepare_api(shape):
+        for note in prepare_api(shape, is_copy(directory.key_file) and shape.port != former_port):
             say(note)
         remove_stale_sockets(directory)
         grow_if_asked(directory, asked, say)

@@ -19,13 +19,14 @@ from ringstead.cli import cli
 from ringstead.errors import RingsteadError
 from ringstead.one_machine.copies import check_node_folder, note_home, promote, settle_in
 from ringstead.one_machine.home import Home, home_of, is_copied, write_home
-from ringstead.one_machine.layout import DataDirectory, open_directory
+from ringstead.one_machine.http_service import api_url, set_up_api
+from ringstead.one_machine.layout import DataDirectory, load_shape, open_directory
 from ringstead.one_machine.up import lock
 from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
 from ringstead.settings.isolation import DAEMONS_IN_COPY, isolated
 from tests.conftest import ClusterFactory
 from tests.ringstead.one_machine.test_up import swift
-from tests.support.cluster import TestCluster
+from tests.support.cluster import TestCluster, free_port
 from tests.support.command_line import call
 from tests.support.waiting import until
 
@@ -111,6 +112,15 @@ def test_a_copy_at_the_same_path_of_another_machine(original: DataDirectory) -> 
         note_home(original)
     assert "no longer a copy" in call(cli, ["promote-copy", "--data", str(original.path)]).out
     assert settle_in(original, 0) == []
+
+
+def test_the_console_of_a_copy_follows_its_port(original: DataDirectory) -> None:
+    """It leaves the original's port free, also while the original is stopped."""
+    shape = load_shape(original)
+    set_up_api(original, False, 1024, shape)
+    port = free_port()
+    set_up_api(original, True, None, replace(shape, port=port), renumber=True)
+    assert int(api_url(original).rpartition(":")[2]) > port
 
 
 def test_no_promotion_beside_the_running_original(original: DataDirectory) -> None:
