@@ -25,7 +25,7 @@ from ringstead.api.console.cluster.ring_plans import (
     next_plan,
     with_topology,
 )
-from ringstead.api.console.cluster.survey import sentence
+from ringstead.api.console.cluster.survey import sentence, survey
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -72,7 +72,8 @@ async def ring_page(visit: Visit) -> Page:
     ]
     blocks: list[Block] = [Beside(tiles)]
     if found.under_way:
-        held_up = waits(generations.rings, await conditions_of(visit))
+        # By the survey's rings: it knows nothing of the devices of a ring that is a moment newer.
+        held_up = waits((await survey(visit)).rings, await conditions_of(visit))
         blocks.append(_progress(replace(found, waits=tuple(map(str, held_up)))))
     try:
         if plan := await next_plan(visit):
