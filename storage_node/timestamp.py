@@ -33,12 +33,6 @@ FUTURE_US = 10_000_000
 """A timestamp further ahead than this was made by a wrong clock, or follows one that was."""
 NAMES_AHEAD_MAX = 4096
 """Names in the future that a clock remembers. The devices remind it of one that it has forgotten."""
-TRANSITION_SPAN = 262_139
-"""A transition is stamped at most this much, 64 microseconds, after the metadata that it replaces. It is a prime, so that
-attempts get different timestamps."""
-CHANGE_GAP = 16 * TRANSITION_SPAN
-"""A client's change of metadata is stamped more than this, a millisecond, after those that it replaces. So it beats as many
-transitions in a row that it has not seen."""
 
 
 class Clock:

@@ -145,7 +145,7 @@ class ReadThrough:
         check_deletion(found.info.metadata, self._store.now_us(), bypass=bypass)
         await hide(self._store, target, version)
         # Wait for a copy that holds the object's lock: it may have missed the whiteout.
-        await (await hold_object(self._store.cluster, target.key, lambda _: None)).release()
+        await (await hold_object(self._store.cluster, target.key, None)).release()
         return None if await self._is_here(target, version) else found.info
 
     async def _find_data(self, target: ObjectName, version: str | None) -> tuple[SourceObject, list[SourceRow]]:

@@ -38,6 +38,7 @@ from proxy.store.leftover_segments import Take
 from proxy.store.model import NoSuchContainer, PreconditionFailed
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.object_lock import check_deletion
+from proxy.store.replicas.ballots import Ballot
 from proxy.store.replicas.locking import DeviceTime, hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.quorum import Confirm
@@ -46,12 +47,11 @@ from proxy.store.store import ObjectStore
 from proxy.store.unlinking import unlink_expired
 from proxy.store.version_names import is_version, own_name, version_id
 from storage_node.timestamp import wall_clock_us
-from storage_node.wire.operations import DeleteObject, DeleteReleased, Entry, Status
+from storage_node.wire.operations import Entry
 
 SETTLE_US: Final = 600_000_000
 """A row without its object stays so long: the object's writer may be about to write it, by a clock that is behind."""
 _Record = Callable[[int], Awaitable[None]]
-_SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 
 Settled: TypeAlias = Literal["deleted", "dropped", "early"]
 """What became of a row: its object is deleted; it meant nothing any more; it is too early to tell."""
@@ -113,11 +113,9 @@ class Expiry:
             check_deletion(object_info(newest).metadata, min(self._now_us(), time.now_us), bypass=False)
 
         store.cluster.observe(version.key, max(entry.timestamp, entry.meta_timestamp))
-        hold = await hold_object(store.cluster, version.key, check, time=time)
+        hold = await hold_object(store.cluster, version.key, check, time=time, ballot=Ballot.DELETION)
         # Nothing overwrites a version with an id, so its tombstone can have the present time and last as others do.
-        kind, timestamp = (
-            (DeleteReleased, hold.timestamp) if is_version(stored) else (DeleteObject, entry.timestamp + 1)
-        )
+        timestamp = hold.timestamp if is_version(stored) else entry.timestamp + 1
         try:
             if confirm is not None:
                 await confirm()
@@ -126,7 +124,7 @@ class Expiry:
         except BaseException:
             await hold.release()
             raise
-        await hold.commit(kind(hold.placement.hash, version.key, timestamp, hold.timestamp), _SUCCESS)
+        await hold.delete(version.key, timestamp, released=is_version(stored))
         if object_info(entry).delete_marker:
             await self.unlist_version(stored, timestamp)
         else:

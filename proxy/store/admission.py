@@ -23,7 +23,7 @@ from proxy.store.archives import Archives
 from proxy.store.cache import remember
 from proxy.store.containers import Containers
 from proxy.store.events.publisher import Publisher
-from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED
+from proxy.store.exemptions import BEYOND_PROJECT_QUOTA
 from proxy.store.imported import is_stored
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -45,7 +45,6 @@ from proxy.store.quota_limits import Quota
 from proxy.store.quotas.ledger import Ledger
 from proxy.store.quotas.reservation import MeteredBody, Reservation
 from proxy.store.quotas.usage import Usage
-from proxy.store.rescue import confirmed_rescue
 from proxy.store.settings import ContainerSettings, missed_setting
 from proxy.store.upload_names import parts_container
 from proxy.store.version_names import NULL
@@ -139,8 +138,6 @@ class Admission:
         info = await self._writes.update_object(
             account, container, name, metadata, content_type, version, only=only, if_timestamp=if_timestamp
         )
-        if OPEN_EXPIRED.get():
-            info = await confirmed_rescue(self._containers.cluster, ObjectName(account, container, name), info)
         await self._events.written(ObjectName(account, container, name), info, created=False)
         return info
 

@@ -60,10 +60,8 @@ from proxy.store.names import ObjectName
 from proxy.store.object_lock import without_locks
 from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
-from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.newest import find_version
 from proxy.store.streams import EMPTY_BODY, repeated
-from proxy.store.version_names import NULL, stored_name
 from storage_node.timestamp import from_microseconds, microseconds
 
 SWIFT_MARKER_TYPE: Final = "application/x-deleted;swift_versions_deleted=1"
@@ -93,12 +91,6 @@ def archive_prefix(name: bytes) -> bytes:
 def archived_name(name: bytes, timestamp: int) -> bytes:
     """The name in the archive of the version that was written at `timestamp`."""
     return archive_prefix(name) + b"%010d.%05d" % divmod(microseconds(timestamp) // 10, 100_000)
-
-
-async def is_on_a_majority(cluster: Cluster, stored: ObjectName) -> bool:
-    """Whether a copy is as safe as an acknowledged write. A read also finds what a failed write has left on one device."""
-    found = await find_version(cluster, stored.key, data=False, newest=True)
-    return found.live and len(found.sources) >= found.placement.need
 
 
 class Archives:
@@ -219,10 +211,7 @@ class Archives:
                 there = await self._archived(name)
                 if there is None or there.metadata.get(_COPY_OF) != metadata[_COPY_OF]:
                     raise
-                stored = stored_name(name, there.version or NULL) or name
-                if not await is_on_a_majority(self._cluster, stored):  # a failed attempt has left it
-                    await copy_exactly(self._reads, self._writes, target, info, name, metadata, _exactly(there))
-                elif not there.version:  # its writer may have died before its row
+                if not there.version:  # its writer may have died before its row
                     await list_again(self._containers, name.key)
 
         await self._add(target, archive, info.modified_timestamp, exempt(OPEN_EXPIRED, put))

@@ -45,6 +45,7 @@ from proxy.store.model import (
     Segment,
     SegmentDetails,
 )
+from proxy.store.object_lock import enforced_retention
 from proxy.store.policies.body import unpack_body
 from proxy.store.policies.policy import REPLICATED, Storage, pack_policy, unpack_policy
 from storage_node.device.writes.retention import without_lock
@@ -124,6 +125,8 @@ def object_info(
         metadata = {}
         for name in items:
             metadata[name.decode("utf-8", "surrogateescape")] = items[name].decode("utf-8", "surrogateescape")
+        if meta is not entry.meta:
+            metadata.update(enforced_retention(entry.meta))
         return ObjectInfo(
             entry.timestamp,
             entry.meta_timestamp,

@@ -27,7 +27,7 @@ from proxy.store.late_rows import list_again
 from proxy.store.model import IMPORTED, Conditions, PreconditionFailed, Superseded, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replica_marks import data_provenance
-from proxy.store.replicas.newest import Version, find_certainly, find_version
+from proxy.store.replicas.newest import Version, find_certainly, find_under_lock, find_version
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.version_names import id_of, version_id, version_name
 
@@ -48,11 +48,10 @@ def whiteout_name(target: ObjectName, version: str = "") -> ObjectName:
 
 async def is_stored(containers: Containers, name: ObjectName) -> bool:
     """Whether a live entry has exactly this name. Raises Unavailable unless a majority can deny it."""
-    return (await _find(containers, name)).live
+    return _certain(await find_version(containers.cluster, name.key, data=False)).live
 
 
-async def _find(containers: Containers, name: ObjectName) -> Version:
-    found = await find_version(containers.cluster, name.key, data=False)
+def _certain(found: Version) -> Version:
     if not found.live and found.degraded:
         raise Unavailable("too few devices that should have this object answer; retry")
     return found
@@ -69,7 +68,7 @@ async def check_import(containers: Containers, target: ObjectName, timestamp: in
         raise Superseded("the migration of this bucket was finished")
     if timestamp:
         stored = version_name(target, timestamp)
-        found = await _find(containers, stored)
+        found = _certain(await find_under_lock(containers.cluster, stored.key))
         if found.live:
             await list_again(containers, stored.key)  # the first attempt may have died before its rows
             raise PreconditionFailed("this version was imported already", "If-None-Match")

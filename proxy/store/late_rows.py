@@ -30,8 +30,9 @@ from proxy.store.current_rows import show_current, version_payload, version_rows
 from proxy.store.entry import CorruptEntry, object_info, payload_of
 from proxy.store.model import MODIFIED, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import ObjectName, split_object_key
-from proxy.store.replicas.newest import Version, find_version
+from proxy.store.replicas.newest import Version, find_decided, find_version
 from proxy.store.replicas.quorum import WriteResult
+from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.version_names import is_version, own_name, without_null_row
 from storage_node.wire.operations import Entry
 
@@ -42,14 +43,6 @@ ATTEMPTS_MAX: Final = 60
 """After about an hour of failures a name is left to the auditor."""
 
 log = structlog.get_logger("proxy.store.late_rows")
-
-
-class NotReplicated(Unavailable):
-    """The newest write or deletion of the object with this key has too few copies to be listed. Try again later."""
-
-    def __init__(self, key: bytes) -> None:
-        super().__init__("the object's latest change is not replicated yet; retry")
-        self.key = key
 
 
 class LateRowsStatistics(NamedTuple):
@@ -209,7 +202,7 @@ async def repair_row(store: Containers, key: bytes) -> bool:
 
     Raises NotReplicated if the newest entry has too few copies. What lies under such a write is listed first.
     """
-    version = await _find(store, key)
+    version = await find_version(store.cluster, _entry_key(key), data=False, newest=True)
     if version.degraded or version.replicated == version.entry:
         return await _list(store, version, version.entry)
     if version.live:
@@ -223,13 +216,12 @@ async def list_again(store: Containers, key: bytes) -> bool:
     A proxy may have died between the object and its row, or between the tombstone and the row's. Nothing is done
     for what is not there, not in a live container, or left by an earlier container of the name. Raises Unavailable.
     """
-    version = await _find(store, key)
-    return await _list(store, version, version.entry)
+    version = await find_decided(store.cluster, _entry_key(key), newest=True)
+    return not version.undecided and await _list(store, version, version.entry)
 
 
-async def _find(store: Containers, key: bytes) -> Version:
-    target = without_null_row(ObjectName(*split_object_key(key)))
-    return await find_version(store.cluster, target.key, data=False, newest=True)
+def _entry_key(key: bytes) -> bytes:
+    return without_null_row(ObjectName(*split_object_key(key))).key
 
 
 async def _list(store: Containers, version: Version, entry: Entry | None) -> bool:

@@ -32,7 +32,7 @@ import trio
 from proxy.store.conditions import check_write
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info, pack_meta, row_payload
-from proxy.store.imported import check_conditions, is_stored
+from proxy.store.imported import check_conditions
 from proxy.store.late_rows import LateRows
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -40,18 +40,28 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
+    Overwritten,
     PreconditionFailed,
     PutObjectRequest,
     Unavailable,
 )
-from proxy.store.names import ObjectName
+from proxy.store.names import ObjectName, internal
 from proxy.store.object_reads import Reads
+from proxy.store.replicas.ballots import Ballot
 from proxy.store.replicas.cluster import Placement
-from proxy.store.replicas.locking import LEASE_MS, DeviceTime, Hold, hold_object
-from proxy.store.replicas.newest import Version, find_for_deletion, find_version, is_new_locally
+from proxy.store.replicas.locking import LEASE_MS, Busy, DeviceTime, Hold, hold_object
+from proxy.store.replicas.newest import (
+    Version,
+    find_decided,
+    find_for_deletion,
+    find_under_lock,
+    find_version,
+    is_new_locally,
+)
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.replicas.quorum import Confirm, WriteResult, shortage, write, write_newest
 from proxy.store.replicas.upload import Upload
+from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.streams import EMPTY_BODY
 from proxy.store.version_names import is_version, own_name, position
 from storage_node.wire.client import PutBlobHeader
@@ -180,6 +190,28 @@ class Commits:
             hold.settle()
         return stamp, result
 
+    async def put_metadata(
+        self, stored: ObjectName, found: ObjectInfo, pack: Callable[[ObjectInfo, int], bytes]
+    ) -> Entry | None:
+        """Give what was found the metadata that `pack` makes under the lock; the new entry, whose row is not written.
+
+        `pack` is also told the time by the devices' clocks. None: another write was in the way, so look again.
+        """
+        time, held = DeviceTime(), list[Entry]()
+
+        def check(entry: Entry | None) -> None:
+            if entry is None or entry.deleted or entry.timestamp != found.timestamp:
+                raise Overwritten("the object was replaced meanwhile")
+            held.append(entry._replace(meta=pack(object_info(entry), time.now_us)))
+
+        self._cluster.observe(stored.key, found.meta_timestamp)
+        try:
+            hold = await hold_object(self._cluster, stored.key, check, time=time, ballot=Ballot.CHANGE)
+            await hold.update(stored.key, held[0], held[0].meta)
+        except (Overwritten, Busy):
+            return None
+        return held[0]._replace(meta_timestamp=hold.timestamp)
+
     async def put_record(self, target: ObjectName, data: bytes) -> None:
         """Store and list one of the store's own records, in an internal container. Raises NoSuchContainer, Unavailable."""
         account, container, _ = target
@@ -196,17 +228,15 @@ class Commits:
     # ------------------------------------------------------------------------------------------------------ tombstones
 
     async def find_entry_to_delete(self, target: ObjectName, conditions: Conditions) -> Version:
-        """What a deletion starts from. Conditions are decided under a lock, which would see any tombstone anyway."""
-        if conditions:
-            return await find_version(self._cluster, target.key, data=False)
-        return await find_for_deletion(self._cluster, target.key)
+        """What a deletion starts from."""
+        return await (find_decided if conditions else find_for_deletion)(self._cluster, target.key)
 
     async def find_to_delete(
         self, target: ObjectName, conditions: Conditions = NO_CONDITIONS
     ) -> tuple[Version, ObjectInfo]:
         """The object that is about to be deleted. Raises NoSuchObject, NoSuchContainer, PreconditionFailed, Unavailable."""
         version = await self.find_entry_to_delete(target, conditions)
-        if version.entry is not None and version.entry.deleted:
+        if version.entry is not None and version.entry.deleted and not version.undecided:
             # The proxy that deleted it may have died before it updated the listing: this retry repairs that.
             await self._late_rows.write(target, version.entry.timestamp, 0, 0, b"", deleted=True)
         info = await self._reads.describe(target.account, target.container, version, raw_manifest=True)
@@ -221,7 +251,9 @@ class Commits:
     ) -> tuple[WriteResult, bool]:
         """Delete what was found, and its row; also whether that is less than certain. Raises as `find_to_delete`."""
         if conditions:
-            hold = await self._hold_confirmed(target, conditions, None)
+            # The store's own objects, such as an upload's marker, are replaced whole and never changed.
+            ballot = Ballot.NONE if internal(own_name(target).container) else Ballot.DELETION
+            hold = await self._hold_confirmed(target, conditions, None, ballot=ballot)
             timestamp = hold.timestamp
             deletion = DeleteObject(placement.hash, target.key, timestamp, timestamp)
             result = await hold.commit(deletion, _TOMBSTONE_SUCCESS)
@@ -267,9 +299,10 @@ class Commits:
         It is told the time by the devices' clocks as well (`DeviceTime`).
         """
         time = DeviceTime()
-        hold = await hold_object(self._cluster, target.key, lambda entry: check(entry, time.now_us), time=time)
-        deletion = DeleteReleased(hold.placement.hash, target.key, hold.timestamp, hold.timestamp)
-        return hold.timestamp, await hold.commit(deletion, _TOMBSTONE_SUCCESS)
+        hold = await hold_object(
+            self._cluster, target.key, lambda entry: check(entry, time.now_us), time=time, ballot=Ballot.DELETION
+        )
+        return hold.timestamp, await hold.delete(target.key, hold.timestamp, released=True)
 
     # ------------------------------------------------------------------------------------------------------ conditions
 
@@ -281,16 +314,16 @@ class Commits:
         if await self._containers.versioning(target):
             if _is_only_replica(conditions):
                 return
-            newest = await find_newest(self._cluster, target, data=False)
-            if not newest.degraded:
+            newest = await find_newest(self._cluster, target, data=False, find=find_decided)
+            if not newest.degraded and not newest.undecided:
                 check_write(conditions, await self._info_of(target, newest))
             return
-        version = await find_version(self._cluster, target.key, data=False)
-        if not version.degraded:
+        version = await find_decided(self._cluster, target.key)
+        if not version.degraded and not version.undecided:
             info = _info_or_none(version.entry)
             check_write(conditions, info if info is not None and await self._is_there(target, info) else None)
 
-    async def hold(self, target: ObjectName, conditions: Conditions) -> Hold:
+    async def hold(self, target: ObjectName, conditions: Conditions, ballot: Ballot = Ballot.NONE) -> Hold:
         """Hold the object on a majority for a write whose conditions are met by what is there now.
 
         Whether what is there was left by an earlier container is asked between two attempts, not while it is held. With a
@@ -298,7 +331,14 @@ class Commits:
         """
         if conditions.keep is not None:
             return await self._hold_kept(target, conditions.keep)
-        hold = await self._hold(target, conditions)
+        try:
+            return await self._hold_checked(target, conditions, ballot)
+        except NotReplicated as error:  # it can be copied now that the lock is released
+            await find_decided(self._cluster, error.key, newest=True)
+        return await self._hold_checked(target, conditions, ballot)
+
+    async def _hold_checked(self, target: ObjectName, conditions: Conditions, ballot: Ballot) -> Hold:
+        hold = await self._hold(target, conditions, ballot)
         if not conditions.position:
             try:
                 await check_conditions(self._containers, own_name(target), conditions)
@@ -328,15 +368,22 @@ class Commits:
         until_s = trio.current_time() + patience_s
         while True:
             try:
-                return await hold_object(self._cluster, own_name(target).key, lambda _: None)
+                return await hold_object(self._cluster, own_name(target).key, None)
             except PreconditionFailed:
                 if trio.current_time() >= until_s:
                     raise Unavailable("other requests keep writing this object; retry") from None
 
     async def _hold_confirmed(
-        self, target: ObjectName, conditions: Conditions, confirm: Confirm | None, patience_s: float = 0.0
+        self,
+        target: ObjectName,
+        conditions: Conditions,
+        confirm: Confirm | None,
+        patience_s: float = 0.0,
+        ballot: Ballot = Ballot.NONE,
     ) -> Hold:
-        hold = await (self.hold(target, conditions) if conditions else self._hold_unconditionally(target, patience_s))
+        hold = await (
+            self.hold(target, conditions, ballot) if conditions else self._hold_unconditionally(target, patience_s)
+        )
         try:
             if confirm is not None:
                 hold.drop_unheard()
@@ -347,7 +394,7 @@ class Commits:
             raise
         return hold
 
-    async def _hold(self, target: ObjectName, conditions: Conditions) -> Hold:
+    async def _hold(self, target: ObjectName, conditions: Conditions, ballot: Ballot) -> Hold:
         if await self._containers.versioning(target):
             return await self._hold_versions(target, conditions)
         there: dict[int, bool] = {}
@@ -362,7 +409,7 @@ class Commits:
 
         while True:
             try:
-                return await hold_object(self._cluster, target.key, check)
+                return await hold_object(self._cluster, target.key, check, ballot=ballot)
             except _InDoubt as doubt:
                 there[doubt.info.timestamp] = await self._is_there(target, doubt.info)
 
@@ -370,20 +417,19 @@ class Commits:
         target = own_name(stored)
 
         def check_null(entry: Entry | None) -> None:
-            if conditions.if_null_state is not None:
-                check_write(Conditions(if_state=conditions.if_null_state), _info_or_none(entry))
+            check_write(Conditions(if_state=conditions.if_null_state), _info_or_none(entry))
 
-        hold = await hold_object(self._cluster, target.key, check_null)
+        hold = await hold_object(self._cluster, target.key, None if conditions.if_null_state is None else check_null)
         if _is_only_replica(conditions):
             return hold
         try:
-            newest = await find_newest(self._cluster, target, data=False)
+            newest = await find_newest(self._cluster, target, data=False, find=find_under_lock)
             if newest.degraded:
                 raise Unavailable("a conditional write needs a majority of the object's primary devices; retry")
             check_write(conditions, await self._info_of(target, newest))
             # The id was chosen before the lock. The write must not go below the version that it was decided on.
             top = position(name_of(newest), newest.entry.timestamp) if newest.entry and newest.live else 0
-            if conditions.position and await is_stored(self._containers, stored):
+            if conditions.position and (await find_under_lock(self._cluster, stored.key)).live:
                 raise PreconditionFailed("this version exists already", "If-None-Match")
             if conditions.imported is None and top > position(stored, hold.timestamp):
                 raise PreconditionFailed("another version was written meanwhile", "", racing=True)

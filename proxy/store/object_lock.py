@@ -29,7 +29,7 @@ from typing import Final, NamedTuple
 
 from proxy.store.model import Metadata, ObjectLocked
 from storage_node.device.writes.retention import COMPLIANCE as COMPLIANCE_FLAG
-from storage_node.device.writes.retention import HOLD, pack_lock
+from storage_node.device.writes.retention import HOLD, lock_of, pack_lock
 
 OBJECT_LOCK: Final = "sys:object-lock"
 """Where a container's metadata say that its versions can be locked (`BucketLock`)."""
@@ -63,6 +63,12 @@ def device_lock(metadata: Metadata) -> bytes:
     if retention is None:
         return pack_lock(flags, 0) if flags else b""
     return pack_lock(flags | (COMPLIANCE_FLAG if retention.mode == COMPLIANCE else 0), retention.until_us)
+
+
+def enforced_retention(meta: bytes) -> Metadata:
+    """The COMPLIANCE that the devices enforce. The replicator may have added it (replicator.copying.lock_conflicts)."""
+    flags, until_us = lock_of(meta)
+    return {RETENTION: pack_retention(Retention(COMPLIANCE, until_us))} if flags & COMPLIANCE_FLAG else {}
 
 
 class BucketLock(NamedTuple):

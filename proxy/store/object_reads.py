@@ -211,7 +211,7 @@ class Reads:
                 raise
             info = await source.head(target, version)
         if info.metadata:
-            self._check_time(info)
+            self.check_time(info)
         if conditions and SYMLINK not in info.metadata:
             check_read(conditions, info)
         return info
@@ -241,7 +241,7 @@ class Reads:
             check_read(conditions, opened.info)
             return opened
         if info.metadata:
-            self._check_time(info)
+            self.check_time(info)
             if SYMLINK in info.metadata and info.manifest is None:
                 return OpenObject(self, found, info, b"")
         if info.envelope is not None or customer_key is not None:
@@ -254,7 +254,7 @@ class Reads:
     async def open_ciphertext(self, target: ObjectName, version: str | None = None) -> OpenObject:
         """An encrypted object whose streams give the stored bytes. An upload's parts must be opened one by one."""
         found, info = await self._find(target, version, data=True, newest=False, raw_manifest=True)
-        self._check_time(info)
+        self.check_time(info)
         if found.entry is not None and found.entry.manifest:
             info = replace(info, manifest=unpack_manifest(await self.read_version(found)))
         return OpenObject(
@@ -332,7 +332,7 @@ class Reads:
             raise DeleteMarker(info, by_id)
         return info
 
-    def _check_time(self, info: ObjectInfo) -> None:
+    def check_time(self, info: ObjectInfo) -> None:
         """Raise NoSuchObject for what has expired: the expirer may not have been there yet."""
         if DELETE_AT in info.metadata and not OPEN_EXPIRED.get() and not self.cluster.is_copy:
             due_s = delete_at_of(info.metadata)

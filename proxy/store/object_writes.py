@@ -43,6 +43,7 @@ from proxy.store.leftover_segments import (
     LeftoverSegments,
     Noted,
 )
+from proxy.store.lost_objects import find_lost
 from proxy.store.model import (
     DEGRADED,
     IMPORTED,
@@ -59,6 +60,7 @@ from proxy.store.model import (
     Manifest,
     Metadata,
     NoSuchContainer,
+    NoSuchObject,
     NoSuchVersion,
     ObjectInfo,
     ObjectLocked,
@@ -75,14 +77,13 @@ from proxy.store.object_reads import Reads
 from proxy.store.pending.writer import PendingWrite, PendingWrites
 from proxy.store.policies.policy import REPLICATED, Storage
 from proxy.store.replica_marks import REPLICA, REPLICA_UPDATE, pack_provenance
-from proxy.store.replicas.locking import DeviceTime, hold_object
-from proxy.store.replicas.newest import find_version
-from proxy.store.replicas.quorum import Confirm, WriteResult, write_newest
+from proxy.store.replicas.newest import find_decided
+from proxy.store.replicas.quorum import Confirm, WriteResult
 from proxy.store.replicas.upload import Upload
 from proxy.store.settings import ContainerSettings
 from proxy.store.sites.changes import ChangeLog, Kind
 from proxy.store.streams import StreamBody, looked_up_again
-from proxy.store.version_names import NULL, is_version, stored_name, version_id
+from proxy.store.version_names import NULL, is_version, null_row, own_name, stored_name, version_id
 from proxy.store.versions import Versions
 from proxy.store.written_metadata import (
     packed_metadata,
@@ -92,9 +93,11 @@ from proxy.store.written_metadata import (
     with_provenance,
     with_times_of,
 )
-from storage_node.timestamp import CHANGE_GAP, wall_clock_us
-from storage_node.wire.operations import SMALL_BYTES_MAX, Entry, Status, UpdateHeldObject, UpdateObject
+from storage_node.timestamp import wall_clock_us
+from storage_node.wire.operations import SMALL_BYTES_MAX, Entry
 
+_CHANGE_ATTEMPTS = 4
+"""At changing the metadata of an object that others overwrite or lock meanwhile."""
 _new = tuple.__new__
 """Makes a NamedTuple without a Python call."""
 
@@ -219,11 +222,10 @@ class Writes:
         `version`: of the version with that id, not of the newest. `only`: set or remove this one item (tags, an ACL), and
         leave the others and Last-Modified as they are. `if_timestamp`: raise PreconditionFailed unless the data has it.
         """
-        own = target = ObjectName(account, container, name)
-        kept = bool(await self._containers.versioning(own)) or version not in (None, NULL)
-        await self._fetch(own, version)
+        target = ObjectName(account, container, name)
+        kept = bool(await self._containers.versioning(target)) or version not in (None, NULL)
 
-        def changed(info: ObjectInfo) -> Metadata:
+        def changed(info: ObjectInfo, _now_us: int) -> Metadata:
             if if_timestamp not in (0, info.timestamp):
                 raise PreconditionFailed("the object was overwritten", "If-Match")
             if not only:
@@ -232,51 +234,8 @@ class Writes:
             others = {item: value for item, value in info.metadata.items() if item != only}
             return {**others, only: metadata[only]} if only in metadata else others
 
-        if kept and self._containers.last_settings(own).object_lock is not None:
-            await self.announce_end(own, delete_at_of(metadata))
-            return await self.change_held(own, version, lambda info, _: changed(info), content_type, touch=not only)
-        current = True
-        if kept:
-            target, current = await self._versions.stored(own, version)
-        await self.announce_end(target, delete_at_of(metadata))
-        for _ in range(4):
-            version_found = await find_version(self._cluster, target.key, data=False)
-            if kept:
-                info = await self._reads.describe_version(own, version_found, version is not None, raw_manifest=True)
-            else:
-                info = await self._reads.describe(account, container, version_found, raw_manifest=True)
-            found = version_found.entry
-            assert found is not None
-            if version_found.degraded and info.storage.body is not None:
-                # A restored replica may name a body that a transition has freed. Later metadata would make it win.
-                raise Unavailable("too few devices that should have this object answer; retry")
-            kind = info.content_type if content_type is None else content_type
-            new = with_times_of(target, changed(info), self.changes.with_description_time(own, info), touch=not only)
-            meta = repacked(target, replace(info, content_type=kind, metadata=new))
-            self._cluster.observe(target.key, found.meta_timestamp + CHANGE_GAP)
-            timestamp, result = await write_newest(
-                self._cluster,
-                version_found.placement,
-                lambda stamp, v=version_found, d=found.timestamp, m=meta: UpdateObject(  # type: ignore[misc]
-                    v.placement.hash, v.key, d, stamp, m
-                ),
-                also_final=frozenset((Status.MISSING,)),
-            )
-            if result.applied < version_found.placement.need:
-                continue
-            entry = Entry(found.timestamp, timestamp, False, info.size_bytes, meta, found.manifest)
-            updated = object_info(entry, version_id=info.version)
-            if only:
-                degraded = False  # no row shows it
-            elif kept:
-                degraded = await self._versions.list_written(target, entry, current=current)
-            else:
-                payload = payload_of(updated)
-                degraded = await self._late_rows.write(target, found.timestamp, timestamp, info.size_bytes, payload)
-            on_handoffs = entry[:2] if result.degraded else None
-            await self.changes.add(own, updated, Kind.UPDATED, on_handoffs=on_handoffs)
-            return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
-        raise Unavailable("other requests keep writing this object; retry")
+        due_s = delete_at_of(metadata)
+        return await self.change_held(target, version, changed, content_type, touch=not only, due_s=due_s)
 
     async def change_held(
         self,
@@ -288,46 +247,54 @@ class Writes:
         touch: bool = False,
         imported_time: int = 0,
         provenance: Provenance | None = None,
+        due_s: int | None = None,
     ) -> ObjectInfo:
         """Replace a version's metadata by what `change` makes of the version, which nobody changes or deletes meanwhile.
 
         `change` is also told the time by the devices' clocks (`DeviceTime`). `touch`: Last-Modified is renewed.
         `imported_time`: as in `Conditions`. `provenance`: of a description that comes from another site.
+        `due_s`: when the new metadata make it expire.
 
         Raises as `update_object`, and what `change` raises.
         """
         await self._fetch(target, version)
-        told = await self._reads.head_object(*target, raw_manifest=True, version=version)
-        stored, current = await self._versions.stored(target, told.version or version)
-        held: list[tuple[Entry, ObjectInfo, bytes]] = []
-        time = DeviceTime()
-        self._cluster.observe(stored.key, told.meta_timestamp + CHANGE_GAP)
+        kept = bool(await self._containers.versioning(target)) or version not in (None, NULL)
 
-        def check(entry: Entry | None) -> None:
-            if entry is None or entry.deleted:
-                raise NoSuchVersion("the object has no such version")
-            info = object_info(entry)
+        def pack(stored: ObjectName, info: ObjectInfo, now_us: int) -> bytes:
             kind = info.content_type if content_type is None else content_type
             old = self.changes.with_description_time(target, info)
-            metadata = with_times_of(stored, change(info, time.now_us), old, touch=touch)
+            metadata = with_times_of(stored, change(info, now_us), old, touch=touch)
             if any(metadata.get(item) != info.metadata.get(item) for item in (DLO, DLO_INCLUSIVE)):
-                check_deletion(info.metadata, time.now_us, bypass=False)  # it would serve other bytes
+                check_deletion(info.metadata, now_us, bypass=False)  # it would serve other bytes
             if imported_time and not self._containers.last_settings(target).versioning:
                 metadata = with_import_time(metadata, imported_time)
             if provenance is not None:
                 metadata = {**metadata, REPLICA_UPDATE: pack_provenance(provenance)}
-            meta = repacked(stored, replace(info, content_type=kind, metadata=metadata))
-            held[:] = [(entry, info, meta)]
+            return repacked(stored, replace(info, content_type=kind, metadata=metadata))
 
-        hold = await hold_object(self._cluster, stored.key, check, time=time, gap=CHANGE_GAP)
-        ((found, info, meta),) = held
-        operation = UpdateHeldObject(hold.placement.hash, stored.key, found.timestamp, hold.timestamp, meta)
-        result = await hold.commit(operation)
-        entry = Entry(found.timestamp, hold.timestamp, False, info.size_bytes, meta, found.manifest)
-        degraded = touch and await self._versions.list_written(stored, entry, current=current)
-        updated = replace(object_info(entry), version=told.version)
+        for _ in range(_CHANGE_ATTEMPTS):
+            stored, current = await self._versions.stored(target, version) if kept else (target, True)
+            found = await find_decided(self._cluster, stored.key)
+            if kept:
+                told = await self._reads.describe_version(target, found, version is not None, raw_manifest=True)
+            else:
+                told = await self._reads.describe(target.account, target.container, found, raw_manifest=True)
+            self._reads.check_time(told)
+            await self.announce_end(stored, due_s)
+            if (entry := await self._commits.put_metadata(stored, told, partial(pack, stored))) is not None:
+                break
+        else:
+            raise Unavailable("other requests keep writing this object; retry")
+        updated = object_info(entry, version_id=told.version)
+        if not touch:
+            degraded = False  # no row shows it
+        elif kept:
+            degraded = await self._versions.list_written(stored, entry, current=current)
+        else:
+            row = entry.timestamp, entry.meta_timestamp, updated.size_bytes, payload_of(updated)
+            degraded = await self._late_rows.write(stored, *row)
         await self.changes.add(target, updated, Kind.UPDATED)
-        return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
+        return replace(updated, consistency=DEGRADED) if degraded else updated
 
     async def copy_object(
         self,
@@ -380,7 +347,12 @@ class Writes:
             return await self._delete_version(target, version, conditions, bypass)
         if kept:
             return await self._add_marker(target, conditions)
-        found, info = await self._commits.find_to_delete(target, conditions)
+        try:
+            found, info = await self._commits.find_to_delete(target, conditions)
+        except NoSuchObject:
+            if conditions or (lost := await self._delete_lost(target, kept=False)) is None:
+                raise
+            return lost
         assert found.entry is not None
         if is_version(target):  # of a deleted account
             check_deletion(info.metadata, self._now_us(), bypass=False)
@@ -432,6 +404,10 @@ class Writes:
             info = await self._reads.describe_version(target, found, by_id=True, raw_manifest=True)
         except DeleteMarker as marker:
             info = marker.info
+        except NoSuchVersion:
+            if conditions or (lost := await self._delete_lost(stored, kept=True)) is None:
+                raise
+            return lost
         if conditions:
             check_write(conditions, info)
         assert found.entry is not None
@@ -456,6 +432,23 @@ class Writes:
         on_handoffs = (timestamp, 0) if result.degraded else None
         await self.changes.add(target, info, Kind.DELETED, on_handoffs=on_handoffs)
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
+
+    async def _delete_lost(self, stored: ObjectName, *, kept: bool) -> ObjectInfo | None:
+        """Delete an object or version that is listed but has no copy (proxy.store.lost_objects); None if it is not such."""
+        row = null_row(stored) if kept and not is_version(stored) else stored
+        info = await find_lost(self._containers, stored, row)
+        if info is None and row != stored and not (await self._versions.newest(stored, certain=True)).live:
+            info = await find_lost(self._containers, stored, stored)  # from before versioning, and never covered
+        if info is None:
+            return None
+        degraded = (await self._commits.take_back(stored, info.timestamp)).degraded
+        if kept:
+            info = replace(info, version=version_id(stored))
+            degraded |= await self._versions.unlist(stored, info.timestamp + 1, info.timestamp)
+        else:
+            degraded |= await self._late_rows.write(stored, info.timestamp + 1, 0, 0, b"", deleted=True)
+        await self.changes.add(own_name(stored), info, Kind.DELETED)
+        return replace(info, consistency=DEGRADED) if degraded else info
 
     async def announce_end(self, target: ObjectName, due_s: int | None) -> None:
         """Before an object is written: note when it is to be deleted, if it is."""

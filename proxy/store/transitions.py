@@ -4,8 +4,7 @@ The stored bytes are copied first, without a lock and without a key. Then the re
 written again, with its own timestamp and the metadata as they are under the lock. Where the bytes stay in place, only the
 metadata are written.
 
-The metadata are stamped just after those that they replace, not with the time. A conversion that has failed can sit on one
-replica unseen, and must lose to every change that a client makes afterwards, however slow that client's clock is.
+The lock takes a ballot. So a transition beats every earlier change that failed, and a failed one loses to every later one.
 
 A multipart object converts its parts and then its manifest. So a manifest shows a storage class only once its parts have it,
 and a conversion that was interrupted continues with the parts that are left.
@@ -34,10 +33,11 @@ from proxy.store.object_reads import Reads
 from proxy.store.policies.body import Body
 from proxy.store.policies.durability import is_safe
 from proxy.store.policies.policy import Storage
+from proxy.store.replicas.ballots import Ballot
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.locking import Hold, hold_object
-from proxy.store.replicas.newest import Version, find_version
-from proxy.store.replicas.quorum import Confirm, shortage
+from proxy.store.replicas.newest import Version, find_decided
+from proxy.store.replicas.quorum import Confirm, WriteResult, shortage
 from proxy.store.replicas.upload import Upload
 from proxy.store.sites.changes import ChangeLog, Kind
 from proxy.store.streams import StreamBody
@@ -45,9 +45,8 @@ from proxy.store.version_names import version_id
 from proxy.store.wanted_storage import is_in_place, layout_for
 from proxy.store.written_metadata import with_storage
 from storage_node.fragments import same_data
-from storage_node.timestamp import TRANSITION_SPAN
 from storage_node.wire.client import PutBlobHeader
-from storage_node.wire.operations import Entry, PutObject, Status, UpdateObject
+from storage_node.wire.operations import Entry, PutObject, Status
 
 ATTEMPTS: Final = 3
 """At a version that others convert or lock meanwhile."""
@@ -113,13 +112,16 @@ class Transitions:
         return await self._convert(_Order(stored, replace(storage, body=None), applies, confirm, take))
 
     async def _convert(self, order: _Order) -> Converted:
-        for _ in range(ATTEMPTS):
+        for attempt in range(ATTEMPTS):
             with suppress(_Changed, Overwritten):
-                return await self._attempt(order)
+                done = await self._attempt(order)
+                if attempt and not done.changed:  # it may have finished an earlier attempt that failed
+                    await self._relist(order.stored)
+                return done
         raise Unavailable("the object keeps changing, or too few of its devices take the change; retry")
 
     async def _attempt(self, order: _Order) -> Converted:
-        found = await find_version(self._cluster, order.stored.key, data=False)
+        found = await find_decided(self._cluster, order.stored.key)
         if found.degraded:
             raise Unavailable("too few devices that should have this object answer; retry")
         if found.entry is None or found.entry.deleted:
@@ -167,10 +169,8 @@ class Transitions:
             raise Unavailable("a device of this object has an older data format; run `ringstead upgrade finish`")
 
     async def _relabel(self, order: _Order, entry: Entry, body: Body | None) -> None:
-        """An update under the lock would have the lock's timestamp. Without it, any change that comes between wins."""
-        hold, meta, stamp = await self._hold(order, entry, body)
-        await hold.release()
-        await _commit(hold, UpdateObject(hold.placement.hash, order.stored.key, entry.timestamp, stamp, meta))
+        hold, meta = await self._hold(order, entry, body)
+        await _commit(hold.update(order.stored.key, entry, meta))
 
     async def _copy(self, order: _Order, found: Version, info: ObjectInfo) -> int:
         """Move the bytes; how many they are."""
@@ -204,7 +204,7 @@ class Transitions:
 
     async def _commit_body(self, order: _Order, entry: Entry, upload: FragmentUpload) -> None:
         key, policy = order.stored.key, upload.policy
-        hold, meta, stamp = await self._hold(order, entry, upload.body)
+        hold, meta = await self._hold(order, entry, upload.body)
         try:
             fragments = await upload.commit(key, hold.timestamp)
             holders = lasting_holders(self._cluster, fragments)
@@ -214,15 +214,17 @@ class Transitions:
         except BaseException:
             await hold.release()
             raise
-        record = PutObject(hold.placement.hash, key, entry.timestamp, meta, b"", False, hold.timestamp, stamp)
-        await _commit(hold, record)
+        record = PutObject(hold.placement.hash, key, entry.timestamp, meta, b"", False, hold.timestamp, hold.timestamp)
+        await _commit(hold.commit(record))
 
     async def _commit_replicas(self, order: _Order, entry: Entry, upload: Upload) -> None:
         """A primary that misses this write still names the body, which then stays until the replicator has been there."""
-        hold, meta, stamp = await self._hold(order, entry, None)
+        hold, meta = await self._hold(order, entry, None)
         placement = hold.placement
         result = await upload.commit(
-            PutBlobHeader(placement.hash, order.stored.key, entry.timestamp, meta, False, hold.timestamp, stamp)
+            PutBlobHeader(
+                placement.hash, order.stored.key, entry.timestamp, meta, False, hold.timestamp, hold.timestamp
+            )
         )
         if result.applied_primaries < placement.need:
             await hold.release()
@@ -230,20 +232,20 @@ class Transitions:
                 raise _Changed
             raise shortage(result.statuses, result.detail, result.applied_primaries, placement.need)
 
-    async def _hold(self, order: _Order, entry: Entry, body: Body | None) -> tuple[Hold, bytes, int]:
-        """Lock the record while it has the data of `entry`; the lock, new metadata, their timestamp. Raises _Changed."""
+    async def _hold(self, order: _Order, entry: Entry, body: Body | None) -> tuple[Hold, bytes]:
+        """Lock the record while it has the data of `entry`; the lock, and the new metadata. Raises _Changed."""
         newest, storage = entry, replace(order.storage, body=body)
 
         def check(held: Entry | None) -> None:
             nonlocal newest
             if held is None or not same_data(held, entry) or not order.applies(info := object_info(held)):
                 raise _Changed
-            if info.storage == storage:  # on one replica perhaps, where each further attempt would raise the timestamp
+            if info.storage == storage:
                 raise _Changed
             newest = held
 
         try:
-            hold = await hold_object(self._cluster, order.stored.key, check)
+            hold = await hold_object(self._cluster, order.stored.key, check, ballot=Ballot.CHANGE)
         except PreconditionFailed:
             raise Unavailable("other requests keep writing this object; retry") from None
         hold.drop_unheard()
@@ -252,8 +254,8 @@ class Transitions:
         except BaseException:
             await hold.release()
             raise
-        meta = with_storage(order.stored, object_info(newest), storage)
-        return hold, meta, newest.meta_timestamp + 1 + hold.timestamp % TRANSITION_SPAN
+        info = self._changes.with_description_time(order.stored, object_info(newest))
+        return hold, hold.marked(with_storage(order.stored, info, storage))
 
     async def _relist(self, stored: ObjectName) -> None:
         """Show the new storage class in the listings, now or later."""
@@ -266,9 +268,9 @@ class Transitions:
                 self._late_rows.add(stored.key)
 
 
-async def _commit(hold: Hold, operation: PutObject | UpdateObject) -> None:
+async def _commit(write: Awaitable[WriteResult]) -> None:
     """Plain writes do not wait for the lock. The next attempt sees whether one has overtaken this."""
     try:
-        await hold.commit(operation)
+        await write
     except Unavailable as error:
         raise _Changed from error

@@ -13,11 +13,12 @@ from __future__ import annotations
 
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info
-from proxy.store.late_rows import NotReplicated, repair_row
+from proxy.store.late_rows import repair_row
 from proxy.store.model import MODIFIED, ListedObject, ListQuery, NoSuchContainer, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName, internal, split_object_key
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.newest_version import find_newest
+from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.version_names import null_row, own_name
 
 

@@ -41,7 +41,7 @@ from proxy.store.late_rows import LateRows
 from proxy.store.model import IMPORTED, InsufficientStorage, NoSuchContainer, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replica_marks import REPLICA
-from proxy.store.replicas.newest import Version
+from proxy.store.replicas.newest import Version, find_decided, find_version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.settings import ENABLED
 from proxy.store.version_names import is_version, null_row, own_name, position, stored_name, version_name
@@ -101,8 +101,10 @@ class Versions:
         return stored, stored == newest
 
     async def newest(self, target: ObjectName, *, data: bool = False, certain: bool = False) -> Version:
-        """The newest version, a delete marker perhaps. `certain` asks every device that can be reached."""
-        return await find_newest(self._cluster, target, data=data, newest=certain)
+        """The newest version, a delete marker perhaps. `certain`: as `find_certainly`, but the result may be degraded."""
+        return await find_newest(
+            self._cluster, target, data=data, newest=certain, find=find_decided if certain else find_version
+        )
 
     async def list_written(self, stored: ObjectName, entry: Entry, *, current: bool = True) -> bool:
         """List what was written under a name that `place` gave; whether handoffs were needed.

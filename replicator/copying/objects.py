@@ -24,11 +24,12 @@ from typing import NamedTuple
 
 from replicator.comparing.differences import Concerned, HashRange
 from replicator.comparing.listing import list_entries
+from replicator.copying.lock_conflicts import end_lock_conflict
 from replicator.copying.newest import ObjectPlan, is_redundant, plan_object, version_of
 from replicator.copying.old_copies import Judgement, OldCopies, only_old
 from replicator.copying.transfer import Errand, Moved, Transfer
 from replicator.peers import Peers, submit_all
-from storage_node.timestamp import FUTURE_US, TIMESTAMP_MAX, from_microseconds
+from storage_node.timestamp import FUTURE_US, TIMESTAMP_MAX, from_microseconds, microseconds
 from storage_node.wire.operations import Entry, ForgetObject, ListedEntry, Space, Status
 
 
@@ -125,6 +126,11 @@ class ObjectSettler:
                     if not manner.is_young(max(entry.timestamp, entry.meta_timestamp))
                     and is_redundant(entry, held, primaries)
                 ]
+                continue
+            remedy = end_lock_conflict(hash_, key, plan, held, primaries, microseconds(manner.before))
+            if remedy is not None:
+                await submit_all([(self._peers.by_id[device], step) for device, step in remedy.items()])
+                outcome += Outcome(left=1)
                 continue
             copies = tuple(copy for copy in plan.copies if self.is_mine(plan.holders, copy.target, manner))
             errands.append(Errand(hash_, key, plan, copies))

@@ -28,15 +28,13 @@ from replicator.copying.newest import Copy, Lack, ObjectPlan
 from replicator.peers import Peer, Peers, submit_all
 from replicator.throttle import Throttle
 from storage_node.device.device import ObjectReader
-from storage_node.device.writes.retention import RELEASED
+from storage_node.device.writes.retention import tombstone_copy
 from storage_node.errors import CorruptData
 from storage_node.fragments import same_data
 from storage_node.wire.client import BulkFailed, BulkRead, BulkWrite, PutBlobHeader
 from storage_node.wire.operations import (
     SMALL_BYTES_MAX,
     Answer,
-    DeleteObject,
-    DeleteReleased,
     Entry,
     Found,
     GetObject,
@@ -255,7 +253,7 @@ def _operation(errand: Errand, copy: Copy, data: bytes | None) -> Operation | No
     """What a copy is sent as; None if its data is not at hand."""
     hash_, key, newest = errand.hash, errand.key, errand.plan.newest
     if copy.lack is Lack.TOMBSTONE:
-        return (DeleteReleased if newest.meta == RELEASED else DeleteObject)(hash_, key, newest.timestamp)
+        return tombstone_copy(hash_, key, newest)
     if copy.lack is Lack.METADATA:
         return UpdateObject(hash_, key, newest.timestamp, newest.meta_timestamp, newest.meta)
     if data is None:

@@ -27,6 +27,7 @@ from storage_node.wire.frames import REQUEST_FRAME_BYTES_MAX
 from storage_node.wire.hub import Hub
 from storage_node.wire.operations import (
     Answer,
+    DeleteByBallot,
     DeleteObject,
     DeleteReleased,
     Found,
@@ -50,7 +51,7 @@ RECEIVE_BYTES = 128 * 1024
 """Requests that are taken in at a time: some hundreds of rows, two dozen small objects."""
 SLICE_S = 0.005
 """How long reads of one client are answered before others get their turn."""
-_LISTED = frozenset((PutObject, DeleteObject, DeleteReleased, UpdateObject, UpdateHeldObject))
+_LISTED = frozenset((PutObject, DeleteObject, DeleteReleased, DeleteByBallot, UpdateObject, UpdateHeldObject))
 _BUSY = "too many requests wait for this device"
 
 

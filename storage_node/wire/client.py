@@ -52,6 +52,7 @@ from storage_node.wire.hub import REST_S, REST_TICKS, TICK_S, EpollHub, Hub
 from storage_node.wire.operations import (
     Answer,
     CheckProgress,
+    DeleteByBallot,
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
@@ -308,6 +309,7 @@ class DeviceClient:
         | UpdateHeldObject
         | PutFragment
         | DeleteReleased
+        | DeleteByBallot
         | UnlockObject
         | PutCatalog
         | DeleteCatalog

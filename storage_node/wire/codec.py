@@ -46,6 +46,7 @@ from storage_node.wire.operations import (
     Answer,
     Catalog,
     CheckProgress,
+    DeleteByBallot,
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
@@ -99,7 +100,7 @@ else:
 VERSION: Final = 6
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
 PROTOCOL_OF_BALLOTS: Final = 6
-"""The first version whose devices keep ballots. Only devices of data format 4 speak it."""
+"""The first version whose devices let a ballot overrule an object lock. Only devices of data format 4 speak it."""
 
 _EMPTY_BIN, _BIN_32 = b"\xc4\x00", b"\xc6"
 
@@ -147,6 +148,7 @@ _ANSWERS: dict[type, type] = {
     PutFragment: Written,
     PutRows: Written,
     GetRows: FoundRows,
+    DeleteByBallot: Written,
 }
 """In the order of the opcodes: new ones go to the end, and into SINCE."""
 
@@ -158,6 +160,7 @@ SINCE: dict[type, int] = {
     PutFragment: 4,
     PutRows: 5,
     GetRows: 5,
+    DeleteByBallot: PROTOCOL_OF_BALLOTS,
 }
 """Operations that version 1 of the protocol does not have, and the version that brought them."""
 

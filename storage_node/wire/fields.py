@@ -39,6 +39,7 @@ from storage_node.wire.operations import (
     Catalog,
     CheckProgress,
     CommonPrefix,
+    DeleteByBallot,
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
@@ -235,6 +236,7 @@ _FIELDS: dict[type, dict[str, str]] = {
     },
     DeleteObject: {"hash": _HASH, "key": _KEY, "timestamp": _TIMESTAMP, "lock": _LOCK},
     DeleteReleased: {"hash": _HASH, "key": _KEY, "timestamp": _TIMESTAMP, "lock": _LOCK},
+    DeleteByBallot: {"hash": _HASH, "key": _KEY, "timestamp": _TIMESTAMP, "lock": _LOCK},
     UpdateObject: {
         "hash": _HASH,
         "key": _KEY,

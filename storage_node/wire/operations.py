@@ -150,6 +150,18 @@ class DeleteReleased(NamedTuple):
     """As in DeleteObject."""
 
 
+class DeleteByBallot(NamedTuple):
+    """DeleteReleased, decided under a ballot. Without `lock` it is a copy, which no object lock refuses. -> Written
+
+    See storage_node.device.writes.retention. Since version 6 of the protocol.
+    """
+
+    hash: bytes
+    key: bytes
+    timestamp: int
+    lock: int | None = None
+
+
 class UpdateObject(NamedTuple):
     """Replace the metadata of the object written at `data_timestamp`. -> Written
 
@@ -340,6 +352,7 @@ WriteOperation: TypeAlias = (
     | UpdateHeldObject
     | PutFragment
     | DeleteReleased
+    | DeleteByBallot
     | LockObject
     | UnlockObject
     | PutCatalog

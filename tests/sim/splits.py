@@ -16,6 +16,7 @@ from functools import partial
 from random import Random
 from typing import Any, Literal, TypeAlias
 
+from storage_node.wire.operations import SHARED_BYTES, DeleteObject
 from tests.sim.cluster import Proxy, SimCluster
 from tests.sim.guests import Guest
 
@@ -24,12 +25,15 @@ _FIRST_WRITER = 200
 
 
 class Split:
-    """`concerns` says whether the split stops an operation from that side."""
+    """`concerns` says whether the split stops an operation from that side. `ahead_s`: of the minority's clocks."""
 
-    def __init__(self, cluster: SimCluster, random: Random, concerns: Callable[[Side, Any], bool]) -> None:
+    def __init__(
+        self, cluster: SimCluster, random: Random, concerns: Callable[[Side, Any], bool], ahead_s: int = 0
+    ) -> None:
         self._cluster = cluster
         self._concerns = concerns
-        self._rank = random.randrange(3)
+        self._ahead_s = ahead_s
+        self.rank = random.randrange(3)
         """Of the primary that stands alone."""
         self._guests: dict[tuple[Proxy, Side], Guest] = {}
 
@@ -38,17 +42,18 @@ class Split:
         if side == "both" or not self._cluster.faulty:
             return proxy
         if (proxy, side) not in self._guests:
-            guest = self._guests[proxy, side] = Guest(self._cluster, proxy, _FIRST_WRITER + len(self._guests))
+            writer, error_s = _FIRST_WRITER + len(self._guests), self._ahead_s if side == "minority" else 0
+            guest = self._guests[proxy, side] = Guest(self._cluster, proxy, writer, error_s)
             guest.misses = partial(self._misses, side)
         self._cluster.world.counts[f"fault: a request reaches a name's {side} only"] += 1
         self._cluster.world.note(f"     the next request is on the side of the {side}")
         return self._guests[proxy, side]
 
     def _misses(self, side: Side, operation: Any, device: int) -> bool:
-        if not self._concerns(side, operation):
+        if not self._concerns(side, operation) or (side == "minority" and _is_ballot(operation)):
             return False
         ring = self._cluster.ring
-        is_alone = device == ring.primaries(ring.partition(operation.hash))[self._rank].id
+        is_alone = device == ring.primaries(ring.partition(operation.hash))[self.rank].id
         return is_alone == (side == "majority")
 
     @contextmanager
@@ -62,3 +67,10 @@ class Split:
         finally:
             for throttle in throttles:
                 throttle.resume()
+
+
+def _is_ballot(operation: Any) -> bool:
+    """A request gets past its ballot, so that it fails at its last step. Ballots are versions with ids of 1970."""
+    return (
+        isinstance(operation, DeleteObject) and operation.hash[SHARED_BYTES:] > b"\xff\xe0" and b"\0" in operation.key
+    )

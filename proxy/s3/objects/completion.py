@@ -195,11 +195,7 @@ class Completion:
         """Before an earlier request's manifest is acknowledged: a majority must have it, and it must be listed."""
         stored = stored_name(target, info.version or NULL) or target
         found = await find_certainly(self._store.cluster, stored.key)
-        if (
-            found.entry is None
-            or found.entry.timestamp != info.timestamp
-            or not found.placement.suffices(found.sources)
-        ):
+        if found.entry is None or found.entry.timestamp != info.timestamp or found.undecided:
             raise _NotOnMajority("the completed object does not have enough replicas yet; retry")
         await self._store.list_again(stored.key)
         await self._store.changes.add(target, info, Kind.CREATED)

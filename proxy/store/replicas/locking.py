@@ -16,31 +16,42 @@ what it is told in the order in which it is told.
 A write without conditions does not wait for locks; a device tells one that is stamped before the lock's timestamp to stamp
 again, so that it comes after the conditional write instead of vanishing beneath it.
 
-Rejected: deciding at each replica on its own (a replica that missed the last write decides wrongly); consensus (the store
-has none, and a lease is enough for one object at a time).
+The condition is decided only on an entry that a majority holds (write_back.py). A change or deletion of what is stored also
+takes a ballot (ballots.py). A tombstone beats all metadata, so after a deletion that may have failed half-way, a change
+needs every primary: one of them has the tombstone, or it will never exist.
+
+Rejected: deciding at each replica on its own (a replica that missed the last write decides wrongly).
 
 A device that is being filled (majority.py) is locked as any other; what it says does not count for the decision.
 
 Invariants: a hold is always committed or released; handoffs never hold (a majority of *primaries* decides, or the write is
-`Unavailable`).
+`Unavailable`); an acknowledged change under a ballot beats every earlier one that failed.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import trio
 
-from proxy.store.model import PreconditionFailed, Unavailable
+from proxy.store.model import InsufficientStorage, Overwritten, PreconditionFailed, Unavailable
+from proxy.store.replicas.ballots import Ballot, ballot_keys, deletion_key
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
-from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, WriteResult, shortage, without_old_copies, write
+from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, WriteResult, read, shortage, without_old_copies, write
+from proxy.store.replicas.write_back import NotReplicated, is_decided, write_back
+from proxy.store.replicas.write_back import version_of as version_of
+from storage_node.device.writes.retention import with_ballot
+from storage_node.wire.codec import SINCE
 from storage_node.wire.operations import (
     Answer,
+    DeleteByBallot,
     DeleteObject,
     DeleteReleased,
     Entry,
+    Found,
+    GetObject,
     Locked,
     LockObject,
     PutObject,
@@ -49,6 +60,7 @@ from storage_node.wire.operations import (
     UpdateHeldObject,
     UpdateObject,
     WriteOperation,
+    Written,
 )
 
 LEASE_MS = 15_000
@@ -60,12 +72,14 @@ SPARE_S = 0.1
 """How long primaries are still waited for once it is decided what comes of a hold: well ones have answered by then."""
 
 _APPLIED = frozenset((Status.APPLIED,))
+_DELETED = frozenset((Status.APPLIED, Status.MISSING))
+_NO_MAJORITY = "this change needs a majority of the object's primary devices; retry"
 
 
 class Hold:
     """An object held on a majority of its primaries."""
 
-    __slots__ = ("_cluster", "_holders", "_only_holders", "_unheard", "placement", "timestamp")
+    __slots__ = ("_cluster", "_holders", "_only_holders", "_unheard", "by_ballot", "placement", "timestamp")
 
     def __init__(
         self, cluster: Cluster, placement: Placement, timestamp: int, holders: list[Replica], unheard: list[Replica]
@@ -76,6 +90,25 @@ class Hold:
         """Of the lock, and so of the write."""
         self._holders, self._unheard = holders, unheard
         self._only_holders = False
+        self.by_ballot = False
+        """Whether the write may say that it was decided under a ballot (storage_node.device.writes.retention)."""
+
+    def marked(self, meta: bytes) -> bytes:
+        """New metadata as they are written under this lock."""
+        return with_ballot(meta) if self.by_ballot else meta
+
+    async def update(self, key: bytes, entry: Entry, meta: bytes) -> WriteResult:
+        """`commit` for new metadata of `entry`. Raises Overwritten if a write that takes no lock has replaced it."""
+        fields = self.placement.hash, key, entry.timestamp, self.timestamp, self.marked(meta)
+        if _all_know(self.placement, UpdateHeldObject):
+            return await self.commit(UpdateHeldObject(*fields))
+        await self.release()  # devices of data format 1 take new metadata only without a lock
+        return await self.commit(UpdateObject(*fields))
+
+    async def delete(self, key: bytes, timestamp: int, *, released: bool) -> WriteResult:
+        """`commit` for a tombstone, after the holder has checked the object locks. `released`: see DeleteReleased."""
+        kind = DeleteByBallot if self.by_ballot else DeleteReleased if released else DeleteObject
+        return await self.commit(kind(self.placement.hash, key, timestamp, self.timestamp), _DELETED)
 
     async def commit(self, operation: WriteOperation, success: frozenset[Status] = _APPLIED) -> WriteResult:
         """Write under the lock. Raises Unavailable if no majority took it: whether it stands is then not known."""
@@ -85,11 +118,13 @@ class Hold:
             self._spread(operation)
             return result
         await self.release()
+        if Status.MISSING in result.statuses:
+            raise Overwritten("the object was replaced meanwhile; retry")
         raise shortage(result.statuses, result.detail, result.applied, self.placement.need)
 
     def _spread(self, operation: WriteOperation) -> None:
         """The write is decided: primaries that could not be locked take it as any other."""
-        if isinstance(operation, (PutObject, DeleteObject, DeleteReleased)):
+        if isinstance(operation, (PutObject, DeleteObject, DeleteReleased, DeleteByBallot)):
             unlocked: WriteOperation = operation._replace(lock=None)
         elif isinstance(operation, UpdateHeldObject):
             unlocked = UpdateObject(*operation)
@@ -131,43 +166,77 @@ class DeviceTime:
         """Reached by most of the devices and most machines. Microseconds since 1970; known while `check` runs."""
 
 
+class Busy(PreconditionFailed):
+    """Other writers have held the object at every attempt. Nothing was written."""
+
+    def __init__(self) -> None:
+        super().__init__("another conditional write of this object is under way", "If-None-Match", racing=True)
+
+
 async def hold_object(
     cluster: Cluster,
     key: bytes,
-    check: Callable[[Entry | None], None],
+    check: Callable[[Entry | None], None] | None,
     draw: Callable[[], float] = random.random,
     time: DeviceTime | None = None,
-    gap: int = 0,
+    ballot: Ballot = Ballot.NONE,
 ) -> Hold:
     """Hold the object with this key, if `check` (of the newest entry, None for none) raises nothing.
 
-    The hold's timestamp is more than `gap` after that entry's metadata.
-    Raises what `check` raises, PreconditionFailed(racing) when others hold it all the time, Unavailable.
+    Without a `check`, nothing depends on what is there.
+    Raises what `check` raises, Busy, InsufficientStorage, Unavailable.
     """
     placement = cluster.place(key)
-    delay_s = RETRY_BASE_S
+    ballots = [(cluster.place(one).hash, one) for one in ballot_keys(key, ballot)]
+    delay_s, must_be_decided = RETRY_BASE_S, check is not None
     for _ in range(HOLD_ATTEMPTS):
         timestamp = cluster.stamp(key)
         locks = _Locks(placement)
         try:
-            await locks.ask(LockObject(placement.hash, key, timestamp, LEASE_MS))
-            if gap and locks.sufficient and (newest := locks.newest) and timestamp <= newest.meta_timestamp + gap:
-                locks.newest_timestamp = max(locks.newest_timestamp, newest.meta_timestamp)
-            elif locks.sufficient:
+            await locks.ask(LockObject(placement.hash, key, timestamp, LEASE_MS), ballots)
+            if ballot is Ballot.CHANGE and locks.sufficient and await _may_be_deleted(cluster, key, locks.newest):
+                await locks.need_everyone()
+            decided = is_decided(placement, locks.held)
+            if locks.sufficient and (decided or not must_be_decided):
                 if time is not None:
                     time.now_us = min(locks.clock_us, cluster.time.reached_us())
-                check(locks.newest)
-                return Hold(cluster, placement, timestamp, locks.holders, locks.unheard)
+                if check is not None:
+                    check(locks.newest)
+                hold = Hold(cluster, placement, timestamp, locks.holders, locks.unheard)
+                hold.by_ballot = bool(ballots and locks.held) and decided and _all_know(placement, DeleteByBallot)
+                return hold
         except BaseException:
             release(placement, timestamp, [*locks.holders, *locks.unheard])
             raise
         release(placement, timestamp, [*locks.holders, *locks.unheard])
-        cluster.observe(key, locks.newest_timestamp + gap)
-        if not locks.contended:
-            raise Unavailable("a conditional write needs a majority of the object's primary devices; retry")
+        cluster.observe(key, locks.newest_timestamp)
+        if locks.sufficient:
+            try:
+                await write_back(cluster, placement, key, locks.held)
+            except InsufficientStorage:
+                if ballot is not Ballot.DELETION:
+                    raise
+                must_be_decided = False  # the tombstone needs no room, and covers the entry on every replica
+        elif not locks.contended:
+            raise locks.shortage()
         await trio.sleep(delay_s * draw())
         delay_s = min(2 * delay_s, RETRY_MAX_S)
-    raise PreconditionFailed("another conditional write of this object is under way", "If-None-Match", racing=True)
+    if not locks.contended:
+        raise NotReplicated(key)
+    raise Busy
+
+
+async def _may_be_deleted(cluster: Cluster, key: bytes, newest: Entry | None) -> bool:
+    """Whether a deletion has taken a ballot since this object last changed. Raises Unavailable."""
+    if newest is None or newest.deleted:
+        return False
+    placement = cluster.place(ballot_key := deletion_key(key))
+    answers, degraded = await read(cluster, placement, lambda _: GetObject(placement.hash, ballot_key, False))
+    if degraded:
+        raise Unavailable(_NO_MAJORITY)
+    return any(
+        isinstance(one, Found) and one.entry and one.entry.timestamp > newest.meta_timestamp for _, one in answers
+    )
 
 
 class Contended(Exception):
@@ -190,7 +259,7 @@ async def try_hold(cluster: Cluster, key: bytes, timestamp: int, check: Callable
         if not locks.sufficient:
             if locks.contended:
                 raise Contended(locks.newest_timestamp)
-            raise Unavailable("a conditional write needs a majority of the object's primary devices; retry")
+            raise locks.shortage()
         check(locks.newest)
         holders = list(locks.holders)
     finally:
@@ -212,19 +281,27 @@ class _Locks:
         """Those that have not answered."""
         self._entries: list[tuple[Replica, Entry | None]] = []
         self._clocks: list[int] = []
+        self._needs_everyone = self._is_full = False
         self.newest_timestamp = 0
         """Of what stands in the way at the others."""
 
     @property
     def sufficient(self) -> bool:
-        """Whether a majority is locked, and what it says of the object covers every acknowledged write."""
+        """Whether enough primaries are locked, and what they say of the object covers every acknowledged write."""
+        if self._needs_everyone:
+            return len(self.holders) == len(self._placement.primaries)
         return self._placement.suffices(self.holders) and self._placement.informed(self.holders, self.filling)
+
+    @property
+    def held(self) -> dict[Replica, Entry]:
+        """What the holders have."""
+        told = without_old_copies(self._placement, self._entries, self.filling)
+        return {replica: entry for replica, entry in told if entry is not None}
 
     @property
     def newest(self) -> Entry | None:
         """Of what the holders have."""
-        told = without_old_copies(self._placement, self._entries, self.filling)
-        return max((entry for _, entry in told if entry is not None), key=version_of, default=None)
+        return max(self.held.values(), key=version_of, default=None)
 
     @property
     def clock_us(self) -> int:
@@ -236,34 +313,62 @@ class _Locks:
         """Whether somebody else's lock or write stands in the way."""
         return self.newest_timestamp > 0
 
-    async def ask(self, lock: LockObject) -> None:
-        """Lock; returns when all have answered, or a little after it is decided what comes of it."""
+    def shortage(self) -> Exception:
+        """The error if too few primaries are locked, and no other writer is the reason."""
+        if self._is_full:
+            return shortage((Status.FULL,), "", len(self.holders), self._placement.need)
+        if self._needs_everyone:
+            return Unavailable(
+                "a deletion of this object has failed; delete it again, or retry when all its devices are up"
+            )
+        return Unavailable(_NO_MAJORITY)
+
+    async def ask(self, lock: LockObject, ballots: Sequence[tuple[bytes, bytes]] = ()) -> None:
+        """Lock, and store the ballots with these hashes and keys. Returns a little after the outcome is known."""
+        operations: list[WriteOperation] = [lock, *(DeleteObject(hash_, key, lock.timestamp) for hash_, key in ballots)]
         for replica in self._placement.primaries:
-            replica.client.submit(lock, partial(self._answered, replica), WRITE_TIMEOUT_S)
+            on_answer = partial(self._collect, replica, lock.timestamp, len(operations), [])
+            for operation in operations:
+                replica.client.submit(operation, on_answer, WRITE_TIMEOUT_S)
         await self._decided.wait()
         with trio.move_on_after(SPARE_S):
             await self._complete.wait()
 
-    def _answered(self, replica: Replica, answer: Answer) -> None:
+    async def need_everyone(self) -> None:
+        """From now on a majority is not enough. Waits for the primaries that have not answered."""
+        self._needs_everyone = True
+        await self._complete.wait()
+
+    def _collect(self, replica: Replica, timestamp: int, count: int, answers: list[Answer], answer: Answer) -> None:
+        """A device holds the object once it has granted the lock and stored every ballot."""
+        answers.append(answer)
+        if len(answers) < count:
+            return
         self.unheard.remove(replica)
-        if isinstance(answer, Locked):
-            if answer.status == Status.APPLIED:
-                self.holders.append(replica)
-                if not replica.client.filled:
-                    self.filling.append(replica)
-                self._entries.append((replica, answer.entry))
-                self._clocks.append(answer.timestamp)
-            elif answer.status in (Status.LOCKED, Status.NEWER):
-                self.newest_timestamp = max(self.newest_timestamp, answer.timestamp, 1)
+        refusals = [one for one in answers if one.status not in _DELETED]
+        locked = next(one for one in answers if isinstance(one, Locked))
+        if not refusals:
+            self.holders.append(replica)
+            if not replica.client.filled:
+                self.filling.append(replica)
+            self._entries.append((replica, locked.entry))
+            self._clocks.append(locked.timestamp)
+        elif locked.status == Status.APPLIED:
+            release(self._placement, timestamp, [replica])
+        for refusal in refusals:
+            assert isinstance(refusal, (Locked, Written))
+            self._is_full |= refusal.status == Status.FULL
+            if refusal.status in (Status.LOCKED, Status.NEWER):
+                self.newest_timestamp = max(self.newest_timestamp, refusal.timestamp, 1)
         if not self.unheard:
             self._complete.set()
         if not self.unheard or self.contended or self.sufficient:
             self._decided.set()
 
 
-def version_of(entry: Entry) -> tuple[int, bool, int]:
-    """What decides which of two entries is the newer."""
-    return entry.timestamp, entry.deleted, entry.meta_timestamp
+def _all_know(placement: Placement, operation: type) -> bool:
+    """Whether the data format of every connected primary has this operation."""
+    return all(one.client.version >= SINCE[operation] for one in placement.primaries if one.client.connected)
 
 
 def _ignore(_: Answer) -> None:

@@ -14,17 +14,22 @@ known to hold exactly that version, the best first.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from proxy.store.model import Unavailable
+import trio
+
+from proxy.store.model import InsufficientStorage, Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from proxy.store.replicas.quorum import Gather, read
+from proxy.store.replicas.write_back import NotReplicated, is_decided, version_of, write_back
 from storage_node.device.reads.reader import LocalReader
 from storage_node.fragments import body_id_of, same_data
 from storage_node.wire.operations import SMALL_BYTES_MAX, Answer, Entry, Found, GetObject, ReadOperation, Status
 
 _FOUND = int(Status.FOUND)
+_WRITE_BACK_WAITS_S = (0.0, 0.02, 0.1)
+"""After each attempt to copy an entry. Another request's lock makes the devices refuse it for a moment."""
 
 
 @dataclass(slots=True)
@@ -42,6 +47,8 @@ class Version:
 
     Of the devices that were asked; it may be None if they all agree, except after a look with `newest`.
     """
+    undecided: Mapping[Replica, Entry] | None = None
+    """What each device holds, if the result may rest on a failed write (write_back.py)."""
 
     @property
     def live(self) -> bool:
@@ -59,35 +66,64 @@ async def find_version(cluster: Cluster, key: bytes, *, data: bool, newest: bool
     return quick or await _find_anywhere(cluster, placement, key, data, newest)
 
 
+async def find_decided(cluster: Cluster, key: bytes, *, data: bool = False, newest: bool = False) -> Version:
+    """`find_version` for a decision: an entry that only a minority holds is copied to a majority first.
+
+    The result is `undecided` only if it is degraded, or if full devices refuse the copy. Raises Unavailable.
+    """
+    version = await _find_thoroughly(cluster, key, data, newest)
+    waits_s = iter(_WRITE_BACK_WAITS_S)
+    while version.undecided and not version.degraded:
+        if (wait_s := next(waits_s, None)) is None:
+            raise NotReplicated(key)
+        try:
+            await write_back(cluster, version.placement, key, version.undecided)
+        except InsufficientStorage:
+            break
+        await trio.sleep(wait_s)
+        version = await find_version(cluster, key, data=data, newest=True)
+    return version
+
+
+async def find_under_lock(cluster: Cluster, key: bytes, *, data: bool = False, newest: bool = False) -> Version:
+    """`find_decided` for the holder of the object's lock, which keeps copies out. Raises NotReplicated instead."""
+    version = await _find_thoroughly(cluster, key, data, newest)
+    if version.undecided and not version.degraded:
+        raise NotReplicated(key)
+    return version
+
+
+async def _find_thoroughly(cluster: Cluster, key: bytes, data: bool, newest: bool) -> Version:
+    """`find_version`, repeated on every device if the first majority differs."""
+    version = await find_version(cluster, key, data=data, newest=newest)
+    return await find_version(cluster, key, data=data, newest=True) if version.undecided and not newest else version
+
+
 async def find_certainly(cluster: Cluster, key: bytes) -> Version:
-    """The newest version on any device that can be reached, its data included, for whoever is going to delete.
+    """`find_decided` on every device that can be reached, the data included, for whoever is going to delete.
 
     Raises Unavailable where less than a majority of the primaries answers: then what is not found may be there.
     """
-    version = await find_version(cluster, key, data=True, newest=True)
+    version = await find_decided(cluster, key, data=True, newest=True)
     if version.degraded:
         raise Unavailable("too few devices that should have this object answer; retry")
     return version
 
 
 async def find_for_deletion(cluster: Cluster, key: bytes) -> Version:
-    """`find_version`, but it ignores the tombstone of a failed deletion while a majority still has the object.
+    """What an unconditional deletion starts from. Raises Unavailable.
 
-    A retry then deletes the object again, just as if it had asked only those devices. Raises Unavailable.
+    The retry of a failed deletion gets the object while a majority still has it. So it sends the events, and tells the
+    other site, as the first attempt would have done.
     """
-    version = await find_version(cluster, key, data=False)
-    if version.live or version.replicated is None or version.replicated.deleted:
+    version = await _find_thoroughly(cluster, key, False, False)
+    if version.live or not (held := version.undecided):
         return version
-    placement = version.placement
-    question = GetObject(placement.hash, key, False)
-    answers, degraded = await read(cluster, placement, lambda _: question, everyone=True)
-    live = [(replica, answer) for replica, answer in _found(answers) if answer.entry and not answer.entry.deleted]
-    if degraded or not placement.suffices(replica for replica, _ in live if not replica.old_copy):
-        return version
-    for entry in (version.entry, *(answer.entry for _, answer in _found(answers))):
-        if entry is not None:  # a tombstone that stayed the newest would delete later writes
-            cluster.observe(key, entry.timestamp)
-    return choose(placement, key, live, False)
+    live = {replica: entry for replica, entry in held.items() if not entry.deleted and not replica.old_copy}
+    if version.degraded or not version.placement.suffices(live):
+        return await find_decided(cluster, key, newest=True)
+    cluster.observe(key, max(entry.timestamp for entry in held.values()))  # an old tombstone must not stay the newest
+    return choose(version.placement, key, [(one, Found(_FOUND, entry)) for one, entry in live.items()], False)
 
 
 def _find_locally(cluster: Cluster, placement: Placement, key: bytes, data: bool) -> Version | None:
@@ -204,24 +240,17 @@ def _found(answers: Sequence[tuple[Replica, Answer]]) -> list[tuple[Replica, Fou
 
 def choose(placement: Placement, key: bytes, found: list[tuple[Replica, Found]], degraded: bool) -> Version:
     """The newest of what was found: newest data (of equal times the tombstone), then newest metadata."""
-    best: Entry | None = None
-    for _, answer in found:
-        entry = answer.entry
-        assert entry is not None
-        if best is None or _version(entry) > _version(best):
-            best = entry
+    held = {replica: answer.entry for replica, answer in found if answer.entry is not None}
+    best = max(held.values(), key=version_of, default=None)
     if best is None:
         return Version(placement, key, None, None, (), degraded)
     holders = [
         (replica, answer) for replica, answer in found if answer.entry is not None and same_data(answer.entry, best)
     ]
     data = next((answer.data for _, answer in holders if answer.data is not None), None)
-    entries = sorted((answer.entry for answer in dict(found).values() if answer.entry), key=_version, reverse=True)
+    entries = sorted(held.values(), key=version_of, reverse=True)
     replicated = entries[placement.need - 1] if len(entries) >= placement.need else None
-    if replicated is not None and _version(replicated) == _version(best):
+    if replicated is not None and version_of(replicated) == version_of(best):
         replicated = best
-    return Version(placement, key, best, data, tuple(replica for replica, _ in holders), degraded, replicated)
-
-
-def _version(entry: Entry) -> tuple[int, bool, int]:
-    return entry.timestamp, entry.deleted, entry.meta_timestamp
+    sources, undecided = tuple(replica for replica, _ in holders), None if is_decided(placement, held) else held
+    return Version(placement, key, best, data, sources, degraded, replicated, undecided)

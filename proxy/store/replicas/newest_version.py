@@ -14,7 +14,9 @@ Invariants: what is given is at least as new as any version that was acknowledge
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
@@ -25,12 +27,19 @@ from storage_node.wire.operations import SHARED_BYTES, Answer, FoundNewest, GetN
 
 
 async def find_newest(
-    cluster: Cluster, target: ObjectName, *, data: bool, newest: bool = False, to_cover: bool = False
+    cluster: Cluster,
+    target: ObjectName,
+    *,
+    data: bool,
+    newest: bool = False,
+    to_cover: bool = False,
+    find: Callable[..., Awaitable[Version]] = find_version,
 ) -> Version:
     """The newest version of an object, the null version perhaps, or its tombstone where no version is left.
 
     `newest` asks every primary and handoff that can be reached. Raises Unavailable if no device answers.
     `to_cover`: for a writer of the next version. If a majority has none, no tombstone or handoff is searched for.
+    `find` looks a candidate up where the devices differ: `find_version`, `find_decided` or `find_under_lock`.
     """
     key, versions = target.key, version_prefix(target)
     placement = cluster.place(key)
@@ -42,17 +51,18 @@ async def find_newest(
             agreed = await _agreed(cluster, placement, key, versions, data, to_cover)
         if agreed is not None:
             return agreed
-    found, skipped = await _search(cluster, placement, key, versions, data, newest)
+    look_up = partial(find, cluster, data=data, newest=newest)
+    found, skipped = await _search(cluster, placement, key, versions, look_up)
     if skipped:
-        found, _ = await _search(cluster, placement, key, versions, data, newest)
+        found, _ = await _search(cluster, placement, key, versions, look_up)
     return found
 
 
 async def _search(
-    cluster: Cluster, placement: Placement, key: bytes, versions: bytes, data: bool, newest: bool
+    cluster: Cluster, placement: Placement, key: bytes, versions: bytes, look_up: Callable[[bytes], Awaitable[Version]]
 ) -> tuple[Version, bool]:
     """The newest candidate that is not deleted, and whether a deleted one was skipped."""
-    own = await find_version(cluster, key, data=data, newest=newest)
+    own = await look_up(key)
     behind = placement.hash[:SHARED_BYTES] + bytes(SHARED_BYTES)
     degraded = skipped = False
     while True:
@@ -60,7 +70,7 @@ async def _search(
         degraded |= uncertain
         if candidate is None:
             return replace(own, degraded=own.degraded or degraded), skipped
-        found = await find_version(cluster, candidate, data=data, newest=newest)
+        found = await look_up(candidate)
         if found.entry is not None and found.live:
             if own.live and own.entry is not None and own.entry.timestamp > found.entry.timestamp:
                 found = own

@@ -16,7 +16,6 @@ from __future__ import annotations
 from contextlib import aclosing, suppress
 from typing import Final
 
-from proxy.store.archives import is_on_a_majority
 from proxy.store.conditions import check_write
 from proxy.store.exact_copies import state_of
 from proxy.store.model import (
@@ -32,6 +31,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.object_lock import check_deletion
+from proxy.store.replicas.newest import find_certainly
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import newest_version, stored_version, unlink
 from proxy.store.version_listing import ListedVersion
@@ -138,12 +138,10 @@ async def _cover(store: ObjectStore, target: ObjectName, newest: ObjectInfo, ids
             await _unlink(store, target, newest)
     elif await _are_next(store, target, newest, ids):
         stored = stored_name(target, newest.version) or target
-        if await is_on_a_majority(store.cluster, stored):
-            await store.late_rows.list_again(stored.key)  # its writer may have died before its row
-        elif newest.delete_marker:
-            await _unlink(store, target, newest)
-        else:
-            raise Overwritten("the current version does not have enough replicas yet")
+        cover = await find_certainly(store.cluster, stored.key)
+        if not cover.live or cover.undecided:
+            raise Overwritten("the current version is gone, or does not have enough replicas yet")
+        await store.late_rows.list_again(stored.key)  # its writer may have died before its row
 
 
 async def _are_next(store: ObjectStore, target: ObjectName, newest: ObjectInfo, ids: set[str]) -> bool:

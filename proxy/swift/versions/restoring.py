@@ -20,7 +20,6 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from proxy.store.archives import is_on_a_majority
 from proxy.store.conditions import check_write
 from proxy.store.exact_copies import copy_exactly, state_of
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
@@ -110,9 +109,7 @@ async def keep_covered_null(store: ObjectStore, target: ObjectName) -> None:
     except PreconditionFailed as error:
         if await stored_version(store, target, id_of(position)) is None:
             raise Overwritten(str(error)) from error
-        if not await is_on_a_majority(store.cluster, copy := version_name(target, position)):
-            raise Overwritten("the copy of the null version does not have enough replicas yet") from error
-        await store.late_rows.list_again(copy.key)  # its writer may have died before its row
+        await store.late_rows.list_again(version_name(target, position).key)  # its writer may have died before its row
     try:
         await store.writes.delete_object(*target, Conditions(if_state=state_of(null)), NULL)
     except (PreconditionFailed, NoSuchObject) as error:

@@ -31,9 +31,10 @@ from proxy.store.expiry_queue import (
     SHARD_COUNT,
     QueuedExpiry,
 )
-from proxy.store.late_rows import NotReplicated, repair_row
+from proxy.store.late_rows import repair_row
 from proxy.store.lifecycle import DAY_US, LIFECYCLE
 from proxy.store.model import StoreError
+from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.store import ObjectStore
 from proxy.store.version_audit import is_listed_despite_change, mend_version_rows
 from storage_node.timestamp import wall_clock_us

@@ -47,7 +47,7 @@ from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, Loa
 from storage_node.device.writes.replica import ReplicaOperations
 from storage_node.device.writes.reserve import CLUSTER_RECORD_KEY as CLUSTER_RECORD_KEY
 from storage_node.device.writes.reserve import room_for_catalog, room_for_object, room_for_row, room_for_update
-from storage_node.device.writes.retention import DETAIL, RELEASED, is_kept, is_weakened
+from storage_node.device.writes.retention import BY_BALLOT, DETAIL, RELEASED, is_kept, is_released, refuses_metadata
 from storage_node.errors import CorruptData
 from storage_node.fragments import body_id_of, entry_index_key, is_fragment
 from storage_node.timestamp import TIMESTAMP_MAX, wall_clock_us
@@ -58,6 +58,7 @@ from storage_node.wire.operations import (
     ROW_NAME_BYTES_MAX,
     SHARED_BYTES,
     SMALL_BYTES_MAX,
+    DeleteByBallot,
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
@@ -92,6 +93,7 @@ _APPLIED = Written(Status.APPLIED)
 _MISSING = Written(Status.MISSING)
 _FULL = Written(Status.FULL)
 _BAD_ROW = Written(Status.REFUSED, detail="a row's space, name, timestamps, counts or payload are out of range")
+_TOMBSTONE_META = {DeleteObject: b"", DeleteReleased: RELEASED, DeleteByBallot: BY_BALLOT}
 _RowFields = tuple[bytes, int, int, bool, int, int, bytes]
 
 
@@ -121,6 +123,7 @@ class Decider(Applier):
             PutFragment: self._put_fragment,
             DeleteObject: self._delete_object,
             DeleteReleased: self._delete_object,
+            DeleteByBallot: self._delete_object,
             UpdateObject: self._update_object,
             UpdateHeldObject: self._update_held_object,
             LockObject: self._lock_object,
@@ -251,7 +254,7 @@ class Decider(Applier):
         if old is not None:
             answer = self._replace(hash_, old, key, timestamp)
             if answer.status == Status.NEWER and answer.timestamp == timestamp < meta_timestamp:
-                answer = self._swap_body(decode_entry(old), meta, meta_timestamp) or answer
+                answer = self._swap_body(decode_entry(old), meta, meta_timestamp, copy=lock is None) or answer
             if answer.status != Status.APPLIED:
                 return answer
         # A copy of another replica's object comes with metadata that was updated since.
@@ -278,11 +281,11 @@ class Decider(Applier):
         old = self.lookup(entry_index_key(hash_, key)) if len(hash_) == HASH_BYTES else None
         return room_for_object(key, meta, size, replaces=old is not None and not decode_entry(old).deleted)
 
-    def _swap_body(self, item: IndexedEntry, meta: bytes, meta_timestamp: int) -> Written | None:
+    def _swap_body(self, item: IndexedEntry, meta: bytes, meta_timestamp: int, *, copy: bool) -> Written | None:
         """The answer to a write of the version that is there, if it is a later one with another body."""
         if item.deleted or item.meta_timestamp >= meta_timestamp or body_id_of(item.meta) == body_id_of(meta):
             return None
-        if is_weakened(item.meta, meta, self._wall_us()):
+        if refuses_metadata(item.meta, meta, self._wall_us(), copy=copy):
             return Written(Status.REFUSED, item.timestamp, DETAIL)
         self._release_body(item.key, item.meta)
         return Written(Status.APPLIED, item.timestamp)
@@ -291,8 +294,10 @@ class Decider(Applier):
         if body_id := body_id_of(meta):
             self.batch.released.append((body_id + b"\x00", key))
 
-    def _replace(self, hash_: bytes, old: bytes, key: bytes, timestamp: int, *, released: bool = False) -> Written:
-        """Whether a write may take the place of `old`, and what it is told of it."""
+    def _replace(
+        self, hash_: bytes, old: bytes, key: bytes, timestamp: int, *, released: bool = False, overrules: bool = False
+    ) -> Written:
+        """Whether a write may take the place of `old`, and what it is told of it. `overrules`: no object lock counts."""
         _, _, _, kind, flags, key_bytes, old_timestamp, _, size = unpack_entry(old)
         key_start = BLOB_ENTRY_BYTES if kind == BLOB else ENTRY_BYTES
         if old[key_start : key_start + key_bytes] != key:
@@ -302,8 +307,10 @@ class Decider(Applier):
         if kind == TOMBSTONE:
             return _APPLIED
         meta_start = key_start + key_bytes
-        if old[meta_start : meta_start + 1] == RELEASED and is_kept(
-            old[meta_start:], self._wall_us(), released=released
+        if (
+            old[meta_start : meta_start + 1] == RELEASED
+            and not overrules
+            and is_kept(old[meta_start:], self._wall_us(), released=released)
         ):
             return Written(Status.REFUSED, old_timestamp, DETAIL)
         if not size:
@@ -328,9 +335,9 @@ class Decider(Applier):
                 at += len(raw)
         return self.view.object_data(hash_, item)
 
-    def _delete_object(self, operation: DeleteObject | DeleteReleased) -> Written:
+    def _delete_object(self, operation: DeleteObject | DeleteReleased | DeleteByBallot) -> Written:
         hash_, key, timestamp, lock = operation
-        released = type(operation) is DeleteReleased
+        meta = _TOMBSTONE_META[type(operation)]
         refused = self._refuses(hash_, key, timestamp, b"", lock, ROOM_FOR_DELETES)
         if refused is not None:
             return refused
@@ -339,12 +346,14 @@ class Decider(Applier):
         old = self.lookup(b"\x00" + hash_)
         answer = _MISSING
         if old is not None:
-            answer = self._replace(hash_, old, key, timestamp, released=released)
+            released = is_released(meta, timestamp, unpack_entry(old)[7])
+            answer = self._replace(
+                hash_, old, key, timestamp, released=released, overrules=meta == BY_BALLOT and lock is None
+            )
             if answer.status != Status.APPLIED:
                 return answer
             if answer.timestamp == 0:
                 answer = _MISSING
-        meta = RELEASED if released else b""
         record = self.batch.append(TOMBSTONE, hash_, key, timestamp, timestamp, flags=FLAG_DELETED, meta=meta)
         self.apply_entry(old, self.batch.segment, record)
         if lock is not None:
@@ -358,12 +367,12 @@ class Decider(Applier):
             return Written(Status.LOCK_LOST, held)
         half = hash_[:SHARED_BYTES]
         lock = self._locks.pop(half)
-        answer = self._update_object(UpdateObject(*operation))
+        answer = self._update_object(UpdateObject(*operation), copy=False)
         if answer.status != Status.APPLIED:
             self._locks[half] = lock
         return answer
 
-    def _update_object(self, operation: UpdateObject) -> Written:
+    def _update_object(self, operation: UpdateObject, *, copy: bool = True) -> Written:
         hash_, key, data_timestamp, timestamp, meta = operation
         problem = _entry_problem(hash_, key, timestamp, meta)
         if problem:
@@ -384,7 +393,7 @@ class Decider(Applier):
             return Written(Status.NEWER, item.meta_timestamp)
         if body_id_of(item.meta) != body_id_of(meta):
             return Written(Status.MISSING, item.timestamp)
-        if item.meta[:1] == RELEASED and is_weakened(item.meta, meta, self._wall_us()):
+        if item.meta[:1] == RELEASED and refuses_metadata(item.meta, meta, self._wall_us(), copy=copy):
             return Written(Status.REFUSED, item.timestamp, DETAIL)
         if self.batch.room < room_for_update(item.meta, meta):
             return _FULL

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from proxy.store.entry import pack_meta
-from proxy.store.model import Conditions, ListQuery, NoSuchObject, ObjectLocked, PutObjectRequest
+from proxy.store.model import ListQuery, ObjectLocked, PutObjectRequest
 from proxy.store.names import ObjectName
 from proxy.store.object_lock import GOVERNANCE, RETENTION, Retention, pack_retention
 from proxy.store.replicas.newest import find_certainly
@@ -133,23 +133,20 @@ async def test_a_retry_checks_retention_by_the_clocks_of_the_devices(monkeypatch
         await store.create_container(*PLACE, {VERSIONING: ENABLED})
         request = PutObjectRequest("t", {RETENTION: pack_retention(Retention(GOVERNANCE, until_us))})
         info = await store.put_object(*NAME, StreamBody(BytesStream(b"1"), 1), request)
-        deletion, clients = await fail_deletion(small)
+        await fail_deletion(small)
         monkeypatch.setattr(store.writes, "_now_us", lambda: until_us + 1)
         with pytest.raises(ObjectLocked):
             await store.delete_object(*NAME, version=info.version)
-        assert await tombstone_count(clients, deletion) == 1
 
 
-async def test_nobody_else_spreads_a_failed_deletion():
-    """It may come from a restored disk. The auditor also keeps the object's row."""
+async def test_the_auditor_leaves_a_failed_deletion_alone():
+    """It keeps the object's row."""
     async with small_cluster(3) as small:
         await small.store.create_container(*PLACE, {})
         await put_object(small.store)
         deletion, clients = await fail_deletion(small)
         assert not await mend_row(small.store, NAME.key)
         assert await sizes(small.store) == [1]
-        with pytest.raises(NoSuchObject):
-            await small.store.delete_object(*NAME, Conditions(if_match=("other",)))
         assert await tombstone_count(clients, deletion) == 1
 
 

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import msgpack
 import pytest
 import trio
 
-from proxy.store import object_writes, transitions
 from proxy.store.bodies.fragments import remove_fragments
 from proxy.store.bodies.owners import Use, use_of
 from proxy.store.envelope import Encryption, Mode
@@ -17,8 +15,7 @@ from proxy.store.model import ListQuery, Manifest, NoSuchObject, ObjectLocked, P
 from proxy.store.names import ObjectName, container_key
 from proxy.store.object_lock import LEGAL_HOLD, OBJECT_LOCK, ON, BucketLock, pack_bucket_lock
 from proxy.store.policies.policy import REPLICATED, Storage, StoragePolicy
-from proxy.store.replicas.locking import Hold, hold_object, version_of
-from proxy.store.replicas.newest import find_version
+from proxy.store.replicas.locking import Hold, version_of
 from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody, read_all
@@ -40,8 +37,10 @@ from storage_node.wire.operations import (
     Space,
     Status,
     UnlockObject,
+    UpdateHeldObject,
     UpdateObject,
 )
+from tests.proxy.store.test_failed_writes import ahead, only_first_takes
 from tests.support.bodies import ACCOUNT, BUCKET, CODED, MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.peers import running_peers
 from tests.support.small_cluster import small_cluster
@@ -272,54 +271,19 @@ async def test_a_failed_conversion_does_not_undo_a_later_change(monkeypatch, siz
         assert version_of(held(small, small.primaries(NAME.key)[1])) > version_of(failed)
 
 
-@pytest.mark.parametrize(
-    "classes", [("STANDARD_IA", "GLACIER_IR", "GLACIER"), ("GLACIER",) * 40], ids=["others", "same"]
-)
-async def test_several_failed_conversions_do_not_undo_a_later_change(monkeypatch, classes):
-    """Each reaches only the same replica, and is stamped after the one before it. Reads do not hear that replica."""
+async def test_a_failed_update_does_not_undo_a_later_conversion():
+    """It came from a proxy whose clock is ahead, and the conversion does not hear the only replica that has it."""
     async with small_cluster(local=False) as small:
         await make_bucket(small, None)
-        await put(small, b"a", b"small")
-        lonely, unconverted = small.primaries(NAME.key)[0], await find_version(small.cluster, NAME.key, data=False)
-
-        async def reach_one_replica(hold, operation):
-            assert (await hold.placement.primaries[0].client.call(operation)).status == Status.APPLIED
-            raise Unavailable("the other devices are full")
-
-        with monkeypatch.context() as patch:
-            patch.setattr(Hold, "commit", reach_one_replica)
-            patch.setattr(transitions, "find_version", AsyncMock(return_value=unconverted))
-            for storage_class in classes:
-                with pytest.raises(Unavailable):
-                    await small.store.convert_version(NAME, Storage(NARROW, storage_class))
+        await put(small, b"a", DATA)
+        lonely, other, _ = small.primaries(NAME.key)
+        with only_first_takes(small, NAME.key, UpdateHeldObject), ahead(small), pytest.raises(Unavailable):
+            await small.store.update_object(*NAME, {"tags": "a=1"}, None, only="tags")
         failed = held(small, lonely)
         await small.stop(lonely)
-        monkeypatch.setattr(small.cluster, "clock", Clock(0, lambda: wall_clock_us() - 60_000_000))
-        await small.store.update_object(*NAME, {"tags": "a=1"}, None, only="tags")
-        assert version_of(held(small, small.primaries(NAME.key)[1])) > version_of(failed)
-
-
-async def test_a_delayed_conversion_does_not_undo_a_legal_hold(small, monkeypatch):
-    """Before the hold gets its lock, a proxy whose clock is ahead sets tags, and a conversion reads them."""
-    await put(small, b"a", b"small")
-    delayed = []
-
-    async def delay(_hold, operation):
-        delayed.append(operation)
-
-    async def hold_after_others(*arguments, **options):
-        with monkeypatch.context() as patch:
-            patch.setattr(small.cluster, "clock", Clock(1, lambda: wall_clock_us() + 60_000_000))
-            await small.store.update_object(*NAME, {"tags": "a=1"}, None, only="tags")
-            patch.setattr(Hold, "commit", delay)
-            await small.store.convert_version(NAME, COLD)
-        return await hold_object(*arguments, **options)
-
-    monkeypatch.setattr(object_writes, "hold_object", hold_after_others)
-    await small.store.change_held(NAME, None, lambda info, _: {**info.metadata, LEGAL_HOLD: ON})
-    for replica in small.cluster.place(NAME.key).primaries:
-        await replica.client.call(*delayed)
-    assert (await head(small)).metadata.get(LEGAL_HOLD) == ON
+        assert (await small.store.convert_version(NAME, Storage(NARROW))).changed
+        assert failed.meta_timestamp > failed.timestamp
+        assert version_of(held(small, other)) > version_of(failed)
 
 
 @pytest.mark.parametrize("steps", [(COLD,), (COLD, REPLICATED), (COLD, Storage(NARROW))], ids=["to", "from", "between"])

@@ -7,12 +7,8 @@ from dataclasses import replace
 import pytest
 
 from proxy.removal.expiry import Expiry
-from proxy.store.model import NoSuchObject
 from proxy.store.names import ObjectName
-from proxy.store.replicas.everyone import UNLOCKED, ask_all
-from proxy.store.rescue import confirmed_rescue
 from proxy.swift.app import SwiftApp
-from storage_node.wire.operations import DeleteObject
 from tests.proxy.removal.test_expiry import queued, take
 from tests.proxy.swift.conftest import SETTINGS, Cloud
 
@@ -49,19 +45,12 @@ async def test_the_expirer_spares_a_rescued_object(expired: Cloud) -> None:
     assert (await expired.ask("GET", "c/o")).body == b"data"
 
 
-async def test_a_rescue_asks_every_primary(expired: Cloud) -> None:
-    """A failed deletion may have left a tombstone on one, which wins later. While one is down, the answer is degraded."""
+async def test_a_rescue_needs_only_a_majority(expired: Cloud) -> None:
+    """No deletion has taken a ballot, so the device that is down has no tombstone."""
     allow(expired)
-    store, key = expired.store, ObjectName("AUTH_science", b"c", b"o").key
-    placement, written = store.cluster.place(key), await store.head_object("AUTH_science", b"c", b"o")
-    last = expired.cluster.primaries(key)[-1]
-    await expired.cluster.stop(last)
+    await expired.cluster.stop(expired.cluster.primaries(ObjectName("AUTH_science", b"c", b"o").key)[-1])
     answer = await expired.ask("POST", "c/o", x_open_expired="true")
-    assert (answer.status, answer.headers["x-ringstead-consistency"]) == (202, "degraded")
-    await expired.cluster.start(last)
-    await ask_all(placement.primaries[-1:], DeleteObject(placement.hash, key, written.timestamp + 1), UNLOCKED)
-    with pytest.raises(NoSuchObject):
-        await confirmed_rescue(store.cluster, ObjectName("AUTH_science", b"c", b"o"), written)
+    assert (answer.status, answer.headers.get("x-ringstead-consistency")) == (202, None)
 
 
 async def test_one_clock_does_not_free_a_name(expired: Cloud) -> None:

@@ -49,8 +49,8 @@ def update_ignores_the_body() -> AbstractContextManager[object]:
     """A device applies new metadata to a version, whichever body its own entry names."""
     update = decide.Decider._update_object
 
-    def blind(decider: decide.Decider, operation: Any) -> Written:
+    def blind(decider: decide.Decider, operation: Any, **options: bool) -> Written:
         with patch.object(decide, "body_id_of", lambda _: b""):
-            return update(decider, operation)
+            return update(decider, operation, **options)
 
     return patch.object(decide.Decider, "_update_object", blind)

@@ -81,11 +81,9 @@ AREA = Area(
             focus={"subject": "links", "split": False},
         ),
         Canary(
-            "a rescue asks a majority",
+            "a rescue ignores a failed expiry",
             (1,),
-            replaced=partial(
-                patch, "proxy.store.admission.confirmed_rescue", AsyncMock(side_effect=lambda *given: given[-1])
-            ),
+            replaced=partial(patch, "proxy.store.replicas.locking._may_be_deleted", AsyncMock(return_value=False)),
             kinds=MILD,
             focus={"subject": "expiry", "split": True, "expired_s": 0.0, "expirer_s": 10.0},
         ),

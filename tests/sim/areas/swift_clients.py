@@ -11,7 +11,7 @@ from typing import Any
 
 import trio
 
-from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, DeleteReleased, PutObject
+from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteByBallot, DeleteObject, DeleteReleased, PutObject
 from tests.proxy.s3.client import Answer
 from tests.sim.areas.setting_history import History
 from tests.sim.clients import Action
@@ -22,6 +22,7 @@ from tests.sim.world import Violation
 
 Outcome = Answer | Exception
 Send = Callable[..., Awaitable[Outcome]]
+_COMMITS = (PutObject, DeleteObject, DeleteReleased, DeleteByBallot)
 STEPS_MAX = 30
 """About how often a request of several writes waits."""
 
@@ -48,7 +49,7 @@ class SwiftClients(WebClients):
 
         def concerns(side: Side, operation: Any) -> bool:
             named = any(f"{container}/".encode() in getattr(operation, "key", b"") for container in containers)
-            return named and (side == "majority" or isinstance(operation, (PutObject, DeleteObject, DeleteReleased)))
+            return named and (side == "majority" or isinstance(operation, _COMMITS))
 
         if self._world.choice("split", random.random() < 0.35):
             self._split = Split(self._cluster, random, concerns)

@@ -30,6 +30,7 @@ from proxy.store.names import ObjectName
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody, read_all
+from storage_node.device.writes.retention import without_lock
 from storage_node.timestamp import Clock
 from tests.replicator.fleet import CLUSTER_KEY, NOW_US, fleet_of
 from tests.support.small_cluster import MASTER_KEY, SmallCluster, small_cluster
@@ -212,7 +213,7 @@ async def test_earlier_releases_are_kept_from_ciphertext(small: SmallCluster) ->
         await small.store.update_object(ACCOUNT, b"c", b"o", {"meta:a": "b"}, None)
         entry = (await small.store.find(ObjectName(ACCOUNT, b"c", b"o"))).entry
         assert entry is not None
-        assert msgpack.unpackb(entry.meta)[0] == version
+        assert msgpack.unpackb(without_lock(entry.meta))[0] == version
     small.cluster.replicas[1].client.version = 1
     with pytest.raises(EncryptionRefused, match=r"127\.0\.0\.2 is not yet"):
         await put(small.store, b"o", S3)
