@@ -83,7 +83,7 @@ class Expiry:
                 return "deleted"
         elif entry is not None:
             await self._unlist(row.key, entry.timestamp, entry.timestamp - 1)
-        if self._now_us() - row.queued_us < SETTLE_US:
+        if version.undecided or self._now_us() - row.queued_us < SETTLE_US:
             return "early"
         await store.expiry_queue.remove(row)
         return "dropped"
@@ -104,6 +104,7 @@ class Expiry:
         """Delete this very version. Raises PreconditionFailed where it is not what a majority has."""
         store = self._store
         stored = ObjectName(*split_object_key(version.key))
+        check_deletion(object_info(entry).metadata, self._now_us(), bypass=False)  # a refusal leaves no ballot
         noted = await store.leftover_segments.note_version(version)
         time = DeviceTime()
 

@@ -62,6 +62,7 @@ from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
 from proxy.store.replicas.newest import find_version
 from proxy.store.streams import EMPTY_BODY, repeated
+from proxy.store.version_names import NULL, stored_name
 from storage_node.timestamp import from_microseconds, microseconds
 
 SWIFT_MARKER_TYPE: Final = "application/x-deleted;swift_versions_deleted=1"
@@ -211,8 +212,9 @@ class Archives:
                 there = await self._archived(name)
                 if there is None or there.metadata.get(_COPY_OF) != metadata[_COPY_OF]:
                     raise
-                if not there.version:  # its writer may have died before its row
-                    await list_again(self._containers, name.key)
+                # Its writer may have failed before a majority had it, or before its row.
+                if not await list_again(self._containers, (stored_name(name, there.version or NULL) or name).key):
+                    raise Overwritten("the copy in the archive is not safe yet") from None
 
         await self._add(target, archive, info.modified_timestamp, exempt(OPEN_EXPIRED, put))
 

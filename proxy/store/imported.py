@@ -21,13 +21,15 @@ Invariants: an imported version replaces no version, and never comes above one t
 
 from __future__ import annotations
 
+from functools import partial
+
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info
 from proxy.store.late_rows import list_again
 from proxy.store.model import IMPORTED, Conditions, PreconditionFailed, Superseded, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replica_marks import data_provenance
-from proxy.store.replicas.newest import Version, find_certainly, find_under_lock, find_version
+from proxy.store.replicas.newest import Version, find_decided, find_under_lock, find_version
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.version_names import id_of, version_id, version_name
 
@@ -87,27 +89,31 @@ async def check_import(containers: Containers, target: ObjectName, timestamp: in
         raise Superseded("it would hide a version that a client wrote here")
 
 
-async def find_replica(containers: Containers, target: ObjectName, timestamp: int) -> tuple[Version, Version]:
-    """What was first written at that timestamp, and the null version. They are one if it predates versioning here."""
-    found = await find_certainly(containers.cluster, version_name(target, timestamp).key)
-    null = await find_certainly(containers.cluster, target.key)
+async def find_replica(
+    containers: Containers, target: ObjectName, timestamp: int, *, locked: bool = False
+) -> tuple[Version, Version]:
+    """What was first written at that timestamp, and the null version. They are one if it predates versioning here.
+
+    `locked`: the caller holds the object's lock. Raises Unavailable.
+    """
+    find = partial(find_under_lock if locked else find_decided, containers.cluster, newest=True)
+    found, null = await find(version_name(target, timestamp).key), await find(target.key)
+    if any(version.degraded or version.undecided for version in (found, null)):
+        raise Unavailable("too few devices that should have this object answer or agree; retry")
     is_null = null.entry is not None and null.live and data_provenance(object_info(null.entry)).timestamp == timestamp
     return null if is_null and not found.live else found, null
 
 
-async def deleted_at(containers: Containers, target: ObjectName, timestamp: int) -> int:
+async def deleted_at(containers: Containers, target: ObjectName, timestamp: int, *, locked: bool = False) -> int:
     """The latest tombstone that may be of the version written at that timestamp, or 0. Raises Unavailable."""
-    entries = [version.entry for version in await find_replica(containers, target, timestamp)]
+    entries = [version.entry for version in await find_replica(containers, target, timestamp, locked=locked)]
     return max((entry.timestamp for entry in entries if entry is not None and entry.deleted), default=0)
 
 
-async def check_replica(containers: Containers, target: ObjectName, timestamp: int) -> None:
+async def check_replica(containers: Containers, target: ObjectName, timestamp: int, *, locked: bool = False) -> None:
     """`check_import` for a version that another site replicates. It may cover what clients wrote earlier."""
-    found, null = await find_replica(containers, target, timestamp)
+    found, null = await find_replica(containers, target, timestamp, locked=locked)
     if found.live:
-        # The sender takes the refusal for a confirmation, so what a failed attempt left on a minority is not enough.
-        if not found.placement.suffices(found.sources):
-            raise Unavailable("too few devices have this version yet; retry")
         await list_again(containers, found.key)
         raise PreconditionFailed("this version was replicated already", "If-None-Match")
     if found.entry is not None:
@@ -119,9 +125,9 @@ async def check_replica(containers: Containers, target: ObjectName, timestamp: i
 async def check_conditions(containers: Containers, target: ObjectName, conditions: Conditions) -> None:
     """What an import or a replica must meet while the object is locked. Raises as `check_import`."""
     if conditions.imported is not None:
-        check = check_import if conditions.replica is None else check_replica
+        check = check_import if conditions.replica is None else partial(check_replica, locked=True)
         await check(containers, target, conditions.imported)
     if conditions.replica is not None and conditions.refill_permit:
         written = conditions.replica[0].timestamp
-        if await deleted_at(containers, target, written) > conditions.refill_permit:
+        if await deleted_at(containers, target, written, locked=True) > conditions.refill_permit:
             raise Superseded(DELETED_BY_CLIENT)

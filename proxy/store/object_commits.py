@@ -26,6 +26,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -40,7 +41,6 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
-    Overwritten,
     PreconditionFailed,
     PutObjectRequest,
     Unavailable,
@@ -52,6 +52,7 @@ from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import LEASE_MS, Busy, DeviceTime, Hold, hold_object
 from proxy.store.replicas.newest import (
     Version,
+    find_before_lock,
     find_decided,
     find_for_deletion,
     find_under_lock,
@@ -71,6 +72,8 @@ HASH_IN_THREAD_BYTES: Final = 64 * 1024
 """MD5 of less than this takes less time than handing it to a thread and back."""
 _TOMBSTONE_SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 _CONFIRMED_ATTEMPTS: Final = 4
+_CHANGE_PATIENCE_S: Final = 20.0
+"""How long a change of metadata waits for other writers: longer than the lock of one that has died."""
 _KEPT_ATTEMPTS: Final = 64
 """An attempt is lost only to a writer that succeeds, so this many can write one name at once."""
 
@@ -91,6 +94,8 @@ class Commits:
         self._containers = containers
         self._reads = reads
         self._late_rows = late_rows
+        self._turns: WeakValueDictionary[bytes, trio.Lock] = WeakValueDictionary()
+        """Changes of one object queue here, instead of taking its lock from each other."""
 
     # ----------------------------------------------------------------------------------------------------------- bytes
 
@@ -190,27 +195,32 @@ class Commits:
             hold.settle()
         return stamp, result
 
-    async def put_metadata(
-        self, stored: ObjectName, found: ObjectInfo, pack: Callable[[ObjectInfo, int], bytes]
-    ) -> Entry | None:
-        """Give what was found the metadata that `pack` makes under the lock; the new entry, whose row is not written.
+    async def put_metadata(self, stored: ObjectName, pack: Callable[[ObjectInfo, int], bytes]) -> Entry | None:
+        """Give an object the metadata that `pack` makes under the lock; the new entry, whose row is not written.
 
-        `pack` is also told the time by the devices' clocks. None: another write was in the way, so look again.
+        `pack` is also told the time by the devices' clocks. None: the object is deleted. Raises as `hold_object`, but it
+        outwaits other writers' locks.
         """
-        time, held = DeviceTime(), list[Entry]()
+        time, until_s = DeviceTime(), trio.current_time() + _CHANGE_PATIENCE_S
+        new: Entry | None = None
 
         def check(entry: Entry | None) -> None:
-            if entry is None or entry.deleted or entry.timestamp != found.timestamp:
-                raise Overwritten("the object was replaced meanwhile")
-            held.append(entry._replace(meta=pack(object_info(entry), time.now_us)))
+            nonlocal new
+            if entry is not None and not entry.deleted and not (info := object_info(entry)).delete_marker:
+                new = entry._replace(meta=pack(info, time.now_us))
 
-        self._cluster.observe(stored.key, found.meta_timestamp)
-        try:
-            hold = await hold_object(self._cluster, stored.key, check, time=time, ballot=Ballot.CHANGE)
-            await hold.update(stored.key, held[0], held[0].meta)
-        except (Overwritten, Busy):
-            return None
-        return held[0]._replace(meta_timestamp=hold.timestamp)
+        async with self._turns.setdefault(own_name(stored).key, trio.Lock()):
+            while trio.current_time() < until_s:
+                try:
+                    hold = await hold_object(self._cluster, stored.key, check, time=time, ballot=Ballot.CHANGE)
+                except Busy:
+                    continue
+                if new is None:
+                    await hold.release()
+                    return None
+                await hold.update(stored.key, new, new.meta)
+                return new._replace(meta_timestamp=hold.timestamp)
+        raise Unavailable("other requests keep writing this object; retry")
 
     async def put_record(self, target: ObjectName, data: bytes) -> None:
         """Store and list one of the store's own records, in an internal container. Raises NoSuchContainer, Unavailable."""
@@ -314,11 +324,11 @@ class Commits:
         if await self._containers.versioning(target):
             if _is_only_replica(conditions):
                 return
-            newest = await find_newest(self._cluster, target, data=False, find=find_decided)
+            newest = await find_newest(self._cluster, target, data=False, find=find_before_lock)
             if not newest.degraded and not newest.undecided:
                 check_write(conditions, await self._info_of(target, newest))
             return
-        version = await find_decided(self._cluster, target.key)
+        version = await find_before_lock(self._cluster, target.key)
         if not version.degraded and not version.undecided:
             info = _info_or_none(version.entry)
             check_write(conditions, info if info is not None and await self._is_there(target, info) else None)

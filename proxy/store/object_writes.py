@@ -77,9 +77,10 @@ from proxy.store.object_reads import Reads
 from proxy.store.pending.writer import PendingWrite, PendingWrites
 from proxy.store.policies.policy import REPLICATED, Storage
 from proxy.store.replica_marks import REPLICA, REPLICA_UPDATE, pack_provenance
-from proxy.store.replicas.newest import find_decided
+from proxy.store.replicas.newest import find_before_lock
 from proxy.store.replicas.quorum import Confirm, WriteResult
 from proxy.store.replicas.upload import Upload
+from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.settings import ContainerSettings
 from proxy.store.sites.changes import ChangeLog, Kind
 from proxy.store.streams import StreamBody, looked_up_again
@@ -97,7 +98,7 @@ from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import SMALL_BYTES_MAX, Entry
 
 _CHANGE_ATTEMPTS = 4
-"""At changing the metadata of an object that others overwrite or lock meanwhile."""
+"""At changing the metadata of an object that others delete and write meanwhile."""
 _new = tuple.__new__
 """Makes a NamedTuple without a Python call."""
 
@@ -260,7 +261,9 @@ class Writes:
         await self._fetch(target, version)
         kept = bool(await self._containers.versioning(target)) or version not in (None, NULL)
 
-        def pack(stored: ObjectName, info: ObjectInfo, now_us: int) -> bytes:
+        def pack(stored: ObjectName, found: ObjectInfo, info: ObjectInfo, now_us: int) -> bytes:
+            if info.timestamp < found.timestamp:  # a later write lies on handoffs
+                raise NotReplicated(stored.key)
             kind = info.content_type if content_type is None else content_type
             old = self.changes.with_description_time(target, info)
             metadata = with_times_of(stored, change(info, now_us), old, touch=touch)
@@ -274,14 +277,15 @@ class Writes:
 
         for _ in range(_CHANGE_ATTEMPTS):
             stored, current = await self._versions.stored(target, version) if kept else (target, True)
-            found = await find_decided(self._cluster, stored.key)
+            found = await find_before_lock(self._cluster, stored.key)
             if kept:
                 told = await self._reads.describe_version(target, found, version is not None, raw_manifest=True)
             else:
                 told = await self._reads.describe(target.account, target.container, found, raw_manifest=True)
             self._reads.check_time(told)
             await self.announce_end(stored, due_s)
-            if (entry := await self._commits.put_metadata(stored, told, partial(pack, stored))) is not None:
+            self._cluster.observe(stored.key, told.meta_timestamp)
+            if (entry := await self._commits.put_metadata(stored, partial(pack, stored, told))) is not None:
                 break
         else:
             raise Unavailable("other requests keep writing this object; retry")

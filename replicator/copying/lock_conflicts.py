@@ -5,10 +5,10 @@ without a decision the replicas stay different. That holds up the filling of dis
 
 Idea: entries with a ballot never conflict (storage_node.device.writes.retention). For the others:
 - Newer metadata get the stronger lock. A failed request may appear later, and no acknowledged lock is lost.
-- A newer deletion or overwrite stands if more primaries hold it than refuse it. Otherwise it is withdrawn. An acknowledged
-  lock is on a majority that has refused the deletion, and an acknowledged deletion is on a majority too.
+- A deletion or overwrite that is older than the lock is withdrawn: the lock's writer would have seen it on a majority.
+- A later one stands if more primaries hold it than refuse it, and is withdrawn otherwise.
 
-Invariant: while the conflict lasts, the newer entry is copied to no further device. So a new disk does not tip the count.
+Invariants: in doubt the locked version stays; an object that a handoff may have acknowledged is never withdrawn.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from replicator.copying.newest import ObjectPlan
-from storage_node.device.writes.retention import refuses_copy, with_compliance_of
+from storage_node.device.writes.retention import lock_of, refuses_copy, with_compliance_of
 from storage_node.wire.operations import Entry, ForgetObject, UpdateObject
 
 
@@ -28,7 +28,7 @@ def end_lock_conflict(
     primaries: Collection[int],
     now_us: int,
 ) -> dict[int, ForgetObject | UpdateObject] | None:
-    """What each device has to do before `plan` can work. None: there is no conflict. Empty: wait for silent devices."""
+    """What each device has to do before `plan` can work. None: there is no conflict. Empty: it has to wait."""
     newest = plan.newest
     locked = {
         device: entry
@@ -37,16 +37,25 @@ def end_lock_conflict(
     }
     if not locked:
         return None
+    silent_count = len(set(primaries).difference(held))
+    has_majority = len(plan.confirmed) > len(locked) + silent_count
     if all(entry.timestamp == newest.timestamp for entry in locked.values()):
         meta = newest.meta
         for entry in locked.values():
             meta = with_compliance_of(meta, entry.meta)
+        # A failed COMPLIANCE must not make a longer GOVERNANCE irrevocable.
+        if has_majority and lock_of(meta)[1] > max(lock_of(entry.meta)[1] for entry in locked.values()):
+            return _forget(hash_, key, locked)
         return dict.fromkeys(plan.holders, UpdateObject(hash_, key, newest.timestamp, newest.meta_timestamp + 1, meta))
-    silent_count = len(set(primaries).difference(held))
-    if len(plan.confirmed) > len(locked) + silent_count:
-        losers = locked
-    elif len(locked) >= len(plan.confirmed) + silent_count:
-        losers = dict.fromkeys(plan.holders, newest)
-    else:
+    # The tombstone of an expired object is stamped one step after its data, so its time says nothing.
+    is_older = any(entry.timestamp + 1 < newest.timestamp < entry.meta_timestamp for entry in locked.values())
+    if has_majority and not is_older:
+        return _forget(hash_, key, locked)
+    may_be_acknowledged = not newest.deleted and not plan.confirmed.issuperset(plan.holders)
+    if may_be_acknowledged or not (is_older or len(locked) >= len(plan.confirmed) + silent_count):
         return {}
-    return {device: ForgetObject(hash_, key, entry.timestamp, entry.meta_timestamp) for device, entry in losers.items()}
+    return _forget(hash_, key, dict.fromkeys(plan.holders, newest))
+
+
+def _forget(hash_: bytes, key: bytes, entries: Mapping[int, Entry]) -> dict[int, ForgetObject | UpdateObject]:
+    return {device: ForgetObject(hash_, key, *entry[:2]) for device, entry in entries.items()}

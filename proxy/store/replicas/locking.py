@@ -36,7 +36,7 @@ from functools import partial
 
 import trio
 
-from proxy.store.model import InsufficientStorage, Overwritten, PreconditionFailed, Unavailable
+from proxy.store.model import InsufficientStorage, PreconditionFailed, Unavailable
 from proxy.store.replicas.ballots import Ballot, ballot_keys, deletion_key
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, WriteResult, read, shortage, without_old_copies, write
@@ -72,7 +72,7 @@ SPARE_S = 0.1
 """How long primaries are still waited for once it is decided what comes of a hold: well ones have answered by then."""
 
 _APPLIED = frozenset((Status.APPLIED,))
-_DELETED = frozenset((Status.APPLIED, Status.MISSING))
+_APPLIED_OR_MISSING = frozenset((Status.APPLIED, Status.MISSING))
 _NO_MAJORITY = "this change needs a majority of the object's primary devices; retry"
 
 
@@ -98,17 +98,23 @@ class Hold:
         return with_ballot(meta) if self.by_ballot else meta
 
     async def update(self, key: bytes, entry: Entry, meta: bytes) -> WriteResult:
-        """`commit` for new metadata of `entry`. Raises Overwritten if a write that takes no lock has replaced it."""
+        """`commit` for new metadata of `entry`, which every holder had.
+
+        A plain write does not wait for the lock. Where one has replaced the entry, the update counts as just before it.
+        """
         fields = self.placement.hash, key, entry.timestamp, self.timestamp, self.marked(meta)
-        if _all_know(self.placement, UpdateHeldObject):
-            return await self.commit(UpdateHeldObject(*fields))
-        await self.release()  # devices of data format 1 take new metadata only without a lock
-        return await self.commit(UpdateObject(*fields))
+        try:
+            if _all_know(self.placement, UpdateHeldObject):
+                return await self.commit(UpdateHeldObject(*fields), _APPLIED_OR_MISSING)
+            await self.release()  # devices of data format 1 take new metadata only without a lock
+            return await self.commit(UpdateObject(*fields), _APPLIED_OR_MISSING)
+        finally:
+            await self.release()  # a device that answers MISSING keeps its lock
 
     async def delete(self, key: bytes, timestamp: int, *, released: bool) -> WriteResult:
         """`commit` for a tombstone, after the holder has checked the object locks. `released`: see DeleteReleased."""
         kind = DeleteByBallot if self.by_ballot else DeleteReleased if released else DeleteObject
-        return await self.commit(kind(self.placement.hash, key, timestamp, self.timestamp), _DELETED)
+        return await self.commit(kind(self.placement.hash, key, timestamp, self.timestamp), _APPLIED_OR_MISSING)
 
     async def commit(self, operation: WriteOperation, success: frozenset[Status] = _APPLIED) -> WriteResult:
         """Write under the lock. Raises Unavailable if no majority took it: whether it stands is then not known."""
@@ -118,8 +124,6 @@ class Hold:
             self._spread(operation)
             return result
         await self.release()
-        if Status.MISSING in result.statuses:
-            raise Overwritten("the object was replaced meanwhile; retry")
         raise shortage(result.statuses, result.detail, result.applied, self.placement.need)
 
     def _spread(self, operation: WriteOperation) -> None:
@@ -196,15 +200,12 @@ async def hold_object(
             await locks.ask(LockObject(placement.hash, key, timestamp, LEASE_MS), ballots)
             if ballot is Ballot.CHANGE and locks.sufficient and await _may_be_deleted(cluster, key, locks.newest):
                 await locks.need_everyone()
-            decided = is_decided(placement, locks.held)
-            if locks.sufficient and (decided or not must_be_decided):
+            if locks.sufficient and (not must_be_decided or is_decided(placement, locks.held)):
                 if time is not None:
                     time.now_us = min(locks.clock_us, cluster.time.reached_us())
                 if check is not None:
                     check(locks.newest)
-                hold = Hold(cluster, placement, timestamp, locks.holders, locks.unheard)
-                hold.by_ballot = bool(ballots and locks.held) and decided and _all_know(placement, DeleteByBallot)
-                return hold
+                return locks.hold(cluster, timestamp, ballot)
         except BaseException:
             release(placement, timestamp, [*locks.holders, *locks.unheard])
             raise
@@ -313,6 +314,20 @@ class _Locks:
         """Whether somebody else's lock or write stands in the way."""
         return self.newest_timestamp > 0
 
+    def hold(self, cluster: Cluster, timestamp: int, ballot: Ballot) -> Hold:
+        """The hold of these locks. With a ballot, only devices that have stored it by now can commit."""
+        placement, held, newest = self._placement, self.held, self.newest
+        if ballot is Ballot.NONE:
+            return Hold(cluster, placement, timestamp, self.holders, self.unheard)
+        holders = self.holders
+        if ballot is Ballot.CHANGE and newest is not None:
+            holders = [replica for replica, entry in held.items() if version_of(entry) == version_of(newest)]
+            release(placement, timestamp, [replica for replica in self.holders if replica not in holders])
+        hold = Hold(cluster, placement, timestamp, holders, self.unheard)
+        hold.drop_unheard()
+        hold.by_ballot = newest is not None and is_decided(placement, held) and _all_know(placement, DeleteByBallot)
+        return hold
+
     def shortage(self) -> Exception:
         """The error if too few primaries are locked, and no other writer is the reason."""
         if self._is_full:
@@ -345,7 +360,7 @@ class _Locks:
         if len(answers) < count:
             return
         self.unheard.remove(replica)
-        refusals = [one for one in answers if one.status not in _DELETED]
+        refusals = [one for one in answers if one.status not in _APPLIED_OR_MISSING]
         locked = next(one for one in answers if isinstance(one, Locked))
         if not refusals:
             self.holders.append(replica)

@@ -85,6 +85,14 @@ async def find_decided(cluster: Cluster, key: bytes, *, data: bool = False, newe
     return version
 
 
+async def find_before_lock(cluster: Cluster, key: bytes, *, data: bool = False, newest: bool = False) -> Version:
+    """`find_decided` for a caller that decides again under the lock. A busy object is `undecided` instead of an error."""
+    try:
+        return await find_decided(cluster, key, data=data, newest=newest)
+    except NotReplicated:
+        return await find_version(cluster, key, data=data, newest=True)
+
+
 async def find_under_lock(cluster: Cluster, key: bytes, *, data: bool = False, newest: bool = False) -> Version:
     """`find_decided` for the holder of the object's lock, which keeps copies out. Raises NotReplicated instead."""
     version = await _find_thoroughly(cluster, key, data, newest)
@@ -102,6 +110,7 @@ async def _find_thoroughly(cluster: Cluster, key: bytes, data: bool, newest: boo
 async def find_certainly(cluster: Cluster, key: bytes) -> Version:
     """`find_decided` on every device that can be reached, the data included, for whoever is going to delete.
 
+    An object that only a minority holds is `undecided` if full devices refuse its copy; it can still be deleted.
     Raises Unavailable where less than a majority of the primaries answers: then what is not found may be there.
     """
     version = await find_decided(cluster, key, data=True, newest=True)

@@ -39,7 +39,7 @@ async def find_newest(
 
     `newest` asks every primary and handoff that can be reached. Raises Unavailable if no device answers.
     `to_cover`: for a writer of the next version. If a majority has none, no tombstone or handoff is searched for.
-    `find` looks a candidate up where the devices differ: `find_version`, `find_decided` or `find_under_lock`.
+    `find` looks a candidate up where the devices differ: `find_version`, or one of its variants for decisions.
     """
     key, versions = target.key, version_prefix(target)
     placement = cluster.place(key)

@@ -109,7 +109,9 @@ async def keep_covered_null(store: ObjectStore, target: ObjectName) -> None:
     except PreconditionFailed as error:
         if await stored_version(store, target, id_of(position)) is None:
             raise Overwritten(str(error)) from error
-        await store.late_rows.list_again(version_name(target, position).key)  # its writer may have died before its row
+        # Its writer may have failed before a majority had it, or before its row.
+        if not await store.late_rows.list_again(version_name(target, position).key):
+            raise Overwritten("the copy of the null version is not safe yet") from error
     try:
         await store.writes.delete_object(*target, Conditions(if_state=state_of(null)), NULL)
     except (PreconditionFailed, NoSuchObject) as error:

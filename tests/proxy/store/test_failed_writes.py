@@ -4,6 +4,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 import pytest
+import trio
 
 from proxy.removal.expiry import Expiry
 from proxy.store.expiry_queue import DELETE_AT
@@ -40,6 +41,7 @@ from storage_node.wire.operations import (
     DeleteReleased,
     ForgetObject,
     GetObject,
+    LockObject,
     PutObject,
     Status,
     UpdateHeldObject,
@@ -207,6 +209,56 @@ async def test_no_lock_is_acknowledged_that_a_failed_deletion_would_beat(small, 
             await change(small, version, hold=ON)
 
 
+async def test_a_device_that_has_not_answered_the_lock_gets_no_tombstone(small):
+    """The lock and the tombstone could reach it after a later change has seen that it has none."""
+    version, key = await stored(small, LOCKABLE)
+    stalled = []
+
+    def stall(operation, on_answer, *more):
+        if isinstance(operation, (LockObject, *DELETIONS)):
+            stalled.append(operation)
+        else:
+            submit(operation, on_answer, *more)
+
+    client = small.cluster.place(key).primaries[0].client
+    submit = client.submit
+    with (
+        patch.object(client, "submit", stall),
+        only_first_takes(small, key, DeleteByBallot),
+        pytest.raises(Unavailable),
+    ):
+        await small.store.delete_object(*X, version=version)
+    assert [type(operation) for operation in stalled] == [LockObject, DeleteObject, DeleteObject]
+
+
+async def test_a_rule_that_meets_a_lock_leaves_no_ballot(small):
+    """The hold can still be lifted while a device is down."""
+    version, key = await stored(small, LOCKABLE, metadata={LEGAL_HOLD: ON})
+    found = await find_certainly(small.cluster, key)
+    with pytest.raises(ObjectLocked):
+        await Expiry(small.store).delete_version(found, found.entry, take)
+    await small.stop(small.nodes[0])
+    assert (await change(small, version, hold="OFF")).metadata[LEGAL_HOLD] == "OFF"
+
+
+async def test_changes_of_a_busy_object_all_succeed(small):
+    """Many at once, while other clients overwrite it."""
+    await stored(small, {})
+    changed = []
+
+    async def overwrite():
+        while len(changed) < 40:
+            await put(small.store, b"x", b"new")
+
+    async def update():
+        changed.append(await small.store.update_object(*X, {"meta:a": "b"}, None))
+
+    async with trio.open_nursery() as nursery:
+        for task in [overwrite] * 2 + [update] * 40:
+            nursery.start_soon(task)
+    assert len({info.meta_timestamp for info in changed}) == 40
+
+
 async def test_a_change_ends_a_deletion_that_reached_no_device(small):
     """It needs every primary once. Later changes, and those of other versions, need a majority."""
     other, _ = await stored(small, LOCKABLE)
@@ -221,8 +273,9 @@ async def test_a_change_ends_a_deletion_that_reached_no_device(small):
         assert (await change(small, changed, hold="OFF")).metadata[LEGAL_HOLD] == "OFF"
 
 
-async def test_a_deletion_without_a_ballot_loses_to_a_later_lock(small):
-    """It failed before the bucket had object lock."""
+@pytest.mark.parametrize("spread", [False, True])
+async def test_a_deletion_without_a_ballot_loses_to_a_later_lock(small, spread):
+    """It failed before the bucket had object lock. Its tombstone may have been copied to a new disk since."""
     version, key = await stored(small, {VERSIONING: ENABLED})
     with only_first_takes(small, key, *DELETIONS), pytest.raises(Unavailable):
         await small.store.delete_object(*X, version=version)
@@ -230,16 +283,23 @@ async def test_a_deletion_without_a_ballot_loses_to_a_later_lock(small):
     await small.store.update_container(ACCOUNT, b"c", LOCKABLE)
     await change(small, version, hold=ON)
     await small.start(small.primaries(key)[0])
+    if spread:
+        tombstone, placement = (await entries(small, key))[0], small.cluster.place(key)
+        await lose(small, key, 2)
+        for replica in placement.primaries[:2]:
+            await replica.client.call(DeleteReleased(placement.hash, key, tombstone.timestamp))
     await replicate(small)
     assert await get(small.store, b"x", version) == b"data"
 
 
-@pytest.mark.parametrize(("old_format", "mode"), [(False, GOVERNANCE), (True, COMPLIANCE)])
-async def test_replicas_agree_after_a_failed_compliance(small, old_format, mode):
-    """The later change wins. In format 3 devices can't know that, so the failed lock is added to it."""
+@pytest.mark.parametrize(
+    ("old_format", "longer_us", "mode"), [(False, 0, GOVERNANCE), (True, 0, COMPLIANCE), (True, 1, GOVERNANCE)]
+)
+async def test_replicas_agree_after_a_failed_compliance(small, old_format, longer_us, mode):
+    """The later change wins. In format 3 the failed lock is added to it, unless that would extend the lock."""
     with format_3(active=old_format):
         version, key = await fail_compliance(small)
-        await change(small, version, hold=ON, retention=pack_retention(Retention(GOVERNANCE, UNTIL_US - 1)))
+        await change(small, version, hold=ON, retention=pack_retention(Retention(GOVERNANCE, UNTIL_US + longer_us)))
     await small.start(small.primaries(key)[0])
     await replicate(small)
     metadata = (await small.store.head_object(*X)).metadata

@@ -251,7 +251,7 @@ async def test_a_failed_conversion_does_not_undo_a_later_change(monkeypatch, siz
         await put(small, b"a", DATA[:size_bytes])
         placement, lonely = small.cluster.place(NAME.key), small.primaries(NAME.key)[0]
 
-        async def reach_one_replica(hold, operation):
+        async def reach_one_replica(hold, operation, *_):
             assert (await placement.primaries[0].client.call(operation)).status == Status.APPLIED
             await hold.release()
             raise ConnectionAbortedError
