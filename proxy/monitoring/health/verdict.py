@@ -313,6 +313,13 @@ class _Case:
         if not all(state.takes_data for state in self.states.values()):
             taken, wanted = service.fewest_taken, int(service.wanted.min())
             return self._causes() + (f"; new data gets {taken} of {wanted}" if taken < wanted else "")
+        records = int(service.wanted.min())
+        for one in self.layouts:
+            if one.fragments is not None and one.layout.parity_count >= records:
+                return (
+                    f"{one.title} needs {one.layout.parity_count + 1} copies of its records; raise the ring's replica "
+                    "count, or convert its buckets"
+                )
         if diverted := [one.title for one in self.layouts if one.diverted]:
             return f"{listed(diverted, 'and')} can't be placed safely, so new large objects are stored replicated"
         if not self.census.finished:

@@ -8,10 +8,12 @@ from dataclasses import replace
 import pytest
 
 from proxy.monitoring.health.availability import DOWN, DeviceState
+from proxy.monitoring.health.bodies import Census, Spread
 from proxy.monitoring.health.capacity import room_of
 from proxy.monitoring.health.names import Names, listed
 from proxy.monitoring.health.verdict import Level, judge
 from ring.builder.new_ring import build_ring
+from ring.layouts import Layout
 from ring.topology import Device
 from storage_node.device.settings import GIB, DeviceSettings
 from tests.support.small_cluster import ring_devices
@@ -146,3 +148,13 @@ def test_names() -> None:
     assert listed(["a"], "or") == "a"
     assert listed(["a", "b", "c"], "or") == "a, b or c"
     assert listed(list("abcdef"), "and") == "a, b, c and 3 more"
+
+
+def test_bodies_that_would_outlive_their_records_need_attention() -> None:
+    """A policy can be created while the replica count falls. Two lost disks then lose objects, in spite of 4+2."""
+    census = Census(frozenset({Spread(Layout(4, 2), frozenset(range(6)))}))
+    states = dict.fromkeys(range(6), WELL)
+    assert judge([SIX], states, census=census).level == Level.WELL
+    verdict = judge([build_ring(ring_devices(6), part_power=6, replicas=2, seed=5)], states, census=census)
+    assert verdict.level == Level.ATTENTION
+    assert "but 4+2 needs 3 copies of its records; raise the ring's replica count" in verdict.text
