@@ -72,6 +72,8 @@ class Area:
     """A seed draws one of these as the mean time between two faults."""
     shape: Callable[[Shape, Random], Shape] = small
     """Adjusts the shape that the seed has drawn: size, daemons and their times."""
+    cluster: Callable[[World, Shape], SimCluster] = SimCluster
+    """Makes the cluster of that shape."""
     numbers: Numbers = ()
     """Constants that only this area replaces."""
     canaries: tuple[Canary, ...] = ()

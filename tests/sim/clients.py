@@ -66,6 +66,10 @@ class Clients(ABC):
             for number in range(self._clients):
                 nursery.start_soon(self._client, self._world.stream(f"client {number}"))
 
+    async def last_for(self, busy_s: float) -> None:
+        """Return when the clients and the faults are to stop."""
+        await trio.sleep(busy_s)
+
     async def _client(self, random: Random) -> None:
         actions = self._actions()
         weights = [weight for weight, _ in actions]

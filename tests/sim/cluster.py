@@ -43,6 +43,7 @@ from replicator.daemons.rebuilder import RebuilderSettings
 from replicator.daemons.reclaimer import ReclaimSettings
 from replicator.daemons.replicator import ReplicatorSettings
 from replicator.daemons.updater import UpdaterSettings
+from replicator.memory import Memory
 from replicator.peers import Peers
 from ring.builder.new_ring import build_ring
 from ring.generations import finish, install
@@ -53,6 +54,7 @@ from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
 from ringstead.rings.spread import sources_of
 from ringstead.services.daemons.assembly import DaemonSettings, make_mirror, make_store_daemons
+from ringstead.settings.isolation import daemon_runs
 from storage_node.cluster_time import MajorityClock
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
@@ -217,22 +219,21 @@ class Proxy:
 class SimCluster:
     """All machines of a run."""
 
+    is_copy = False
+    """It was opened from a copy of another cluster's folder."""
+
     def __init__(self, world: World, shape: Shape) -> None:
         self.world = world
         self.shape = shape
         memory = "/dev/shm" if Path("/dev/shm").is_dir() else None
         self.folder = Path(tempfile.mkdtemp(prefix="sim-", dir=memory))
-        self.ring = ring_of(
-            shape.machines, shape.zones, shape.part_power, drained=shape.machines - 1 if shape.moves else -1
-        )
+        self.ring = self.first_ring()
         """The newest."""
         self.net = Network(world)
-        self.machines = [Machine(self, number) for number in range(shape.machines)]
-        self._by_address = {machine.address: machine for machine in self.machines}
-        for machine in self.machines:
-            machine.disk.on_last_call = self._died_in_a_call
-            machine.ring_file.write_bytes(self.ring.dumps())
-            machine.disk.noted = lambda kind: world.counts.update((f"fault: {kind}",))
+        self.machines: list[Machine] = []
+        self._by_address: dict[str, Machine] = {}
+        for number in range(shape.machines):
+            self.add_machine(number)
         self.beside: list[Callable[[], Awaitable[None]]] = []
         """What runs beside the cluster: canaries."""
         self.patches = ExitStack()
@@ -244,6 +245,34 @@ class SimCluster:
         self.keepers: dict[int, Keeper] = {}
         self.wan: Transport
         """The way to every remote. A workload that adds one sets it."""
+
+    def first_ring(self) -> Ring:
+        """The ring of the new cluster."""
+        shape = self.shape
+        return ring_of(shape.machines, shape.zones, shape.part_power, drained=shape.machines - 1 if shape.moves else -1)
+
+    def add_machine(self, number: int) -> Machine:
+        """One more machine, with the newest ring. It has no device yet, and nothing runs on it."""
+        machine = Machine(self, number)
+        machine.disk.on_last_call = self._died_in_a_call
+        machine.disk.noted = lambda kind: self.world.counts.update((f"fault: {kind}",))
+        machine.ring_file.write_bytes(self.ring.dumps())
+        self.machines.append(machine)
+        self._by_address[machine.address] = machine
+        return machine
+
+    def make_device(self, machine: Machine, *, replacement: bool = False) -> None:
+        """Make an empty device on a machine. A `replacement` stands for one that held data."""
+        maker = Process(self.world, f"make {machine}{' again' * replacement}", machine)
+        Device.create(
+            machine.device_path,
+            machine.device_name,
+            disk=SimDisk(machine.disk, maker),
+            random_bytes=maker.random_bytes,
+            filling=True,
+            replacement=replacement,
+        )
+        maker.alive = False
 
     def sites(self, store: ObjectStore) -> Sites:
         """The remotes and links, for one process."""
@@ -259,24 +288,23 @@ class SimCluster:
     async def start(self) -> None:
         """Make the devices and start everything."""
         for machine in self.machines:
-            maker = Process(self.world, f"make {machine}", machine)
-            Device.create(
-                machine.device_path,
-                machine.device_name,
-                disk=SimDisk(machine.disk, maker),
-                random_bytes=maker.random_bytes,
-                filling=True,
-            )
-            maker.alive = False
+            self.make_device(machine)
+        await self.boot()
+
+    async def boot(self) -> None:
+        """Start everything, and wait until the proxies reach all devices."""
         for machine in self.machines:
             self.start_all(machine)
         for function in self.beside:
             self.world.nursery.start_soon(function)
+        deadline_s = self.world.now_s + FINISH_S
         while not all(
             replica.client.connected
             for proxy in self.proxies.values()
             for replica in proxy.store.cluster.replicas.values()
         ) or len(self.proxies) < len(self.shape.direct):
+            if self.world.now_s > deadline_s:
+                raise Violation("the cluster does not come up")
             await trio.sleep(0.1)
 
     def start_all(self, machine: Machine) -> None:
@@ -304,14 +332,7 @@ class SimCluster:
         files = RingFiles(machine.ring_file)
         device: Device | None = None
         try:
-            device = machine.device = Device.open(
-                machine.device_path,
-                disk=disk,
-                settings=self.shape.device_settings(),
-                now_ms=self.world.monotonic_ms,
-                random_bytes=process.random_bytes,
-                wall_us=machine.wall_us,
-            )
+            device = machine.device = self.open_device(process, disk)
             server = StorageServer(
                 {machine.device_name: device},
                 CLUSTER_KEY,
@@ -331,10 +352,25 @@ class SimCluster:
             if device is not None:
                 device.close() if process.alive else abandon(device, disk)
 
+    def open_device(self, process: Process, disk: SimDisk) -> Device:
+        """Open the device of a storage process. Raises OSError, DeviceError."""
+        return Device.open(
+            process.machine.device_path,
+            disk=disk,
+            settings=self.shape.device_settings(),
+            now_ms=self.world.monotonic_ms,
+            random_bytes=process.random_bytes,
+            wall_us=process.machine.wall_us,
+        )
+
     async def _keeper(self, process: Process) -> None:
-        keeper = Keeper(self, process)
+        keeper = self.make_keeper(process)
         self.keepers[process.machine.number] = keeper
         await keeper.run()
+
+    def make_keeper(self, process: Process) -> Keeper:
+        """The daemons of a machine."""
+        return Keeper(self, process)
 
     async def _proxy(self, process: Process) -> None:
         number = process.machine.number
@@ -347,6 +383,7 @@ class SimCluster:
             address_of,
             self.direct_paths(process.machine, direct) if follower is None else follower.local_devices(),
             cautious_s=self.shape.cautious_s,
+            is_copy=self.is_copy,
             **self.options(process),
         )
         try:
@@ -372,9 +409,14 @@ class SimCluster:
             return {other.number: other.device_path for other in self.machines}
         return {machine.number: machine.device_path} if direct else {}
 
+    @property
+    def changes_rings(self) -> bool:
+        """Whether processes have to follow the ring files."""
+        return self.shape.moves
+
     def follower(self, machine: Machine, direct: bool) -> RingFollower | None:
         """What follows the rings for a process, where they change."""
-        if not self.shape.moves:
+        if not self.changes_rings:
             return None
         devices_dir = machine.path if direct else machine.path / "nothing here"
         node = machine.address.partition(":")[0]
@@ -493,19 +535,21 @@ class SimCluster:
 class Keeper:
     """What runs in a machine's keeper: the daemons, put together as in the product."""
 
-    def __init__(self, cluster: SimCluster, process: Process) -> None:
+    def __init__(self, cluster: SimCluster, process: Process, memory: Memory | None = None) -> None:
         shape, machine = cluster.shape, process.machine
         local = {machine.number: machine.device_path}
         clock = machine.clock(100 + machine.number)
         self.follower = follower = cluster.follower(machine, True)
         rings = follower.rings if follower is not None else (cluster.ring,)
         self.peers = Peers(
-            rings[0], CLUSTER_KEY, address_of=address_of, local_devices=local, **cluster.options(process)
+            rings[0], CLUSTER_KEY, address_of=address_of, local_devices=local, memory=memory, **cluster.options(process)
         )
         self.peers.adopt(rings, local)
-        self.cluster = Cluster(rings, CLUSTER_KEY, clock, address_of, local, **cluster.options(process))
+        self.cluster = Cluster(
+            rings, CLUSTER_KEY, clock, address_of, local, is_copy=cluster.is_copy, **cluster.options(process)
+        )
         self.store = store = ObjectStore(self.cluster, master_keys=lambda: cluster.master_keys)
-        self._running = ("replicator", *shape.daemons)
+        self._running = [name for name in ("replicator", *shape.daemons) if daemon_runs(name, in_copy=cluster.is_copy)]
         settings = DaemonSettings(
             ReplicatorSettings(interval_s=shape.round_s, settle_s=shape.settle_s, move_s_min=20.0),
             AuditorSettings(interval_s=120.0, unlisted_s=60.0),
@@ -547,8 +591,12 @@ class Keeper:
                     (self.peers, self.cluster),
                     sources,
                 )
-            for name in self._running:
-                nursery.start_soon(getattr(self, name).run)
+            for task in self.tasks():
+                nursery.start_soon(task)
+
+    def tasks(self) -> list[Callable[[], Awaitable[None]]]:
+        """What runs once the devices are connected."""
+        return [getattr(self, name).run for name in self._running]
 
 
 @contextmanager

@@ -70,6 +70,9 @@ class MachineDisk:
         """By directory."""
         self._count = 0
         self.full = False
+        """Not one more byte fits."""
+        self.free_bytes = TOTAL_BYTES // 2
+        """What the file system reports while it is not `full`."""
         self.fail_syncs = 0
         """So many of the next ones fail."""
         self.slow_s = 0.0
@@ -391,7 +394,7 @@ class SimDisk(RealDisk):
 
     def free_bytes(self, path: str) -> tuple[int, int]:
         """See Disk."""
-        return TOTAL_BYTES, 0 if self._machine.full else TOTAL_BYTES // 2
+        return TOTAL_BYTES, 0 if self._machine.full else self._machine.free_bytes
 
     def lock(self, fd: int) -> None:
         """See Disk. Locks belong to open files: those of a dead process are let go of when its tasks are gone."""

@@ -16,11 +16,10 @@ import trio
 
 from ring.moves import moving_dir
 from ring.ring import load
-from storage_node.device.device import Device
 from storage_node.errors import DeviceError
 from tests.sim.cluster import Machine, SimCluster, whole
-from tests.sim.disk import SURVIVALS, SimDisk
-from tests.sim.world import Process, Violation, grid
+from tests.sim.disk import SURVIVALS
+from tests.sim.world import Violation, grid
 
 ROTTING = ("log/*.seg", "blobs/*/*")
 DESTRUCTIVE = ("an fdatasync fails", "bytes rot", "reads fail", "reads give wrong bytes", "a disk is emptied")
@@ -78,7 +77,7 @@ class Faults:
         self._skew_max_s = cluster.shape.skew_max_s
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until stopped."""
+        """Until stopped, or until the cluster is no longer `faulty` and the last fault has ended."""
         with self._scope:
             async with trio.open_nursery() as self._nursery:
                 task_status.started()
@@ -86,6 +85,8 @@ class Faults:
                     self._nursery.start_soon(self._change_rings)
                 while True:
                     await trio.sleep(grid(self._random.expovariate(1 / self._mean_s)))
+                    if not self._cluster.faulty:
+                        return
                     ((name, fault, _),) = self._random.choices(self._kinds, self._weights)
                     self._world.note(f"     fault: {name}")
                     self._world.counts[f"fault: {name}"] += 1
@@ -257,16 +258,8 @@ class Faults:
         machine.disk.calls_to_live = None
         machine.disk.fail_syncs = 0
         shutil.rmtree(machine.device_path)
-        maker = Process(self._world, f"make {machine} again", machine)
         machine.disk.forget_all()
-        Device.create(
-            machine.device_path,
-            machine.device_name,
-            disk=SimDisk(machine.disk, maker),
-            random_bytes=maker.random_bytes,
-            replacement=True,
-        )
-        maker.alive = False
+        self._cluster.make_device(machine, replacement=True)
         self._world.nursery.start_soon(self._power_on, machine, grid(self._random.uniform(1, 30)))
 
     # -------------------------------------------------------------------------------------------------------------- end

@@ -97,7 +97,7 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
             random = world.stream("shape")
             gap_s = world.stream("bursts").choice(BURST_GAPS_S)
             drawn = vars(area.shape(replace(Shape.draw(random), burst_gap_s=gap_s), random))
-            cluster = SimCluster(world, Shape(**{name: world.choice(name, value) for name, value in drawn.items()}))
+            cluster = area.cluster(world, Shape(**{name: world.choice(name, value) for name, value in drawn.items()}))
             stack.callback(cluster.remove)
             stack.enter_context(one_round_writes(cluster))
             main = partial(_run_cluster, cluster, area, plan)
@@ -161,7 +161,7 @@ async def _run_cluster(cluster: SimCluster, area: Area, plan: Plan, world: World
         if plan.faults:
             await busy.start(faults.run)
         busy.start_soon(workload.run)
-        await trio.sleep(plan.busy_s or area.busy_s)
+        await workload.last_for(plan.busy_s or area.busy_s)
         workload.stopping = True
         cluster.faulty = False
         busy.cancel_scope.deadline = trio.current_time() + FINISH_S
