@@ -131,17 +131,21 @@ class LinkRun:
 
         await for_each(changes, follow_key, min(len(changes), 4 * self._settings.transfers))
 
-    async def retry_failures(self) -> None:
-        """Try each failed key once more."""
-        failures, marker = self._ledger.failures, b""
+    async def retry_failures(self) -> bool:
+        """Try each failed key once more; whether all have succeeded."""
+        failures, marker, succeeded = self._ledger.failures, b"", True
 
         async def retry(row: Row) -> None:
+            nonlocal succeeded
             if await self._sync(row.name, failure_in(row).changes, whole=True):
                 await failures.remove(row)
+            else:
+                succeeded = False
 
         while rows := await failures.page(KEYS_PER_STEP, marker):
             await for_each(rows, retry, max(1, self._settings.transfers // 4))
             marker = rows[-1].name
+        return succeeded
 
     async def compare(self, progress: Progress, save: Callable[[Progress], Awaitable[None]]) -> None:
         """Go on with the comparison to its end, copying what is missing."""

@@ -172,8 +172,7 @@ class SiteWork:
 
     async def _retry(self, run: LinkRun, schedule: _Schedule) -> None:
         begun_s = trio.current_time()
-        await run.retry_failures()
-        took_s = trio.current_time() - begun_s
+        took_s = 0.0 if await run.retry_failures() else trio.current_time() - begun_s
         schedule.retry_s = trio.current_time() + max(self._settings.retry_s, min(took_s / _RETRY_SHARE, 3600))
 
     async def _compare(self, active: ActiveLink, ledger: Ledger, run: LinkRun, target_digest: str) -> None:

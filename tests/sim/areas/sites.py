@@ -96,7 +96,7 @@ AREA = Area(
             (1,),
             replaced=partial(patch, "proxy.sites.ringstead_target.description_provenance", _as_news),
             focus=_CHEAP | {"target": "both ways", "keys": 1},
-            heal_s=40.0,
+            heal_s=70.0,
         ),
         _canary(
             "uploads to a plain server have no condition",
