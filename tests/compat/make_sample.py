@@ -3,7 +3,8 @@
     .venv/bin/python -m tests.compat.make_sample tests/compat/N
 
 It fills a new cluster through S3, Swift and the command line, stops it and packs its folder as N/data.tar.xz. check.py,
-which compares a running cluster with the manifest, comes from the sample of format 1.
+which compares a running cluster with the manifest, comes from the sample of format 1. It also records the interfaces in
+N/interfaces.json.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -22,7 +24,7 @@ import boto3
 import swiftclient
 
 from tests.compat.changes import LOCKED_UNTIL, TAGS, body, make_changes
-from tests.support.cluster import TestCluster
+from tests.support.cluster import BLOCK_PORTS, TestCluster
 
 HERE = Path(__file__).parent
 ACCENTS = "čeština"
@@ -30,6 +32,8 @@ BUCKET = "made-by-s3"
 MIB = 1024**2
 CHANGED = "changed"
 """The bucket of `make_changes`."""
+INTERFACES_SHAPE = ("--zones", "3", "--devices-per-zone", "1", "--workers", "1")
+"""Metrics are recorded and checked on clusters of one shape, because some depend on it."""
 ACCOUNT_ACL = '{"read-only":["other"]}'
 
 
@@ -207,7 +211,8 @@ def make_sample(target: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         name = f"data-format-{target.name}"
         folder = Path(scratch) / name
-        cluster = TestCluster(folder / "data", "--zones", "3", "--devices-per-zone", "2", xen=True).start()
+        port = 6000 + BLOCK_PORTS * int(target.name)  # its devices keep their ports, which no test's cluster may take
+        cluster = TestCluster(folder / "data", "--zones", "3", "--devices-per-zone", "2", port=port, xen=True).start()
         try:
             sample = Sample(cluster, int(target.name))
             sample.fill_swift()
@@ -228,5 +233,25 @@ def make_sample(target: Path) -> None:
         subprocess.run(["tar", "--sparse", "-cJf", target / "data.tar.xz", "-C", scratch, name], check=True)
 
 
+def check_interfaces(cluster: TestCluster, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run check_interfaces.py on a cluster that has INTERFACES_SHAPE."""
+    command = [sys.executable, str(HERE / "check_interfaces.py"), *arguments]
+    environment = {**os.environ, "METRICS_URL": f"{cluster.endpoint}/metrics"}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+def record_interfaces(target: Path) -> None:
+    """Write interfaces.json anew."""
+    (target / "interfaces.json").unlink(missing_ok=True)
+    with tempfile.TemporaryDirectory() as scratch:
+        cluster = TestCluster(Path(scratch) / "data", *INTERFACES_SHAPE, xen=True).start()
+        try:
+            done = check_interfaces(cluster, "--write", str(target / "interfaces.json"))
+        finally:
+            cluster.stop()
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 if __name__ == "__main__":
     make_sample(Path(sys.argv[1]))
+    record_interfaces(Path(sys.argv[1]))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import inspect
 import json
-import os
 import socket
 import subprocess
 import sys
@@ -16,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.compat.check_members import lost_members
+from tests.compat.make_sample import INTERFACES_SHAPE, check_interfaces
 from tests.support.cluster import TestCluster, free_port
 
 HERE = Path(__file__).parent
@@ -53,11 +53,7 @@ def _two_free_ports() -> int:
 @pytest.mark.cluster
 def test_interfaces_of_earlier_versions_remain(make_cluster: Callable[..., TestCluster]) -> None:
     """Every command, option, setting, metric, route, action and module that an earlier version offered is there."""
-    cluster = make_cluster("--zones", "3", "--devices-per-zone", "1", "--workers", "1", xen=True)
-    environment = {**os.environ, "METRICS_URL": f"{cluster.endpoint}/metrics"}
-    done = subprocess.run(
-        [sys.executable, HERE / "check_interfaces.py"], env=environment, capture_output=True, text=True, check=False
-    )
+    done = check_interfaces(make_cluster(*INTERFACES_SHAPE, xen=True))
     assert done.returncode == 0, done.stdout + done.stderr
     assert "nothing is gone" in done.stdout
 

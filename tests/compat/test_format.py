@@ -15,12 +15,14 @@ import pytest
 from botocore.exceptions import ClientError
 
 from ringstead.cli import cli
+from ringstead.one_machine.layout import NODE
 from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
+from ringstead.settings.known_devices import KnownDevices
 from scheduler.records.schema import open_database
 from storage_node.device.files.old_format import enable_format, enable_format_2, format_of, is_format_1
 from storage_node.wire.operations import PutObject
-from tests.compat.changes import check_changes
+from tests.compat.changes import TAGS, check_changes
 from tests.compat.make_sample import CHANGED, Sample
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
@@ -161,10 +163,33 @@ def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> N
 
 
 @pytest.mark.cluster
+def test_the_sample_of_format_4_keeps_its_changes_and_knows_its_devices(tmp_path: Path) -> None:
+    """Tags, locks and versions are as they were and can change again. An emptied disk does not become a new device."""
+    data = sample(4, tmp_path)
+    (data / "cluster.copy").touch()
+    known = KnownDevices(data / "cluster.ring", NODE)
+    assert [path.name in known for path in (data / "devices").iterdir()] == [True] * 6
+    emptied = data / "devices" / "z1d1"
+    shutil.rmtree(emptied)
+    emptied.mkdir()
+    cluster = TestCluster(data, "--workers", "1").start()
+    try:
+        ask, held = Sample(cluster, 4).ask, {"Bucket": CHANGED, "Key": "held"}
+        check_changes(ask, CHANGED)
+        assert ask("get_object_tagging", **held)["TagSet"] == TAGS
+        ask("put_object_legal_hold", **held, LegalHold={"Status": "OFF"})
+        ask("delete_object", **held, VersionId=ask("head_object", **held)["VersionId"])
+        assert "Versions" not in ask("list_object_versions", Bucket=CHANGED, Prefix="held")
+    finally:
+        cluster.stop()
+    assert list(emptied.iterdir()) == []
+
+
+@pytest.mark.cluster
 def test_the_last_release_has_the_cluster_back_until_finish(tmp_path: Path) -> None:
     """It reads what this release changed. `finish` waits for its services; then they and its rollback are refused."""
-    old, data = source_of(LAST_RELEASE, tmp_path / "old"), sample(3, tmp_path)
-    cluster = TestCluster(data, "--workers", "1")
+    old, data = source_of(LAST_RELEASE, tmp_path / "old"), tmp_path / "data"
+    cluster = TestCluster(data, "--zones", "3", "--devices-per-zone", "1", "--workers", "1")
     rollback, finish = (["upgrade", word, "--data", str(data)] for word in ("rollback", "finish"))
     script = """if True:
         import pathlib, sys, trio
@@ -176,9 +201,14 @@ def test_the_last_release_has_the_cluster_back_until_finish(tmp_path: Path) -> N
         trio.run(stay)"""
     old_service = [sys.executable, "-c", script, data]
     try:
-        Sample(cluster.start(), 3).fill_changes()
+        cluster.source = old
+        cluster.start().stop()
+
+        cluster.source = None
+        cluster.start().ringstead("storage-policy", "create", "narrow", "--ec", "2+1")
+        Sample(cluster, 3).fill_changes()
         cluster.stop()
-        assert call(cli, rollback).out.count("is ready for release 0.3") == 6
+        assert call(cli, rollback).out.count("is ready for release 0.3") == 3
 
         cluster.source = old
         check_changes(Sample(cluster.start(), 3).ask, CHANGED)
@@ -188,7 +218,7 @@ def test_the_last_release_has_the_cluster_back_until_finish(tmp_path: Path) -> N
         cluster.source = None
         cluster.start()
         with subprocess.Popen(old_service, cwd=old, stdin=PIPE, stdout=PIPE) as service:
-            assert service.stdout.readline() == b"6\n"
+            assert service.stdout.readline() == b"3\n"
             assert "earlier release" in call(cli, finish).error
             assert {format_of(path) for path in (data / "devices").iterdir()} == {3}
         assert "all devices have format 4" in call(cli, finish).out
