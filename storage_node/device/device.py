@@ -143,7 +143,7 @@ class Device:
         self._random_bytes = random_bytes
         self._token = random_bytes(8)
         """The second half of the blob ids of this opening."""
-        self._decider = Decider(parts.view, parts.settings, now_ms, wall_us, self.format)
+        self._decider = Decider(parts.view, parts.settings, now_ms, wall_us)
         self._decider.handlers[MarkFilled] = self._mark_filled
         self._upkeep = Upkeep(parts, now_ms, self._room, self._token)
         self._buffers = BufferPool(parts.settings.inline_bytes_max)

@@ -30,7 +30,7 @@ _FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2, "0.3": 3}
 _WAITING_FEATURES: Final = {
     1: "Versioning, locks, encryption and storage policies work",
     2: "Storage policies work",
-    3: "The safeguards against failed writes and lost disks work",
+    3: "Failed COMPLIANCE requests lose to later changes",
 }
 """What a cluster lacks while a device has this format."""
 

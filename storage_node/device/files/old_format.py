@@ -1,8 +1,8 @@
 """A device of an earlier release keeps its format until the operator says otherwise, so that release can have it back.
 
 Problem: release 0.1 would misread versions, locks and encrypted objects (format 2), release 0.2 fragments and their
-records (format 3), and release 0.3 ballots (format 4). Once a client has stored one, there is no way back, and that must be
-the operator's decision.
+records (format 3), and release 0.3 entries that were decided by ballot (format 4). Once a client has stored one, there is
+no way back, and that must be the operator's decision.
 
 Idea: a device offers only the protocol version of its format, and proxies refuse a feature while a device offers too little.
 

@@ -29,7 +29,6 @@ from storage_node.device.files.blob import BlobWriter, PutBlob
 from storage_node.device.files.catalog import merge_items, pack_items, unpack_items
 from storage_node.device.files.index import BLOB_ENTRY_BYTES, ENTRY_BYTES, decode_entry, unpack_entry, unpack_row
 from storage_node.device.files.log import PlaceGone
-from storage_node.device.files.old_format import FORMAT
 from storage_node.device.files.record import (
     BLOB,
     CATALOG,
@@ -106,11 +105,8 @@ class Decider(Applier):
         settings: DeviceSettings,
         now_ms: Callable[[], int],
         wall_us: Callable[[], int] = wall_clock_us,
-        data_format: int = FORMAT,
     ) -> None:
         super().__init__(view)
-        self.format = data_format
-        """The device's data format. Nothing that a later format adds may be logged."""
         self._settings = settings
         self._small_bytes_max = max(SMALL_BYTES_MAX, settings.inline_bytes_max)
         self._now_ms = now_ms
