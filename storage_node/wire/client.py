@@ -20,6 +20,7 @@ reconnect (the caller knows whether another device would do as well, and which w
 
 Whether the device is *filled* (has all that it ever acknowledged) is known from the handshake on; while it is not, it is
 asked again every FILLING_LOOK_S. Answers come in order: what was answered before it was filled is heard before that.
+The handshake does not say whether such a device is a replacement, so it counts as connected only after its first answer.
 
 What a device has may have been deleted where its directory was put back to an older state. So the first question on each
 connection is whether the device has come as far as is remembered of it (progress.py), and `old_copy` says what came of that;
@@ -130,7 +131,7 @@ class DeviceClient:
     `address` is "unix:/path" or "ip:port"; `ssl_context` is used for the latter. Clients of one process should share a
     `hub` (which its owner runs): without one, run() makes its own. `device_uuid`, where known, makes sure that it is that
     very device. `random` gives floats in 0..1 for the back-off, `random_bytes` nonces,
-    `dial` opens connections; time is trio's clock. `on_change` is called when `connected` may have changed.
+    `dial` opens connections; time is trio's clock. `on_change` is called when `connected` or `replacement` may have changed.
     """
 
     def __init__(
@@ -163,7 +164,10 @@ class DeviceClient:
         self._random = random
         self._connection: Connection | None = None
         self._usable: Connection | None = None
-        """The connection, unless it is suspected."""
+        """The connection, unless it is suspected or `replacement` is not known yet."""
+        self._replacement_known = False
+        self._introduced = trio.Event()
+        """Set when the first question for a filling device's state has been answered or has failed."""
         self._lost = trio.Event()
         self._waiting: dict[int, _Waiting] = {}
         self._waiting_bytes = 0
@@ -421,6 +425,8 @@ class DeviceClient:
             opened = await self._connect()
             if opened is not None:
                 self._begin(opened)
+                if not self._replacement_known and self._connection is not None:
+                    await self._introduced.wait()
             if not started:
                 started = True
                 task_status.started()
@@ -460,14 +466,18 @@ class DeviceClient:
         self._connection = Connection(
             self._hub, opened.transport, ANSWER_FRAME_BYTES_MAX, self._on_payload, self._on_lost
         )
-        self._usable = self._connection
-        self._on_change()
+        self._replacement_known, self._introduced = self.filled, trio.Event()
+        if self._replacement_known:
+            self._usable = self._connection
+            self._on_change()
+        else:
+            self._suspected_tick = self._hub.ticks  # without an answer it is closed as a suspected one is
+            self.last_error = f"{self._peer.address}: the device has not reported its state yet"
         self._checked = self.version == 1  # such a device knows nothing of it
         self._connection.start()
         if self.version > 1 and self._connection is not None:  # start() may have found it closed
             self._check_progress(self._connection, opened.agreed.device_uuid)
         if opened.agreed.filling and self._connection is not None:
-            # The handshake does not say whether it is a replacement. This answer comes before that of any request.
             self._look_at_state(self._connection, self._hub.ticks)
 
     def _on_payload(self, payload: memoryview) -> None:
@@ -483,7 +493,7 @@ class DeviceClient:
             del waiting[request_id]
             self._waiting_bytes -= request.size_bytes
             request.on_answer(answer)
-        if self._usable is None and self._connection is not None and not self._connection.closed:
+        if self._usable is None and self._replacement_known and self._connection and not self._connection.closed:
             self._usable = self._connection
             self._on_change()
 
@@ -570,7 +580,10 @@ class DeviceClient:
         self._look_tick = self._hub.ticks
         self.filled = not statistics.filling
         self.old_copy = is_old_copy(statistics.filling)
-        self.replacement = is_replacement(statistics.filling)
+        self._replacement_known = True
+        if self.replacement != is_replacement(statistics.filling):
+            self.replacement = not self.replacement
+            self._on_change()
         self.takes_writes = not statistics.full and not statistics.fenced
         if self._checked:
             self.remembered.note(statistics.uuid, statistics.progress)
@@ -583,6 +596,7 @@ class DeviceClient:
             found = answer.statistics
             if connection is self._connection and found is not None:
                 self.note_state(found)
+            self._introduced.set()
 
         timeout_ticks = int(self._settings.ping_timeout_s / TICK_S) + 1
         self._send(connection, ROUTES[GetStatistics], GetStatistics(), on_answer, timeout_ticks)

@@ -183,10 +183,9 @@ class Placement:
     @property
     def lost(self) -> bool:
         """Whether the name's partition is lost (ring/lost.py), as far as the devices that are connected have said."""
-        for replica in self.primaries:
-            if replica.client.replacement:
-                return self._is_majority(one for one in self.primaries if one.client.replacement)
-        return False
+        return self._cluster.has_replacements and self._is_majority(
+            one for one in self.primaries if one.client.replacement
+        )
 
     def _is_majority(self, replicas: Iterable[Replica]) -> bool:
         """Whether these distinct devices are a majority of the primaries in the oldest ring."""
@@ -278,9 +277,11 @@ class Cluster:
         self._address_of = address_of
         self.connectivity = ChangeSignal()
         """A device has come or gone, or the rings in force have changed."""
+        self.has_replacements = False
+        """Whether a connected device is a replacement. If none is, no write needs to ask `Placement.lost`."""
         self._client_options = {
             "ring_epoch": lambda: self.rings[0].epoch,
-            "on_change": self.connectivity.notify,
+            "on_change": self._note_change,
             **client_options,
         }
         self._placements: dict[int, tuple[Replica, ...]] = {}
@@ -332,8 +333,12 @@ class Cluster:
         self._placements = {}
         self._moving = {}
         self.changes += 1
-        self.connectivity.notify()
+        self._note_change()
         self.all_local = all(replica.reader is not None for replica in self.replicas.values())
+
+    def _note_change(self) -> None:
+        self.has_replacements = any(replica.client.replacement for replica in self.replicas.values())
+        self.connectivity.notify()
 
     def _new_replica(self, device: Device, path: Path | None, previous: Replica | None) -> Replica:
         client = DeviceClient(

@@ -141,7 +141,7 @@ class _Write(Waiter):
 
     def start(self, *, use_handoffs: bool, locked: Collection[Replica] | None = None) -> None:
         primaries = self._placement.primaries
-        lost = self._placement.lost
+        lost = self._cluster.has_replacements and self._placement.lost
         if lost or not use_handoffs:
             self._handoffs = iter(())
         self._pending = self._pending_primaries = len(primaries)

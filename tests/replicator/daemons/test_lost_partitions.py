@@ -79,6 +79,27 @@ async def test_nothing_is_freed_or_written_until_the_disks_are_back(count: int) 
         assert await get(small, b"o") == some_bytes(MIB, 1)
 
 
+async def test_no_write_slips_in_when_replacements_connect() -> None:
+    """The partition is lost from the moment in which most of its devices count as connected."""
+    async with small_cluster(local=False) as small:
+        nodes, placement = small.primaries(KEY), small.cluster.place(KEY)
+        await small.stop(*nodes)
+        lost: list[bool] = []
+        notify = small.cluster.connectivity.notify
+
+        def look() -> None:
+            if placement.suffices(one for one in placement.primaries if one.reachable):
+                lost.append(placement.lost)
+            notify()
+
+        for node in nodes:
+            shutil.rmtree(node.path)
+            Device.create(node.path, node.ring_device.name, replacement=True)
+        small.cluster.connectivity.notify = look
+        await small.start(*nodes)
+        assert set(lost) == {True}
+
+
 async def test_an_accepted_loss_ends_the_filling() -> None:
     """The devices are compared first. Then the object is missing, and its body is unused."""
     async with unmounted(3) as (small, daemons, nodes):
