@@ -6,13 +6,17 @@ Idea: start from the records. Each node walks the index of its devices, and chec
 primary it has. That reads no data, so it need not wait for the weekly scrub: it also runs when the daemons start, when any
 device was replaced, and when devices come back that an earlier walk needed.
 
-Invariants: it changes nothing; a lost body is reported until no record names it, or its fragments are back.
+Each of the node's devices has a file that lists the lost bodies, so that a restart does not hide them during its walk.
+
+Invariants: it changes no data; a lost body is reported until no record names it, or its fragments are back.
 """
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import structlog
@@ -21,10 +25,12 @@ import trio
 from replicator.comparing.listing import next_hash
 from replicator.pace import Pace
 from replicator.peers import Peer, Peers
+from ring.durable import replace_file
 from storage_node.fragments import body_id_of
 from storage_node.polling import next_poll
 from storage_node.wire.operations import Entry, FoundEntries, ListEntries, Space, Status
 
+FILE_NAME: Final = "lost-bodies.json"
 PAGE: Final = 64
 LOOK_S: Final = 10.0
 BODY_COST: Final = 8
@@ -65,6 +71,8 @@ class BodyAudit:
         """The last one of each device, also of those that are away."""
         self.lost: dict[bytes, bytes] = {}
         """The keys of the records by the ids of their lost bodies; the one that was checked longest ago is first."""
+        self._saved: dict[bytes, bytes] | None = None
+        """What the files list; None until they were read."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -74,9 +82,12 @@ class BodyAudit:
 
     async def look(self) -> None:
         """Check known losses again, and walk the devices if that is due."""
+        if self._saved is None:
+            self._load()
         for body_id in list(self.lost)[:RECHECKS_MAX]:
             self.lost[body_id] = self.lost.pop(body_id)
             await self._check(self.lost[body_id], body_id)
+        self._save()
         seen = {
             number: _Seen(peer.client.agreed.device_uuid, peer.client.filled)
             for number, peer in self._peers.by_id.items()
@@ -88,6 +99,27 @@ class BodyAudit:
             self._uuids |= {number: one.uuid for number, one in seen.items()}
             for peer in self._peers.local:
                 await self._walk(peer)
+                self._save()
+
+    def _load(self) -> None:
+        """A missing or damaged file lists nothing: the walk finds its bodies again."""
+        for peer in self._peers.local:
+            assert peer.path is not None
+            with suppress(OSError, ValueError, TypeError):
+                pairs = json.loads((peer.path / FILE_NAME).read_bytes())
+                self.lost |= {bytes.fromhex(body_id): bytes.fromhex(key) for body_id, key in pairs}
+        self._saved = dict(self.lost)
+
+    def _save(self) -> None:
+        if self.lost == self._saved:
+            return
+        self._saved = dict(self.lost)
+        content = json.dumps([(body_id.hex(), key.hex()) for body_id, key in self.lost.items()]).encode()
+        for peer in self._peers.local:
+            assert peer.path is not None
+            with suppress(OSError):
+                if (peer.path / "device.json").exists():  # else this may be an empty mount point
+                    replace_file(peer.path / FILE_NAME, content)
 
     def _is_due(self, seen: dict[int, _Seen]) -> bool:
         return (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from proxy.monitoring.health import census as census_module
 from proxy.monitoring.health.asking import ask_statistics, states_of
@@ -76,6 +77,11 @@ async def test_the_auditor_finds_a_record_whose_body_is_gone(left: int) -> None:
         assert found.lost
         assert found.text.startswith("1 object is lost")
         assert "every object" not in found.layouts[0].text
+        async with daemon_node(small) as restarted:
+            with trio.CancelScope() as before_the_walk:
+                before_the_walk.cancel()
+                await restarted.auditor.bodies.look()
+            assert restarted.auditor.statistics().lost_bodies == 1
         await small.store.delete_object(ACCOUNT, BUCKET, b"o0")
         assert not (await audited()).lost
 
