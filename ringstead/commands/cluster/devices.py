@@ -115,6 +115,8 @@ def release(name: str, data: Path, config: Path | None, as_json: bool) -> None:
 @service_option
 def replace(name: str, allow_folders: bool, data: Path, config: Path | None) -> None:
     """Replace a device of this machine whose disk is gone. Mount the empty disk at its folder first."""
+    from ringstead.commands.access import cluster_settings
+    from ringstead.commands.cluster.replacing import warn_of_replacements
     from storage_node.device.device import Device
     from storage_node.device.files.disk import RealDisk
     from storage_node.device.files.identity import is_vacant
@@ -131,6 +133,7 @@ def replace(name: str, allow_folders: bool, data: Path, config: Path | None) -> 
         mounted = {folder.name for folder in path.parent.glob("*") if folder.resolve().is_mount()}
         if mounted and name not in mounted and not allow_folders:
             raise UsageError(f"no disk is mounted at {path}; mount one, or add --allow-folders")
+        warn_of_replacements(cluster_settings(data, config), name, {one.name: one for one in path.parent.glob("*")})
         Device.create(path, name, replacement=True)
     except OSError as error:
         raise RingsteadError(f"{path}: {error.strerror or error}") from error

@@ -19,6 +19,7 @@ from ring.device_classes import class_text
 from ring.text import plain_utf8, toml_document
 from ring.topology import ZONE_MAX
 from ringstead.commands.access import run_command
+from ringstead.commands.cluster.replacing import warn_of_replacements
 from ringstead.commands.node.running import start_and_say
 from ringstead.commands.node.session import change_record, has_active_controller, survey, takes_classes, this_node
 from ringstead.commands.options import DEVICE_CLASS, json_option
@@ -229,6 +230,7 @@ def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
     if old != disk and (old / "device.json").exists():
         raise UsageError(f"{name} is still at {old}; unmount it first, or use `node add-disk` and `node drain --disk`")
     _take(node, [disk], list(others.values()), allow_folders)
+    warn_of_replacements(node.proxy(), name, others)
     node.attach(name, disk, replacement=True)
     click.echo(f"{disk} is now {name}. It is filled from the other copies; `ringstead status` shows when that is done.")
     detected = detect_class(disk.stat().st_dev)

@@ -90,7 +90,8 @@ def test_empty_mount_points_wait_for_the_operator(make_cluster: ClusterFactory) 
     assert cluster.ringstead("status", check=False).stdout.count("(not mounted?)") == 2
     for folder in folders:
         assert not any(folder.iterdir())
-        cluster.ringstead("device", "replace", folder.name)
+        said = cluster.ringstead("device", "replace", folder.name).stderr
+        assert ("z1d1 is still being filled" in said) is (folder.name == "z2d1")
     wait_for(cluster, lambda: all(shown(cluster, folder.name) for folder in folders))
     status = cluster.ringstead("status", check=False)
     assert status.returncode == 4
