@@ -148,6 +148,19 @@ class Peers:
         name_hash = self.ring.hash_key(key)
         return name_hash, tuple(self.by_id[number] for number in self.members(name_hash))
 
+    def may_lag(self, hash_: bytes, full: frozenset[int]) -> frozenset[int]:
+        """Those of the full devices that need not have a name before its move ends.
+
+        These are the ones that it leaves, and the ones that it stays on unless the replicas become fewer. Each new primary
+        must have it, so what a majority of the oldest ring had is then on a majority of the newest.
+        """
+        if not full:
+            return full
+        newest, oldest = (
+            {device.id for device in ring.primaries(ring.partition(hash_))} for ring in (self.rings[0], self.rings[-1])
+        )
+        return full - (newest - oldest if len(newest) >= len(oldest) else newest)
+
     def is_majority(self, name_hash: bytes, devices: Iterable[int]) -> bool:
         """Whether these devices are a majority of a hash's primaries, under each of the rings in force.
 

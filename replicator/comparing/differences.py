@@ -94,15 +94,12 @@ class Membership:
 
     __slots__ = ("_table", "bits", "mixed", "moves")
 
-    def __init__(self, rings: Sequence[Ring], relieved: Collection[int] = ()) -> None:
-        """The devices in `relieved` count as primaries only where the newest ring has them."""
+    def __init__(self, rings: Sequence[Ring]) -> None:
         self.bits = min(CELL_BITS_MAX, *(ring.part_power for ring in rings))
         self.mixed = any(ring.part_power > self.bits for ring in rings)
         tables = [_cells(ring, self.bits) for ring in rings]
         self._table = np.concatenate(tables)
         """Device ids, [replica, cell]; NO_DEVICE where there is none, and a device may come twice."""
-        older = self._table[len(tables[0]) :]
-        older[np.isin(older, list(relieved))] = NO_DEVICE
         self.moves: NDArray[np.bool_] = _unlike(tables)
         """For each cell whether the rings disagree about its primaries."""
 

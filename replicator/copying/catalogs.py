@@ -84,28 +84,33 @@ class CatalogSettler:
         concerned: Concerned,
         manner: Manner,
         nameless: Collection[int] = (),
+        expected: frozenset[int] = frozenset(),
     ) -> Outcome:
-        """Settle one catalog, whose name those devices have lost. Does not raise for what devices do."""
+        """Settle one catalog, whose name those devices have lost. Does not raise for what devices do.
+
+        The outcome is empty only if all `expected` devices have answered and agree.
+        """
         answers = await gather(self._peers, concerned.everyone, GetCatalog(space, hash_, key))
         held = {device: answer.catalog for device, answer in answers.items() if isinstance(answer, FoundCatalog)}
         old = self._old_copies.devices.intersection(held)
         if old and (judged := await self._judge(space, hash_, key, held, old, manner)) is not None:
             return judged
         plan = plan_catalog(held, concerned.primaries)
+        agreed = Outcome() if expected.issubset(held) else Outcome(left=1)
         if plan is None:
-            return Outcome()
+            return agreed
         found = [catalog for catalog in held.values() if catalog is not None]
         young = manner.is_young(max(map(latest_change, found)))
         if young and not manner.takeover:
             return Outcome(young=1)
         only_rows = not plan.lacking and not plan.surplus and not nameless
         if only_rows and not plan.rows_differ:
-            return Outcome()
+            return agreed
         if only_rows and young and await self._rows_meet(GetCatalog(space, hash_, key), tuple(held)):
-            return Outcome()
+            return agreed
         errand = _Errand(self, space, hash_, key, held, concerned, manner, frozenset(nameless))
         if await errand.run(plan):
-            return Outcome(settled=1)
+            return Outcome(left=1, excused=1) if errand.excused else Outcome(settled=1)
         return Outcome(left=1)
 
     async def _rows_meet(self, question: GetCatalog, devices: tuple[int, ...]) -> bool:
@@ -200,9 +205,12 @@ class _Errand:
         self._manner = manner
         self._answered = tuple(held)
         self._nameless = nameless.intersection(held)
+        self._may_lag = self._peers.may_lag(hash_, manner.full)
+        self.excused = False
+        """A full device lacks something, and a move does not wait for it. Handoffs keep their copies."""
 
     async def run(self, plan: CatalogPlan) -> bool:
-        """Carry out a plan; whether all is settled now."""
+        """Carry out a plan; whether all is settled now, except for what is `excused`."""
         verdict = plan.verdict
         if verdict is Verdict.WAIT:
             return False
@@ -223,7 +231,7 @@ class _Errand:
         rows_home = await self._settle_rows(burial) if plan.rows_differ or plan.surplus or burial else True
         done = await self._join(state, late) and done
         home = done and rows_home and set(self._primaries).issubset(self._held) and not self._nameless
-        if plan.surplus:
+        if plan.surplus and not self.excused:
             return home and await self._forget_catalog(plan)
         return home
 
@@ -239,7 +247,12 @@ class _Errand:
         operation = JoinCatalog(self._space, self._hash, self._key, *state.life, state.meta)
         answers = await self._send({device: [operation] for device in devices}, len(self._key) + ROW_BYTES)
         self._moved.catalogs += sum(answer.status == Status.APPLIED for _, _, answer in answers)
-        return all(answer.status == Status.APPLIED for _, _, answer in answers)
+        return self._excuse({device for device, _, answer in answers if answer.status != Status.APPLIED})
+
+    def _excuse(self, lacking: set[int]) -> bool:
+        """Whether a move waits for none of these devices."""
+        self.excused |= bool(lacking)
+        return lacking <= self._may_lag
 
     # -------------------------------------------------------------------------------------------------------------- rows
 
@@ -304,7 +317,7 @@ class _Errand:
                 waits[operation_.name].discard(device)  # type: ignore[union-attr]
         if surplus:
             home = await self._forget_rows(surplus, waits) and home
-        return home and not any(waits.values())
+        return home and self._excuse(set().union(*waits.values()))
 
     async def _judge_row(self, name: bytes, doubtful: Mapping[int, Row]) -> bool:
         """Whether a row that only old copies hold, or hold newer than others, is dealt with; False: it is as any other."""

@@ -42,10 +42,12 @@ class Outcome(NamedTuple):
     """Names that were left alone because they were written just now."""
     left: int = 0
     """Names that still differ: a device is away, a copy failed, another node is to do it."""
+    excused: int = 0
+    """Those of `left` that only full devices lack, for which a move does not wait."""
 
     def __add__(self, other: object) -> Outcome:
         assert isinstance(other, Outcome)
-        return Outcome(self.settled + other.settled, self.young + other.young, self.left + other.left)
+        return Outcome(*(ours + theirs for ours, theirs in zip(self, other, strict=True)))
 
 
 @dataclass(frozen=True)
@@ -58,12 +60,14 @@ class Manner:
     """Do also what other nodes could do themselves."""
     future: int = TIMESTAMP_MAX + 1
     """Timestamps from here on were made by a wrong clock, at an unknown time."""
+    full: frozenset[int] = frozenset()
+    """The devices that are full, while a move lasts."""
 
     @classmethod
-    def at(cls, now_us: int, settle_s: float, *, takeover: bool) -> Manner:
+    def at(cls, now_us: int, settle_s: float, *, takeover: bool, full: frozenset[int] = frozenset()) -> Manner:
         """For a pass that begins now."""
         before = from_microseconds(max(0, now_us - int(settle_s * 1_000_000)))
-        return cls(before, takeover, from_microseconds(now_us + FUTURE_US))
+        return cls(before, takeover, from_microseconds(now_us + FUTURE_US), full)
 
     def is_young(self, timestamp: int) -> bool:
         """Whether the write with this timestamp may still be on its way to other devices."""
@@ -160,17 +164,19 @@ class ObjectSettler:
     async def settle_objects(self, errands: Sequence[Errand], primaries: tuple[int, ...], manner: Manner) -> Outcome:
         """Carry out plans: make the copies, then remove what has gone home."""
         confirmed = await self._transfer.give(errands)
-        left = 0
+        left = excused = 0
         forgets: list[tuple[int, int, ForgetObject]] = []
         for index, (errand, done) in enumerate(zip(errands, confirmed, strict=True)):
-            home = errand.plan.confirmed.union(done).issuperset(primaries)
+            lacking = set(primaries).difference(errand.plan.confirmed, done)
+            home = not lacking
+            excused += not home and lacking <= self._peers.may_lag(errand.hash, manner.full)
             ours = self._own_surplus(errand.plan, manner) if home else []
             left += not home or len(ours) < len(errand.plan.surplus)
             for device, entry in ours:
                 forget = ForgetObject(errand.hash, errand.key, entry.timestamp, entry.meta_timestamp)
                 forgets.append((index, device, forget))
         kept = await self._forget(forgets)
-        return Outcome(settled=len(errands) - left - kept, left=left + kept)
+        return Outcome(settled=len(errands) - left - kept, left=left + kept, excused=excused)
 
     def _own_surplus(self, plan: ObjectPlan, manner: Manner) -> list[tuple[int, Entry]]:
         """The copies on handoffs that this node is responsible for removing."""

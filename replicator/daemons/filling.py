@@ -7,7 +7,8 @@ Idea: the node's own replicator, for it compares everything with everybody anywa
 is *proven* for such a device once a round has found it alike on all its primaries, every one of them answering. Proofs need
 not come in one round: the device forgets nothing that it has taken since it was made. When none is missing the device is
 told (MarkFilled), and writes that down. What is written meanwhile does no harm: a write that misses this device is on a
-majority of the others, as any.
+majority of the others, as any. A container that is written without pause differs at any one moment. It is alike once its
+replicas have passed through the same state (copying/catalogs.py).
 
 A device that the newest ring does not have was given up by the operator and is not waited for.
 
@@ -105,6 +106,8 @@ class Filling:
             if found is None and known is not None:
                 self._devices[number] = known
             elif found is not None and found.filling:
+                assert peer.reader is not None
+                peer.reader.close_if_replaced()  # the files of the device before must prove nothing
                 same = known is not None and known.filling == found.filling
                 self._devices[number] = known if known is not None and same else _Device(found.filling)
 

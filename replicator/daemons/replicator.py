@@ -14,6 +14,7 @@ rings are let go, and what lies on their devices is handoff data that goes away 
 not have at all was given up by the operator and is not waited for. The operator's orders for moves (ring/moves.py) hold
 what moves, and nothing else, and cap the rates while something does. Fragments are moved by the rebuilder, and the move
 waits for them too. It also waits for lost partitions: their new primaries would say for certain that they are empty.
+It does not wait for a full device to take what it had missed before (`Peers.may_lag`).
 
 A device that was made anew is told when it has all that it should (filling.py).
 
@@ -272,7 +273,7 @@ class Replicator:
         self._began_s, began_us = trio.current_time(), self._reached_us()
         self._note_rings()
         await self._see_who_follows()
-        await self._relieve_full_devices()
+        await self._see_who_is_full()
         self._obey()
         await self._filling.look()
         found = await self._rounds.run(self._manner_of, self._hold, self._is_held, self._look_first)
@@ -313,7 +314,7 @@ class Replicator:
     def _manner_of(self, cell: Cell) -> Manner:
         known = self._open.get(cell)
         takeover = known is not None and known.rounds >= TAKEOVER_ROUNDS
-        return Manner.at(self._now_us(), self.settings.settle_s, takeover=takeover)
+        return Manner.at(self._now_us(), self.settings.settle_s, takeover=takeover, full=self._rounds.full)
 
     def _take_note(self, found: Round) -> None:
         now_s = trio.current_time()
@@ -366,7 +367,6 @@ class Replicator:
         self._followed_s = math.inf
         self._open = {}
         self._rounds.open = None
-        self._rounds.relieved = frozenset()
         self._moved_before = None
         self._move_done = False
         cells = np.flatnonzero(self._rounds.membership.moves).tolist()
@@ -413,22 +413,14 @@ class Replicator:
         if have == kept:
             self._followed_s = trio.current_time()
 
-    async def _relieve_full_devices(self) -> None:
-        """Let full devices give up the partitions that move away from them, before the move has ended.
-
-        Otherwise a move off a full device would wait for that device to take what it has missed, and it would get its room
-        only after the move. A copy goes once all other primaries of all rings have it, and every process asks those by now.
-        """
-        if len(self._epochs) < 2 or self._began_s < self._followed_by_all_s():
-            return
-        epochs = self._epochs
-        answers = await gather(self.peers, tuple(self.peers.by_id), GetStatistics())
-        if epochs == self._epochs_now():
-            self._rounds.relieved |= {
-                device
-                for device, answer in answers.items()
-                if isinstance(answer, FoundStatistics) and answer.statistics is not None and answer.statistics.full
-            }
+    async def _see_who_is_full(self) -> None:
+        """Take note of the full devices during a move. They can't take what they have missed: see `Peers.may_lag`."""
+        answers = await gather(self.peers, tuple(self.peers.by_id), GetStatistics()) if len(self._epochs) > 1 else {}
+        self._rounds.full = frozenset(
+            device
+            for device, answer in answers.items()
+            if isinstance(answer, FoundStatistics) and answer.statistics is not None and answer.statistics.full
+        )
 
     def _followed_by_all_s(self) -> float:
         """From when no request goes by the old rings alone, and the last writes that did can be compared.
@@ -451,7 +443,7 @@ class Replicator:
         silent = self._kept_devices().intersection(found.silent)
         unknown = self._rounds.membership.touching(silent)
         unknown[list(found.lost)] = True
-        busy = found.elsewhere.union(result.cell for result in found.results if result.outcome.left)
+        busy = found.elsewhere.union(one.cell for one in found.results if one.outcome.left > one.outcome.excused)
         self._unproven = {cell for cell in self._unproven if cell in busy or unknown[cell.number]}
         if self._unproven or (self._fragments_moved is not None and not await self._fragments_moved(since_s)):
             return

@@ -81,7 +81,7 @@ class Compared(NamedTuple):
     held: bool = False
     """It was left as it is, since what moves to another ring is held."""
     alike: bool = False
-    """Looked at more closely the devices agreed in all of it, by digests that they gave themselves: nothing was settled."""
+    """Looked at more closely the devices agreed in all of it, except for rows in flight: nothing was settled."""
 
 
 class Round(NamedTuple):
@@ -132,8 +132,8 @@ class Rounds:
         self._alike: set[Cell] = set()
         self.filled: frozenset[Cell] = frozenset()
         """Cells about which the rings in force disagree and in which a device held something when that round began."""
-        self.relieved: frozenset[int] = frozenset()
-        """Full devices, for as long as a move lasts. Where only an older ring has them, they count as handoffs."""
+        self.full: frozenset[int] = frozenset()
+        """Full devices, while a move lasts. Their moving cells may keep differing, so every node looks into those itself."""
 
     @property
     def membership(self) -> Membership:
@@ -163,15 +163,14 @@ class Rounds:
             for space, found in digests.items()
             for number in np.flatnonzero(occupied(found.values(), membership.moves)).tolist()
         )
-        if lost:  # a full device may have the last copies
-            self.relieved = frozenset()
-        wanted = Membership(self._peers.rings, self.relieved) if self.relieved else membership
         differing: list[tuple[int, Difference]] = [
-            (space, difference) for space, found in digests.items() for difference in wanted.differences(found)
+            (space, difference) for space, found in digests.items() for difference in membership.differences(found)
         ]
-        work = [(space, difference) for space, difference in differing if self._is_ours(difference)]
+        work = [(space, difference) for space, difference in differing if self._is_ours(difference, membership)]
         elsewhere = frozenset(
-            Cell(space, difference.range.prefix) for space, difference in differing if not self._is_ours(difference)
+            Cell(space, difference.range.prefix)
+            for space, difference in differing
+            if not self._is_ours(difference, membership)
         )
         self._shuffle(work)
         leaf_bits = await self._leaf_bits(membership.bits) if work else {}
@@ -200,7 +199,7 @@ class Rounds:
                 complete = answering.issuperset(difference.concerned.primaries)
                 results.append(Compared(cell, outcome, complete, alike=cell in self._alike))
                 self.pending -= 1
-                if not outcome.left and self.open is not None:
+                if outcome.left == outcome.excused and self.open is not None:
                     self.open.discard(cell)
 
         try:
@@ -234,8 +233,10 @@ class Rounds:
                 nursery.start_soon(refresh, space)
         return digests
 
-    def _is_ours(self, difference: Difference) -> bool:
-        """Whether a device of this machine is concerned."""
+    def _is_ours(self, difference: Difference, membership: Membership) -> bool:
+        """Whether a device of this machine is concerned, or a full one in a cell that moves."""
+        if self.full.intersection(difference.concerned.primaries) and membership.moves[difference.range.prefix]:
+            return True
         by_id = self._peers.by_id
         return any(
             peer.reader is not None
@@ -270,6 +271,8 @@ class Rounds:
         if cell in self._broken_off:
             self._alike.discard(cell)
             return outcome + Outcome(left=1)
+        if space != Space.OBJECT and outcome == Outcome():  # its catalogs differed only by writes in flight
+            self._alike.add(cell)
         return outcome
 
     def _without_given_up(self, concerned: Concerned) -> Concerned:
@@ -330,9 +333,7 @@ class Rounds:
         found = []
         for number in range(1 << fan_out_bits):
             part = within.part(number, fan_out_bits)
-            ring = self._peers.ring
-            relieved = self.relieved.difference(device.id for device in ring.primaries(ring.partition(part.start)))
-            primaries = tuple(device for device in self._peers.members(part.start) if device not in relieved)
+            primaries = self._peers.members(part.start)
             here = {device: (parts[number],) for device, parts in digests.items()}
             if differing_parts(here, primaries, 0):
                 others = tuple(device for device in concerned.everyone if device not in primaries)
@@ -350,7 +351,7 @@ class Rounds:
                     # A device whose record of it rotted has rows, and has lost the name that they belong to.
                     key = next((entry.key for entry in listed.values() if entry.key), b"")
                     nameless = {device for device, entry in listed.items() if not entry.key}
-                    outcome += await self._catalogs.settle(space, hash_, key, concerned, manner, nameless)
+                    outcome += await self._catalogs.settle(space, hash_, key, concerned, manner, nameless, expected)
         return outcome
 
 

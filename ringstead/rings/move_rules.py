@@ -30,8 +30,8 @@ import numpy as np
 from proxy.monitoring.health.availability import DOWN, DeviceState
 from proxy.monitoring.health.bodies import Census
 from proxy.monitoring.health.names import Names, listed
+from proxy.monitoring.health.verdict import LOST_REMEDY
 from proxy.store.policy_table import PolicyTable
-from replicator.comparing.differences import Membership
 from ring.builder.memory import Memory
 from ring.builder.move_preview import preview
 from ring.builder.rebalance import Plan, Rebalance, make_plan, rebalance
@@ -39,7 +39,8 @@ from ring.builder.topology_file import Design
 from ring.device_classes import device_class, weight_of
 from ring.generations import GENERATIONS_MAX
 from ring.layouts import Layout, body_weight
-from ring.ring import Ring
+from ring.lost import lost_devices
+from ring.ring import NO_DEVICE, Ring
 from ring.topology import Device
 from ringstead.settings.sizes import size_text
 
@@ -62,10 +63,10 @@ class Conditions:
 class Wait(NamedTuple):
     """One thing that holds up a move."""
 
-    kind: Literal["devices", "down", "fenced", "full"]
+    kind: Literal["devices", "down", "fenced", "full", "lost"]
     """`devices`: a layout has too few."""
     device_ids: frozenset[int]
-    """The devices that are down, fenced or full; for `devices` those whose fragments have no place."""
+    """The devices that are down, fenced, full or empty replacements; for `devices` those whose fragments have no place."""
     text: str
     remedy: str
 
@@ -194,14 +195,18 @@ def waits(rings: Sequence[Ring], conditions: Conditions) -> list[Wait]:
             verb, it = ("is", "it") if len(ids) == 1 else ("are", "them")
             text = f"the move waits for {subject(ids)}, which {verb} {kind}"
             found.append(Wait(kind, ids, text, remedy.format(it=it)))
+    if lost := lost_devices(rings, [number for number, state in states.items() if state.replacement]):
+        text = f"the move waits for the lost partitions of {subject(lost)}"
+        found.append(Wait("lost", frozenset(lost), text, LOST_REMEDY))
     return found
 
 
 def _targets(rings: Sequence[Ring], layouts: Iterable[Layout]) -> set[int]:
-    """The devices that must have all data of their moving partitions or placement groups before the move ends."""
-    newest, moving = Membership(rings[:1]), Membership(rings)
-    moves = np.repeat(moving.moves, 1 << newest.bits - moving.bits)
-    found = {disk.id for disk in rings[0].disks if (newest.touching((disk.id,)) & moves).any()}
+    """The devices that must take data before the move ends, even if they are full (see `Peers.may_lag`)."""
+    power = max(rings[0].part_power, rings[-1].part_power)
+    newest, oldest = (np.repeat(ring.table, 1 << power - ring.part_power, axis=1) for ring in (rings[0], rings[-1]))
+    fewer = (newest != NO_DEVICE).sum(axis=0) < (oldest != NO_DEVICE).sum(axis=0)
+    found = {int(one) for row in newest for one in np.unique(row[fewer | (oldest != row).all(axis=0)])} - {NO_DEVICE}
     for layout in layouts:
         if any(_usable(ring, layout) - _usable(rings[0], layout) for ring in rings[1:]):
             found |= _usable(rings[0], layout)

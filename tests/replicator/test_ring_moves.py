@@ -61,25 +61,51 @@ async def test_data_moves_to_new_devices_and_leaves_the_old():
 
 
 @pytest.mark.parametrize("local", [None, [1, 2, 3]], ids=["one machine", "another machine"])
-async def test_a_move_off_a_full_device_ends_and_empties_it(monkeypatch, local):
-    """The device can't take the objects that it has missed, and the move does not wait for that."""
+@pytest.mark.parametrize(("drained", "ends"), [(0, True), (1, False)], ids=["off it", "onto it"])
+async def test_a_move_waits_for_a_full_device_only_to_bring_it_data(monkeypatch, local, drained, ends):
+    """The device keeps every copy for as long as it votes in the older ring."""
     async with fleet_of(4, local=local) as fleet:
         fill(fleet)
         for key in (b"/a/c/missed%d" % number for number in range(20)):
             for number in set(fleet.primaries(key)) - {0}:
                 fleet.apply(number, PutObject(fleet.hash(key), key, at(1), b"m", key))
+        for key in (b"/a/missed%d" % number for number in range(8)):
+            for number in set(fleet.primaries(key)) - {0}:
+                fleet.apply(number, PutCatalog(CONTAINER, fleet.hash(key), key, at(1), {}))
         full = fleet.device(0)
+        held = full.statistics().object_count
         monkeypatch.setattr(full, "_room", lambda: ROOM_FOR_RECORDS)
         monkeypatch.setattr(full, "_full", lambda *_: "it takes no data")
         old = fleet.ring
-        drained = [replace(disk, weight=0.0 if disk.id == 0 else disk.weight) for disk in old.disks]
+        disks = [replace(disk, weight=0.0 if disk.id == drained else disk.weight) for disk in old.disks]
         moved: list[int] = []
         fleet.replicator._on_moved = moved.append
-        fleet.peers.adopt((build_ring(drained, old.part_power, 3, old.seed, epoch=2), old), fleet.local_devices())
+        fleet.peers.adopt((build_ring(disks, old.part_power, 3, old.seed, epoch=2), old), fleet.local_devices())
         for _ in range(8):
             await fleet.replicator.run_round()
-        assert (set(moved), full.statistics().object_count) == ({2}, 0)
-        assert all(fleet.data(number, key) == key for key in KEYS[1:] for number in (1, 2, 3))
+        assert (bool(moved), full.statistics().object_count) == (ends, held)
+        assert all(fleet.data(number, key) == key for key in KEYS[1:] for number in {1, 2, 3} - {drained})
+
+
+async def test_full_devices_that_keep_a_partition_do_not_hold_up_its_move(monkeypatch):
+    """Adding a disk must help when all others are full, and each has missed something."""
+    disks = list(ring_of(4, zones=4).disks)
+    old = build_ring([*disks[:3], replace(disks[3], weight=0.0)], 4, 3, 5, epoch=1)
+    async with fleet_of(4, ring=old) as fleet:
+        for index, key in enumerate(KEYS):
+            for number in {0, 1, 2} - {index % 3}:
+                fleet.apply(number, PutObject(fleet.hash(key), key, at(1), b"m", key))
+        for number in range(3):
+            monkeypatch.setattr(fleet.device(number), "_room", lambda: ROOM_FOR_RECORDS)
+            monkeypatch.setattr(fleet.device(number), "_full", lambda *_: "it takes no data")
+        moved: list[int] = []
+        fleet.replicator._on_moved = moved.append
+        new = ring_of(4, zones=4, epoch=2)
+        fleet.peers.adopt((new, old), fleet.local_devices())
+        for _ in range(3):
+            await fleet.replicator.run_round()
+        assert moved
+        assert all(sum(fleet.data(number, key) == key for number in fleet.primaries(key, new)) >= 2 for key in KEYS)
 
 
 async def test_a_move_is_not_done_while_writes_under_the_old_ring_are_too_young_to_copy():

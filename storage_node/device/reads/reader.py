@@ -244,7 +244,7 @@ class LocalReader:
         """Read on one pair of snapshots, and again where the device moved under it."""
         if self._now_ms() >= self._check_at_ms:
             self._check_at_ms = self._now_ms() + CHECK_MS
-            self._close_if_replaced()
+            self.close_if_replaced()
         for _ in range(TRIES_MAX):
             parts = self._parts or self._open()
             if parts is None:
@@ -302,7 +302,8 @@ class LocalReader:
             return None
         return tuple((item.st_dev, item.st_ino) for item in found)
 
-    def _close_if_replaced(self) -> None:
+    def close_if_replaced(self) -> None:
+        """Close the files if another device has taken the folder. Reads check that only once a second."""
         if self._parts is None:
             return
         if self._files() != self._parts.files:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
 
 import pytest
 import trio
 
+from replicator.copying import catalogs
 from storage_node.device.device import Device
-from storage_node.wire.operations import PutObject
-from tests.replicator.fleet import Fleet, at, fleet_of
+from storage_node.wire.operations import GetCatalog, PutCatalog, PutObject, PutRow
+from tests.replicator.fleet import CONTAINER, Fleet, at, fleet_of
 
 KEYS = [b"/a/c/%d" % number for number in range(40)]
 
@@ -45,6 +47,37 @@ async def test_an_emptied_device_is_filled_when_it_has_everything() -> None:
         await replace(machines, 1)
         await until_filled(machines)
         assert all(machines.entry(1, key) is not None for key in KEYS if 1 in machines.primaries(key))
+
+
+async def test_a_container_that_is_written_without_pause_does_not_hold_the_mark_up(monkeypatch) -> None:
+    """The new device is one row behind whenever it is asked."""
+    key, gather, numbers = b"/a/busy", catalogs.gather, itertools.count(1)
+    async with fleet_of(3) as machines:
+
+        def write() -> None:
+            number = next(numbers)
+            for device, row in ((0, number), (2, number), (1, number - 1)):
+                if row:
+                    version = at(1000) + row, 0
+                    machines.apply(
+                        device, PutRow(CONTAINER, machines.hash(key), b"%d" % row, *version, False, 1, 0, b"")
+                    )
+
+        async def write_and_gather(peers, devices, question):
+            if isinstance(question, GetCatalog):
+                write()
+            return await gather(peers, devices, question)
+
+        await replace(machines, 1)
+        for device in range(3):
+            machines.apply(device, PutCatalog(CONTAINER, machines.hash(key), key, at(0), {}))
+        write()
+        monkeypatch.setattr(catalogs, "gather", write_and_gather)
+        await machines.replicator.run_round()
+        assert machines.device(1).filling
+        for _ in range(4):
+            await machines.replicator.run_round()
+        assert not machines.device(1).filling
 
 
 async def test_a_primary_that_is_away_holds_the_mark_up() -> None:

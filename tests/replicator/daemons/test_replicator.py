@@ -274,7 +274,7 @@ async def test_what_was_written_just_now_is_left_to_its_writer():
         replicator = Replicator(fleet.peers, fleet.replicator.catalogs._clock, settings, now_us=lambda: at(1) >> 12)
         fleet.apply(source, put(fleet, at(0)))
         (result,) = (await replicator.run_round()).results
-        assert result.outcome == (0, 1, 0)
+        assert result.outcome == (0, 1, 0, 0)
         assert replicator.statistics().backlog == 0
         assert fleet.entry(rest[0], KEY) is None
 

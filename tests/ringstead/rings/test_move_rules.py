@@ -143,6 +143,16 @@ def test_a_move_to_a_full_disk_is_replaced_by_its_remedy():
     assert not ((newest.table == 1) & (ring.table != 1)).any()
 
 
+def test_a_move_names_the_lost_partitions_that_it_waits_for():
+    """Two of three devices are replacements. One alone holds nothing up."""
+    rings = started(node_with(4), (first_ring(node_with(3), 6, 1),), policies=PolicyTable())
+    replaced = DeviceState(filling=True, replacement=True)
+    assert waits(rings, conditions({0: replaced, 1: FULL})) == []
+    (wait,) = waits(rings, conditions({0: replaced, 1: replaced}))
+    assert (wait.kind, wait.device_ids) == ("lost", {0, 1})
+    assert "accept-loss" in str(wait)
+
+
 def test_growth_that_raised_the_replica_count_is_undone():
     """The count goes back with it."""
     one, three = node_with(1), node_with(3)
