@@ -9,7 +9,8 @@ Rejected: botocore, which is optional, and which every worker would have to load
 
 Invariants:
 - The source is only read, and only this bucket: redirects are not followed, and no path has a dot segment.
-- Only "no such key" counts as missing. Every other failure is SourceUnavailable, whose message names no address.
+- Only "no such key" counts as missing, and an answer that may be about another key (plain_keys.py). Every other failure is
+  SourceUnavailable, whose message names no address.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ import structlog
 import trio
 
 from proxy.migration.history import SourcePage, SourceRow, parse_page, stamped
+from proxy.migration.plain_keys import has_exact_keys, key_obstacle
 from proxy.migration.sources import SourceBucket
 from proxy.s3.signature.sigv4 import signing_key
 from proxy.s3.xml import MalformedDocument
@@ -77,7 +79,7 @@ class SourceClient:
         self, method: str, key: bytes, query: Mapping[str, str], headers: Mapping[str, str] | None = None
     ) -> SourceResponse:
         """A successful response about an object, or the bucket (no key); the caller closes it. Raises NoSuchObject."""
-        if not {b".", b".."}.isdisjoint(key.split(b"/")):
+        if key_obstacle(key, exact_keys=True):
             raise NoSuchObject("the object does not exist")
         if trio.current_time() < self._paused_until_s:
             raise SourceUnavailable("the old server does not answer")
@@ -94,6 +96,9 @@ class SourceClient:
         )
         response = SourceResponse(self, await self.in_thread(send))
         if response.status in (200, 206):
+            if key and key_obstacle(key, exact_keys=has_exact_keys(response.headers)):
+                await response.aclose()
+                raise NoSuchObject("the object does not exist")
             return response
         await response.aclose()
         code = response.headers.get("x-minio-error-code", "")

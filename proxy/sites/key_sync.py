@@ -92,20 +92,26 @@ class KeySync:
             raise refusals[0]
 
     async def _refuse(self, key: bytes, history: History, obstacle: str) -> None:
-        """Send no request for this key. An earlier release may have copied it, perhaps over another key."""
+        """Send no request for this key. An earlier release may have copied it, perhaps over another key.
+
+        So the row of a live version is in doubt. It stays, because only a row shows that a deletion is due.
+        """
         steps = self._plan(key, history)
         deletions, items = [*steps.delete, *steps.cover], wanted(self._link, key, history)
-        if deletions and await self._is_listed(key):
+        if deletions and await self._is_listed(key, versions=bool(steps.delete and self._target.state.versioning)):
             raise SiteError("a deletion of this key could hit another object at the target; delete it there yourself")
-        for copy in (*steps.forget, *deletions, *(item.copy for item in items if item.copy)):
+        for copy in (*steps.forget, *deletions):
             await self._ledger.forget(key, copy.version)
+        for item in items:
+            if item.copy is not None:
+                await self._doubt(key, item, item.copy)
         if items:
             raise SiteError(obstacle)
 
-    async def _is_listed(self, key: bytes) -> bool:
+    async def _is_listed(self, key: bytes, *, versions: bool) -> bool:
         """For a page of one row MinIO looks the prefix up as a key, and so finds the other object."""
         try:
-            async with aclosing(self._target.client.rows(key, versions=False, page=2)) as rows:
+            async with aclosing(self._target.client.rows(key, versions=versions, page=2)) as rows:
                 row = await anext(rows, None)
         except RemoteError as error:
             if error.status != 400:  # MinIO refuses such a prefix

@@ -17,12 +17,12 @@ from collections.abc import Sequence
 from contextlib import aclosing
 
 from proxy.migration.history import SourceRow
+from proxy.migration.plain_keys import key_obstacle
 from proxy.s3.request.locks import MODE, UNTIL
 from proxy.s3.request.tags import tag_set, unpack_tags
 from proxy.s3.xml import document, element
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.headers import has_same_content_headers, headers_of_locks, locks_in
-from proxy.sites.plain_keys import key_obstacle
 from proxy.sites.plan import History, Item, already_there
 from proxy.sites.target import Target, copy_of
 from proxy.sites.transport import Reply
@@ -39,7 +39,7 @@ class PlainTarget(Target):
 
     def key_obstacle(self, key: bytes) -> str:
         """See Target."""
-        return key_obstacle(key)
+        return key_obstacle(key, exact_keys=self.state.exact_keys)
 
     def expected(self, key: bytes, items: list[Item]) -> list[Item]:
         """See Target. MinIO has one null version for all versions of an empty folder, and a delete marker removes it."""
@@ -74,7 +74,7 @@ class PlainTarget(Target):
         """See Target."""
         if obstacle := _obstacle(item.info):
             raise SiteError(obstacle)
-        if self.state.versioning and key.endswith(b"/") and item.info.size_bytes:
+        if self.state.versioning and not self.state.exact_keys and key.endswith(b"/") and item.info.size_bytes:
             raise SiteError("MinIO keeps no versions of a key that ends in a slash, so it must be empty; rename it")
         if item.info.delete_marker:
             stored = stored_by(await self._delete_current(key, current_etag))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proxy.migration.plain_keys import has_exact_keys
 from proxy.s3.request.replicas import PROBE, REPLICA_HEADER, TargetState, unpack_state
 from proxy.s3.xml import document, element
 from proxy.sites.client import RemoteClient, error_of, field_of
@@ -46,7 +47,8 @@ async def _ask(client: RemoteClient, question: str) -> TargetState:
         raise error_of(reply)
     lock = await client.request("GET", query={"object-lock": ""}, accept=(400, 404, 501))
     lockable = lock.status == 200 and field_of(lock, "ObjectLockConfiguration", "ObjectLockEnabled") == ENABLED
-    return TargetState("", field_of(versioning, "VersioningConfiguration", "Status"), lockable)
+    status = field_of(versioning, "VersioningConfiguration", "Status")
+    return TargetState("", status, lockable, exact_keys=has_exact_keys(versioning.headers))
 
 
 def check_pair(source: ContainerSettings, target: TargetState) -> None:

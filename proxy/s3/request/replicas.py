@@ -91,6 +91,8 @@ class TargetState(NamedTuple):
     account: str = ""
     accepts_key: bool = True
     """Whether it takes the container sync that has asked."""
+    exact_keys: bool = False
+    """Whether a plain server is known to keep all keys apart."""
 
 
 def pack_state(state: TargetState) -> bytes:

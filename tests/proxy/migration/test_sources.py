@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import base64
 import socket
+import time
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
+from proxy.migration.client import SourceClient
 from proxy.migration.read_through import ReadThrough
 from proxy.migration.sources import NONCE_BYTES, SourceBucket, seal, unseal
 from proxy.s3.buckets.expiration import Expiration
 from proxy.store.imported import whiteouts_container
-from proxy.store.model import SourceUnavailable
+from proxy.store.model import NoSuchObject, SourceUnavailable
 from proxy.store.settings import SOURCE
 from tests.proxy.s3.buckets.test_versioning import ENABLED
 from tests.proxy.s3.client import s3_world
+from tests.support.minio import KEYS, running_minio
+from tests.support.sites import Bucket, running_site
 
 KEY, NONCE = b"k" * 32, bytes(NONCE_BYTES)
 RULES = (
@@ -54,3 +60,25 @@ async def test_a_source_that_refuses_connections() -> None:
             assert statuses == [200, 200, 204, 404]
             assert (await main("PUT", "/bucket", ENABLED, query="versioning")).code == "InvalidBucketState"
             assert not await Expiration(store).rules_version(account, b"bucket")
+
+
+@pytest.mark.slow
+async def test_minio_serves_no_object_under_another_key(tmp_path: Path) -> None:
+    """It answers for `/report` with `report`."""
+    with running_minio(tmp_path) as minio:
+        old = Bucket(f"http://127.0.0.1:{minio.port}", *KEYS.values())
+        await old.create(versions=False)
+        await old.put("report", b"1")
+        client = SourceClient(replace(old.server, bucket=old.name), lambda: time.time_ns() // 1000)
+        assert (await client.request("HEAD", b"report", {})).length == 1
+        with pytest.raises(NoSuchObject):
+            await client.request("HEAD", b"/report", {})
+
+
+async def test_a_source_with_exact_keys_serves_odd_ones() -> None:
+    """Ringstead is one."""
+    async with running_site() as old:
+        await old.create(versions=False)
+        await old.put("/report", b"1")
+        client = SourceClient(replace(old.server, bucket=old.name), old.store.now_us)
+        assert (await client.request("HEAD", b"/report", {})).length == 1

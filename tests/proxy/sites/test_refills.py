@@ -130,3 +130,18 @@ async def test_a_repeated_refill_does_not_undo_a_later_deletion(here, peer, vers
     peer.requests.clear()
     await peer.replicate(compare=True)
     assert "PUT" not in dict(peer.requests)
+
+
+@pytest.mark.parametrize("versions", [True, False])
+async def test_deleting_the_replica_too_ends_the_failure(here, peer, versions):
+    """With a rule in each direction that replicates no deletions."""
+    await linked(here, peer, versions=versions)
+    await peer.link(here)
+    await here.put("k", b"1")
+    await here.synced()
+    await empty(here)
+    await here.synced()
+    await peer.replicate(compare=True)
+    assert await peer.failed_keys() == ["k"]
+    await empty(peer)
+    await peer.synced()

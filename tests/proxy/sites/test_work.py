@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from proxy.s3.buckets.expiration import Expiration
+from proxy.s3.request.replicas import REPLICA_HEADER
 from proxy.sites import link_run
 from proxy.sites.errors import RemoteError
 from proxy.sites.transport import Reply
@@ -478,15 +479,18 @@ async def test_no_key_changes_another_at_minio(here, plain, versions):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("deleted", [True, False])
-async def test_a_key_that_an_earlier_release_merged_touches_nothing(here, plain, deleted):
+@pytest.mark.parametrize(("deleted", "versions"), [(True, False), (True, True), (False, False)])
+async def test_a_key_that_an_earlier_release_merged_touches_nothing(here, plain, deleted, versions):
     """Its row in the ledger names the copy of another key. Neither its tags nor its deletion go there."""
-    await linked(here, plain, versions=False, deletions=True)
-    for key in ("a", "/a"):
-        await here.put(key, b"1")
+    await linked(here, plain, versions=versions, deletions=True)
+    await here.put("a", b"1")
+    await here.synced()
+    version = {"VersionId": await here.put("/a", b"1")}
     with patch("proxy.sites.plain_target.key_obstacle", return_value=""):
         await here.synced()
-    await (here.delete_object(Key="/a") if deleted else here.set_tags("/a", {"a": "b"}))
+    await (
+        here.delete_object(Key="/a", **(version if versions else {})) if deleted else here.set_tags("/a", {"a": "b"})
+    )
     await here.replicate()
     assert (await plain.tags("a"), await here.failed_keys()) == ({}, [] if deleted else ["/a"])
 
@@ -503,3 +507,46 @@ async def test_folders_at_minio(here, plain):
     await here.put("file/", b"1")
     await here.replicate(compare=True)
     assert await here.failed_keys() == ["file/"]
+
+
+def posing_as(server):
+    """For `Site.around`: a Ringstead target answers as a plain server of that name."""
+
+    async def around(send, method, target):
+        reply = await send()
+        reply.headers = {name: value for name, value in reply.headers.items() if name != REPLICA_HEADER.decode()}
+        reply.headers["server"] = server
+        return reply
+
+    return around
+
+
+async def test_odd_keys_are_copied_to_aws(here, peer):
+    """It keeps them apart, so only dot segments fail."""
+    keys = ["a", "/a", "a//b", "a/", "a__XLDIR__"]
+    here.around = posing_as("AmazonS3")
+    await linked(here, peer)
+    for key in (*keys, "b/../a"):
+        await here.put(key, key.encode())
+    await here.replicate()
+    assert await here.failed_keys() == ["b/../a"]
+    assert [await peer.read(key) for key in keys] == [key.encode() for key in keys]
+
+
+@pytest.mark.parametrize("versions", [True, False])
+async def test_the_deletion_of_a_refused_key_is_reported(here, peer, versions):
+    """An earlier release has copied it. The link fails until that copy is deleted at the target."""
+    here.around = posing_as("another")
+    await linked(here, peer, versions=versions, deletions=True)
+    version = await here.put("/a", b"1")
+    with patch("proxy.sites.plain_target.key_obstacle", return_value=""):
+        await here.synced()
+    await here.replicate(compare=True)
+    if versions:
+        await peer.delete_object(Key="/a")  # a delete marker only hides the copy
+    await here.delete_object(Key="/a", **({"VersionId": version} if versions else {}))
+    await here.replicate()
+    assert (await here.failed_keys(), (await peer.history("/a"))[0]) == (["/a"], b"1")
+    for one, _ in await peer.ids("/a"):
+        await peer.delete_object(Key="/a", VersionId=one)
+    await here.synced()
