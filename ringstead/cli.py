@@ -207,12 +207,21 @@ def _complete_if_asked() -> None:
 )
 def serve(service: str, config_path: Path) -> None:
     """Run one service of one node."""
+    from ringstead.processes.life import PARENT_VARIABLE
     from ringstead.services.run import run_service
     from ringstead.settings.config import config_class_of
     from ringstead.settings.config_file import load
 
     read_settings = partial(load, config_class_of(service), config_path)
-    sys.exit(run_service(read_settings(), read_settings))
+    config = read_settings()
+    if PARENT_VARIABLE not in os.environ:  # a supervisor has checked its folder already
+        from ringstead.one_machine.copies import check_served_folder
+        from ringstead.one_machine.layout import DataDirectory
+
+        # The settings of a copy may still name the original's key.
+        for folder in (config_path.resolve().parent.parent, config.cluster_key_file.resolve().parent):
+            check_served_folder(DataDirectory(folder))
+    sys.exit(run_service(config, read_settings))
 
 
 @cli.command()

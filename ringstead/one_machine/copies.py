@@ -98,6 +98,14 @@ def check_node_folder(directory: DataDirectory) -> None:
         )
 
 
+def check_served_folder(directory: DataDirectory) -> None:
+    """Raises ConfigError if a single service must not start here: in a copy that `settle_in` has not cut off."""
+    if directory.member_file.exists():
+        check_node_folder(directory)
+    elif (last := read_home(directory)) and (original := original_of(directory, last)):
+        raise ConfigError(f"{directory.path} is a copy of {original}; open it with `ringstead up`, or, {PROMOTE}")
+
+
 def promote(directory: DataDirectory) -> bool:
     """Make a copy the real cluster or node; False if it is that already.
 

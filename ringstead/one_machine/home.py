@@ -5,7 +5,8 @@ rename or a new container around the same volume must not look like one.
 
 Idea: `cluster.home` records the path, the directory's identity and the machine of the last start. Copying makes a new
 directory, with a new birth time. A snapshot keeps that, and shows by its original being there too, or by another machine id.
-Only a backup that was put back in place, on the same machine, is taken for the cluster itself.
+Only a backup that was put back in place, on the same machine, is taken for the cluster itself. That takes a lasting
+machine id: two containers can have the same path, host name and id.
 
 Rejected: device numbers and file system ids, which can change at a reboot; the host name alone, which changes with each
 container.
@@ -59,7 +60,7 @@ def is_copied(last: Home, now: Home, *, original_in_sight: bool) -> bool:
         return True
     if last.birth_ns == now.birth_ns if last.birth_ns and now.birth_ns else last.inode == now.inode:
         return False
-    same_machine = not last.host_name or (last.host_name, last.machine_id) == (now.host_name, now.machine_id)
+    same_machine = not last.host_name or (last.lasting_id and now.lasting_id and last.host_name == now.host_name)
     return not (same_machine and last.path == now.path)
 
 

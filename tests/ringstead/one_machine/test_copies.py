@@ -7,10 +7,11 @@ import shutil
 import socket
 import subprocess
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import swiftclient
@@ -65,8 +66,15 @@ def test_a_copy_proves_another_key(original: DataDirectory) -> None:
     assert not is_copy(copy.key_file)
 
 
-def test_a_folder_that_was_moved_or_restored_is_no_copy(original: DataDirectory) -> None:
-    """Under another name with the old one gone, and a backup at the place of what was lost."""
+def test_a_folder_that_was_moved_or_restored_is_no_copy(
+    original: DataDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Under another name with the old one gone, and a backup at the place of what was lost, outside a container."""
+    machine_id = original.path.with_name("machine-id")
+    machine_id.write_text("1")
+    monkeypatch.setattr("ringstead.one_machine.home._MACHINE_ID", machine_id)
+    monkeypatch.setattr("ringstead.one_machine.home._has_lasting_id", lambda: True)
+    note_home(original)
     backup = copy_of(original, "backup")
     moved = DataDirectory(original.path.rename(original.path.with_name("moved")))
     assert settle_in(moved, 0) == []
@@ -90,6 +98,8 @@ IN_CONTAINER = replace(LAST, machine_id="", lasting_id=False)
         pytest.param(LAST, {"machine_id": "2", "lasting_id": False, "path": "/v"}, False, id="put into a container"),
         pytest.param(IN_CONTAINER, {"host_name": "b"}, False, id="new container"),
         pytest.param(IN_CONTAINER, {"host_name": "b", "birth_ns": 6}, True, id="container with a copied volume"),
+        pytest.param(IN_CONTAINER, {"birth_ns": 6}, True, id="the same under the same host name"),
+        pytest.param(Home("/data"), {"inode": 2, "host_name": "b"}, False, id="put back by `restore`"),
         pytest.param(replace(LAST, birth_ns=0), {"inode": 3, "path": "/copy"}, True, id="no birth times"),
         pytest.param(Home("/data", 2), {"path": "/new", "birth_ns": 5, "host_name": "b"}, False, id="old and moved"),
     ],
@@ -140,6 +150,22 @@ def test_a_copy_of_a_nodes_folder_is_refused(original: DataDirectory) -> None:
     assert "is a copy of the node's folder" in call(cli, ["status", "--data", str(copy.path)]).error
     assert promote(copy)
     check_node_folder(copy)
+
+
+@pytest.mark.parametrize("is_node", [False, True])
+def test_no_single_service_starts_in_a_new_copy(original: DataDirectory, is_node: bool) -> None:
+    """It would run with the original's rules and key. After a promotion it starts."""
+    if is_node:
+        original.member_file.write_text("{}")
+    copy = copy_of(original, "copy")
+    words = ["serve", "daemons", "--config", str(copy.config_file("daemons"))]
+    with patch("ringstead.services.run.run_service", return_value=0) as run:
+        assert f"{copy.path} is a copy of" in call(cli, words).error
+        assert not run.called
+        promote(copy)
+        with suppress(SystemExit):
+            call(cli, words)
+        assert run.called
 
 
 def test_only_a_copy_is_kept_from_the_network(original: DataDirectory) -> None:
