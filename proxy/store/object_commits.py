@@ -73,7 +73,9 @@ HASH_IN_THREAD_BYTES: Final = 64 * 1024
 _TOMBSTONE_SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 _CONFIRMED_ATTEMPTS: Final = 4
 _CHANGE_PATIENCE_S: Final = 20.0
-"""How long a change of metadata waits for other writers: longer than the lock of one that has died."""
+"""How long a change of metadata queues behind others of the same object in this process."""
+_CHANGE_ATTEMPTS: Final = 4
+"""Each waits about a second for the lock of another process."""
 _KEPT_ATTEMPTS: Final = 64
 """An attempt is lost only to a writer that succeeds, so this many can write one name at once."""
 
@@ -198,8 +200,8 @@ class Commits:
     async def put_metadata(self, stored: ObjectName, pack: Callable[[ObjectInfo, int], bytes]) -> Entry | None:
         """Give an object the metadata that `pack` makes under the lock; the new entry, whose row is not written.
 
-        `pack` is also told the time by the devices' clocks. None: the object is deleted. Raises as `hold_object`, but it
-        outwaits other writers' locks.
+        `pack` is also told the time by the devices' clocks. None: the object is deleted. Raises what `pack` raises,
+        InsufficientStorage, Unavailable.
         """
         time, until_s = DeviceTime(), trio.current_time() + _CHANGE_PATIENCE_S
         new: Entry | None = None
@@ -210,7 +212,7 @@ class Commits:
                 new = entry._replace(meta=pack(info, time.now_us))
 
         async with self._turns.setdefault(own_name(stored).key, trio.Lock()):
-            while trio.current_time() < until_s:
+            for _ in range(_CHANGE_ATTEMPTS if trio.current_time() < until_s else 0):
                 try:
                     hold = await hold_object(self._cluster, stored.key, check, time=time, ballot=Ballot.CHANGE)
                 except Busy:
