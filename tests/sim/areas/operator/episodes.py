@@ -269,11 +269,11 @@ class Operator(ObjectClients):
     async def _drain(self) -> None:
         """Drain a device. Then undo that, add another, take the drained one out, or just go on."""
         machine = self._random.choice(self._cluster.machines)
-        sequel = self._world.choice("after_a_drain", self._random.choice(("undo", "add", "leave", "nothing")))
-        try:
-            await self._rings.drain(machine)
-        except Refused:
-            return
+        sequel = self._world.choice("after_a_drain", self._random.choice(("undo", "undo", "add", "leave", "nothing")))
+        if not await self._starts_to_drain(machine):
+            await self._add(self._class_of(machine.number))  # most refusals ask for a disk
+            if not await self._starts_to_drain(machine):
+                return
         await self._console.watch(self._random.choice((1.0, 12.0)))
         if sequel == "undo":
             await self._rings.drain(machine, undo=True)
@@ -283,6 +283,12 @@ class Operator(ObjectClients):
             await self._console.until("the drain", partial(self._leave, machine))
             await self._console.until("the ring change", self._rings.pending)
             await self._cluster.retire(machine)
+
+    async def _starts_to_drain(self, machine: Machine) -> bool:
+        with suppress(Refused):
+            await self._rings.drain(machine)
+            return True
+        return False
 
     async def _leave(self, machine: Machine) -> str:
         if reason := await self._changes_pending():
