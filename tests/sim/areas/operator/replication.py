@@ -43,7 +43,9 @@ class SlashDroppingWan(Wan):
             request = make_request(exchange.method, exchange.path, exchange.query, exchange.body, unsigned)
             sign(request, exchange.body, self._credentials, self._cluster.machines[0].wall_us() / 1e6)
             exchange.headers = {name.decode(): value.decode() for name, value in request.headers.items()}
-        return await super()._serve(exchange, dies=dies)
+        answer = await super()._serve(exchange, dies=dies)
+        answer.headers["server"] = "MinIO"  # senders trust some servers to keep such keys apart
+        return answer
 
 
 class ForbiddenWan:
