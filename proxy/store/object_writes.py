@@ -278,6 +278,8 @@ class Writes:
         for _ in range(_CHANGE_ATTEMPTS):
             stored, current = await self._versions.stored(target, version) if kept else (target, True)
             found = await find_before_lock(self._cluster, stored.key)
+            if found.undecided and not found.live:  # no lock follows that would decide on it
+                raise NotReplicated(stored.key)
             if kept:
                 told = await self._reads.describe_version(target, found, version is not None, raw_manifest=True)
             else:

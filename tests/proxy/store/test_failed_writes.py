@@ -172,6 +172,17 @@ async def test_a_conditional_deletion_finishes_a_failed_one(small):
     assert await names(small.store) == []
 
 
+async def test_a_change_does_not_trust_a_tombstone_that_it_cannot_copy(small):
+    """The answer is 503, not 404."""
+    _, key = await stored(small, {})
+    await small.stop(small.primaries(key)[2])
+    with only_first_takes(small, key, DeleteObject):
+        with pytest.raises(Unavailable):
+            await small.store.delete_object(*X)
+        with pytest.raises(Unavailable):
+            await small.store.update_object(*X, {}, None)
+
+
 async def test_the_expirer_does_not_forget_an_object_for_a_failed_overwrite(small):
     """It drops the queue's row only once the overwrite is on a majority."""
     _, key = await stored(small, {}, metadata={DELETE_AT: "4000000000"})
