@@ -52,6 +52,6 @@ def loss_warning(rings: Sequence[Ring], name: str, replacements: Collection[str]
         return ""
     return (
         f"Warning: {listed(sorted(others.values()), 'and')} {'is' if len(others) == 1 else 'are'} still being filled "
-        f"after a replacement. With {name} replaced too, {lost.sum()} of {len(lost)} partitions count as lost. They take "
-        "no writes until you mount the former disks or run `ringstead device accept-loss`."
+        f"after a replacement. With {name} replaced too, {lost.sum()} more of the {len(lost)} partitions count as lost. "
+        "They take no writes until you mount the former disks or run `ringstead device accept-loss`."
     )
