@@ -11,18 +11,18 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import trio
 
+from proxy.store import late_rows
 from proxy.store.entry import pack_meta
-from proxy.store.late_rows import list_again
 from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest
 from proxy.store.names import ObjectName
 from proxy.store.pending import reader, writer
@@ -288,6 +288,21 @@ def _entries_are_dropped_early() -> AbstractContextManager[object]:
     return patch.object(writer._Writer, "_send", drop_and_send)
 
 
+@contextmanager
+def _any_copy_is_listed() -> Iterator[None]:
+    """The row's harm shows only if a name without copies can't be deleted either."""
+
+    async def repair(containers: Any, key: bytes) -> bool:
+        version = await find_version(containers.cluster, key, data=False, newest=True)
+        return await late_rows._list(containers, version, version.entry)
+
+    with (
+        patch("ringstead.services.daemons.store_daemons.repair_row", repair),
+        patch("proxy.store.object_writes.find_lost", AsyncMock(return_value=None)),
+    ):
+        yield
+
+
 def _canary(name: str, seed: int, replaced: Callable[[], AbstractContextManager[object]], ending: str) -> Canary:
     focus = {"endings": (ending,), "moves": False, "machines": 3, "burst_gap_s": 0.3}
     return Canary(name, (seed,), replaced=replaced, kinds=MILD, focus=focus, heal_s=30.0)
@@ -315,7 +330,7 @@ AREA = Area(
         Canary(
             "the auditor lists a write that has one copy",
             (3, 15),
-            replaced=partial(patch, "ringstead.services.daemons.store_daemons.repair_row", list_again),
+            replaced=_any_copy_is_listed,
             kinds=(*MILD, "a disk is emptied"),
             focus={"endings": ("one copy",), "moves": False, "machines": 3, "settle_s": 30.0, "fault_interval_s": 3.0},
         ),
