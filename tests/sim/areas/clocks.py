@@ -286,7 +286,7 @@ AREA = Area(
         ),
         Canary(
             "repair waits for timestamps in the future",
-            (31,),
+            (29,),
             replaced=_the_future_is_young,
             heal_s=90.0,
             kinds=MILD,

@@ -49,7 +49,7 @@ AREA = Area(
         ),
         Canary(
             "a stalled removal takes a later project's role",
-            (2,),
+            (6,),
             replaced=lambda: _without("_if_unchanged"),
             kinds=MILD,
             focus={"stalled": "revoke delete", "interruptions": 0.0},

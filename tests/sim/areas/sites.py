@@ -87,7 +87,7 @@ AREA = Area(
         ),
         _canary(
             "an update without a legal hold releases it",
-            (2,),
+            (25,),
             replaced=partial(patch, "proxy.s3.objects.replicas.stronger_locks", _mirrored_locks),
             focus=_CHEAP | {"target": "one way", "locks": True, "keys": 5},
         ),

@@ -17,7 +17,7 @@ from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, Unavaila
 from proxy.store.names import ObjectName
 from proxy.store.object_commits import Commits
 from proxy.store.part_owners import PartOwners, certain_rows
-from proxy.store.replicas.newest import Version, find_certainly
+from proxy.store.replicas.newest import Version, find_version
 from proxy.store.upload_names import parts_container
 from proxy.store.version_names import versions_container
 from storage_node.timestamp import TIMESTAMP_MAX
@@ -105,7 +105,10 @@ def one_replica_replaces_an_object() -> Iterator[None]:
     """An object counts as replaced once any replica has a newer write."""
 
     async def find(cluster: Any, key: bytes, *, everywhere: bool = False) -> Version:
-        return await find_certainly(cluster, key)
+        version = await find_version(cluster, key, data=True, newest=True)
+        if version.degraded:
+            raise Unavailable("too few devices answer")
+        return version
 
     with patch.object(leftover_segments, "find_settled", find), patch.object(part_owners, "find_settled", find):
         yield
