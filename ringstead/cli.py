@@ -269,7 +269,7 @@ def up(data: Path, api: bool | None, api_port: int | None, **options: Any) -> No
 @cli.command("promote-copy")
 @data_option
 def promote_copy(data: Path) -> None:
-    """Make a copied, moved or restored folder the real cluster or node.
+    """Make a copied or restored folder the real cluster or node.
 
     Stop the copy and the original first. From the next start on it expires objects, replicates and drives pools.
     """
