@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
+from scheduler.drivers.replication import Replication
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.definitions import Definition
 from scheduler.records.types import Firmware
@@ -51,6 +52,10 @@ class Disk:
     limits: DiskLimits = field(default_factory=DiskLimits)
     used_bytes: int = field(default=0, compare=False)
     """Physically taken. Only reports have it."""
+    copies: tuple[str, ...] = field(default=(), compare=False)
+    """For a new disk on the ring: the storage directories that are to have its copies. No stored record has it."""
+    replication: Replication | None = field(default=None, compare=False)
+    """Of a disk on the ring. Only reports have it."""
 
     @property
     def user(self) -> str:

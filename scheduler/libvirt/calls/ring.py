@@ -1,0 +1,226 @@
+"""Calls about disks on the ring. A host's disk service answers them; see `scheduler.libvirt.ring_disks`.
+
+The agent calls its own host's service, which passes a change on to the host that holds the disk. Unless a call says otherwise,
+it can be repeated, and raises Gone for a missing disk, NextSr while too few copies answer, and TryAgain if the disk has changed.
+After Unreachable it may still take effect. `seen` is the record on which the caller has decided.
+"""
+
+from __future__ import annotations
+
+import uuid
+from dataclasses import dataclass
+from typing import Final
+
+from scheduler.libvirt.model import Disk
+from scheduler.libvirt.wire import Call
+
+RING_SR: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, "ringstead:disks-on-the-ring"))
+FOLDER: Final = "ring"
+"""In a storage directory: its copies. In a host's folder: the disk service's own files."""
+CONTROL_SOCKET: Final = "control.sock"
+"""In the disk service's folder."""
+
+
+@dataclass(frozen=True, slots=True)
+class Store:
+    """A storage directory of one host that has copies, or may get some."""
+
+    sr: str
+    host: str
+    """Uuid."""
+    host_name: str
+    zone: tuple[int, int]
+    address: str
+    """`HOST:PORT` of that host's disk service."""
+    accepts: bool = True
+    """Whether new copies may go there."""
+
+
+@dataclass(frozen=True, slots=True)
+class RingConfig:
+    """What the controller tells all hosts. Hosts keep it, so they need no controller afterwards."""
+
+    stores: tuple[Store, ...] = ()
+    repair_bytes_per_s: int = 0
+    """What one host's writers may copy or scrub in the background, together. 0: no limit."""
+    scrub_every_s: float = 30 * 86400.0
+    """0: never."""
+
+
+@dataclass(frozen=True)
+class Configure(Call[None]):
+    """From the agent. The service stores it, and starts with it next time."""
+
+    host: str
+    config: RingConfig
+    folders: tuple[tuple[str, str], ...]
+    """Uuid and absolute path of each of this host's stores."""
+
+
+@dataclass(frozen=True)
+class RingDisks:
+    """All disks and snapshots on the ring, each with `Disk.replication`."""
+
+    disks: tuple[Disk, ...]
+    generation: str
+    """Differs after each change."""
+    problem: str = ""
+    """Why disks may be missing from the list."""
+
+
+@dataclass(frozen=True)
+class ListRingDisks(Call[RingDisks]):
+    """Read now. With `unless_generation`, wait up to `wait_s` for another one."""
+
+    changes = False
+    cancellable = True
+
+    unless_generation: str = ""
+    wait_s: float = 0.0
+
+
+@dataclass(frozen=True)
+class FindRingDisk(Call[Disk | None]):
+    """Read now, from a majority of its copies."""
+
+    changes = False
+
+    disk_id: str
+
+
+@dataclass(frozen=True)
+class CreateRingDisk(Call[None]):
+    """An unfinished disk of zeros, in the stores of `Disk.copies`. Without those the service chooses, its own host first.
+
+    Two of the three must answer. Raises TryAgain if the id is taken.
+    """
+
+    disk: Disk
+
+
+@dataclass(frozen=True)
+class ChangeRingDisk(Call[None]):
+    """Replace the record. If that changes the holder and the old one does not answer, the copies stop obeying it."""
+
+    seen: Disk
+    disk: Disk
+
+
+@dataclass(frozen=True)
+class GrowRingDisk(Call[None]):
+    """Never shrinks. Open connections keep the old size until `Reconnect`."""
+
+    seen: Disk
+    size_bytes: int
+
+
+@dataclass(frozen=True)
+class SnapshotRingDisk(Call[None]):
+    """Keep all writes that were acknowledged so far under the record `snapshot`. A guest may keep writing."""
+
+    seen: Disk
+    snapshot: Disk
+
+
+@dataclass(frozen=True)
+class RevertRingDisk(Call[None]):
+    """See `Storage.revert`. Copies the data if the snapshot has other copies than the disk."""
+
+    seen: Disk
+    snapshot: Disk
+
+
+@dataclass(frozen=True)
+class ReplaceRingDisk(Call[None]):
+    """See `Storage.replace`."""
+
+    disk_id: str
+    by_disk_id: str
+    seen: Disk | None = None
+
+
+@dataclass(frozen=True)
+class DeleteRingDisk(Call[None]):
+    """See `Storage.delete`."""
+
+    disk_id: str
+    seen: Disk | None = None
+
+
+@dataclass(frozen=True)
+class Export:
+    """Where an NBD client finds a disk. Both stay valid when the service restarts."""
+
+    socket: str
+    name: str
+
+
+@dataclass(frozen=True)
+class ExportRingDisk(Call[Export]):
+    """For the guest of `server_id`, or without that for a tool.
+
+    A guest reads while the disk is attached to its server, and writes while this host also holds it. A tool reads, and writes
+    only to an unfinished disk. Other requests fail. While too few copies answer, requests wait.
+    """
+
+    changes = False
+
+    disk_id: str
+    server_id: str = ""
+
+
+@dataclass(frozen=True)
+class Reconnect(Call[None]):
+    """Close this host's NBD connections to a disk, so that QEMU connects again and learns its size."""
+
+    changes = False
+
+    disk_id: str
+
+
+@dataclass(frozen=True)
+class TrackRingDisk(Call[None]):
+    """Note a disk's changed blocks from its next snapshot on."""
+
+    seen: Disk
+
+
+@dataclass(frozen=True)
+class RingChanges(Call[list[int]]):
+    """See `ChangedBlocks`. Raises Refused with the reason if they are not known."""
+
+    changes = False
+
+    older: str
+    newer: str
+
+
+@dataclass(frozen=True)
+class ReplaceCopy(Call[None]):
+    """Begin to move one copy of a disk to another store. It goes on without the caller, also if `old` is away.
+
+    It takes the place of a replacement that has not ended. `new` equal to `old` cancels that. Raises Refused if two copies
+    would be in one zone.
+    """
+
+    disk_id: str
+    old: str
+    new: str
+
+
+@dataclass(frozen=True)
+class ScrubRingDisk(Call[None]):
+    """Begin a scrub now."""
+
+    disk_id: str
+
+
+@dataclass(frozen=True)
+class RecoverRingDisk(Call[None]):
+    """For an operator who accepts a loss: go on from the best copy that answers, although no majority does.
+
+    `stores` are the new members, and must include that copy's. Raises WrongState if a majority answers.
+    """
+
+    disk_id: str
+    stores: tuple[str, ...]

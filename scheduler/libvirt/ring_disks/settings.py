@@ -1,0 +1,21 @@
+"""The settings of one host's disk service."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class DiskServiceSettings:
+    """The rest comes from the agent: see `Configure`."""
+
+    name: str
+    folder: Path
+    """The host's folder, as the agent has it."""
+    listen: str
+    """`HOST:PORT` for the other hosts' disk services."""
+    nbd_socket: Path
+    """For QEMU, which needs a path of at most 107 bytes. The socket gets the group of `folder`."""
+    boot_file: Path | None = None
+    """New content in it counts as a new boot."""
