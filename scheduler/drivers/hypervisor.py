@@ -34,6 +34,7 @@ from typing import Literal, Protocol, TypeAlias
 
 import trio
 
+from scheduler.drivers.replication import Replication
 from scheduler.drivers.traits import NO_LIMITS, DiskLimits, Traits
 from scheduler.records.types import Firmware
 
@@ -201,6 +202,8 @@ class DiskFacts:
     """False for a snapshot of which only the change log is left."""
     limits: DiskLimits = NO_LIMITS
     """As last set through `scheduler.drivers.capabilities.LimitVerbs`."""
+    replication: Replication | None = None
+    """Where the pool itself keeps several copies of it."""
 
 
 @dataclass(frozen=True, slots=True)

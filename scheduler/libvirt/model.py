@@ -228,6 +228,10 @@ class Report:
     foreign: tuple[VmFacts, ...] = ()
     definitions: tuple[Definition, ...] = ()
     """Of the storage that operators have added or removed, without secrets."""
+    ring_address: str = ""
+    """`HOST:PORT` of its disk service. Empty if it has none, as on Xen and in earlier versions."""
+    ring_config: str = ""
+    """`RingConfig.digest` of what its disk service was last told. Empty before that."""
 
 
 def device_name(position: int, prefix: str = "vd") -> str:

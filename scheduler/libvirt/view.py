@@ -197,7 +197,7 @@ class View:
         if self.disks.get(disk.disk_id) is not disk:
             return replace(facts, internal=disk.owner == self.owner)
         facts = replace(facts, disk_id=disk.disk_id, server_id=disk.server_id, snapshot_of=disk.snapshot_of)
-        return replace(facts, unfinished=disk.unfinished, limits=disk.limits)
+        return replace(facts, unfinished=disk.unfinished, limits=disk.limits, replication=disk.replication)
 
     def vm_facts(self, placed: Placed) -> VmFacts:
         """As `Hypervisor.find_server`."""

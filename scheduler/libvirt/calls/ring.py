@@ -7,12 +7,13 @@ After Unreachable it may still take effect. `seen` is the record on which the ca
 
 from __future__ import annotations
 
+import hashlib
 import uuid
 from dataclasses import dataclass
 from typing import Final
 
 from scheduler.libvirt.model import Disk
-from scheduler.libvirt.wire import Call
+from scheduler.libvirt.wire import Call, pack
 
 RING_SR: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, "ringstead:disks-on-the-ring"))
 FOLDER: Final = "ring"
@@ -45,6 +46,18 @@ class RingConfig:
     """What one host's writers may copy or scrub in the background, together. 0: no limit."""
     scrub_every_s: float = 30 * 86400.0
     """0: never."""
+
+    @property
+    def digest(self) -> str:
+        """Equal for equal values."""
+        return hashlib.sha256(pack(self)).hexdigest()[:16]
+
+
+@dataclass(frozen=True)
+class ConfigureRing(Call[None]):
+    """From the controller to an agent, which passes it on. From then on the host reports the storage `ring`."""
+
+    config: RingConfig
 
 
 @dataclass(frozen=True)
@@ -197,7 +210,9 @@ class RingChanges(Call[list[int]]):
 
 @dataclass(frozen=True)
 class ReplaceCopy(Call[None]):
-    """Begin to move one copy of a disk to another store. It goes on without the caller, also if `old` is away.
+    """The controller sends this and the next two to any agent, which passes them on.
+
+    Begin to move one copy of a disk to another store. It goes on without the caller, also if `old` is away.
 
     It takes the place of a replacement that has not ended. `new` equal to `old` cancels that. Raises Refused if two copies
     would be in one zone.
