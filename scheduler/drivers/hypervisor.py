@@ -156,6 +156,8 @@ class SrFacts:
     """Whether a disk takes only what was written to it; None where the driver does not say."""
     problems: tuple[str, ...] = ()
     """Why hosts that should reach it do not, a sentence each."""
+    is_store: bool = False
+    """Its host has chosen it for copies of disks on the ring. It says nothing about whether that host can take one now."""
 
 
 @dataclass(frozen=True, slots=True)

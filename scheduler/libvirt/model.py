@@ -7,6 +7,7 @@ Agents store the records and send them to the controller, so a new field needs a
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -232,6 +233,11 @@ class Report:
     """`HOST:PORT` of its disk service. Empty if it has none, as on Xen and in earlier versions."""
     ring_config: str = ""
     """`RingConfig.digest` of what its disk service was last told. Empty before that."""
+
+
+def local_sr(host: str) -> str:
+    """The uuid of the storage that each host has from the start."""
+    return str(uuid.uuid5(uuid.UUID(host), "local"))
 
 
 def device_name(position: int, prefix: str = "vd") -> str:

@@ -12,7 +12,7 @@ Invariant: silence never makes a VM or a disk disappear, and never makes a VM co
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from scheduler.drivers.hypervisor import (
@@ -24,9 +24,10 @@ from scheduler.drivers.hypervisor import (
     SrFacts,
     VmFacts,
 )
+from scheduler.drivers.replication import RING
 from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
-from scheduler.libvirt.definitions import newest, removed_srs
+from scheduler.libvirt.definitions import Definition, in_use, newest, removed_srs
 from scheduler.libvirt.model import (
     DISKS_MAX,
     OVERHEAD_MIB,
@@ -38,6 +39,7 @@ from scheduler.libvirt.model import (
     VmReport,
     device_name,
     disk_prefix,
+    local_sr,
     pci_addresses,
 )
 
@@ -76,6 +78,15 @@ def network_uuid(bridge: str) -> str:
     return str(uuid.uuid5(_NAMESPACE, f"bridge {bridge}"))
 
 
+def stores_of(report: Report, added: Mapping[str, Definition]) -> list[str]:
+    """The SRs in which a host wants copies: its directories with the tag `ring`, or else its own. `added` is by SR."""
+    if not report.ring_address:
+        return []
+    local = [sr.facts.uuid for sr in report.srs if not sr.facts.shared]
+    tagged = [sr for sr in local if sr in added and RING in added[sr].spec.tags]
+    return tagged or [sr for sr in local if sr == local_sr(report.host.uuid)]
+
+
 class View:
     """The VMs and disks of `owner`, each once."""
 
@@ -93,6 +104,9 @@ class View:
                 self.reach.setdefault(sr.facts.uuid, []).extend([] if sr.problem else [host])
                 if not sr.problem or self.srs.get(sr.facts.uuid, sr).problem:
                     self.srs[sr.facts.uuid] = sr
+        added = in_use(self.definitions)
+        self.stores = {sr for each in self.hosts.values() for sr in stores_of(each.report, added)}
+        """See `SrFacts.is_store`."""
         self.records = [
             Placed(host, replace(report, power=PowerState.HALTED) if each.dead else report)
             for host, each in self.hosts.items()
@@ -182,7 +196,8 @@ class View:
             for found in each.report.srs
             if found.facts.uuid == sr and found.problem
         )
-        return replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]), problems=tuple(sorted(problems)))
+        facts = replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]), problems=tuple(sorted(problems)))
+        return replace(facts, is_store=sr in self.stores)
 
     def disk_facts(self, disk: Disk) -> DiskFacts:
         """Another owner's disk, and a copy that is not the disk, only take room."""

@@ -29,7 +29,7 @@ from scheduler.libvirt.agent.storage.folder import label
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.blocks import opened_disk
 from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, OpenDisk
-from scheduler.libvirt.model import Disk
+from scheduler.libvirt.model import Disk, local_sr
 from scheduler.libvirt.wire import Agent, relay
 
 UNDO_S_MAX: Final = 60.0
@@ -39,7 +39,7 @@ PROBE_S: Final = 15
 async def open_local_storage(host: Host) -> None:
     """The directory `disks` in the host's folder. It is labelled only once, since it may be a mount point."""
     path, made = host.settings.folder.absolute() / "disks", host.settings.folder / "disks.made"
-    sr = str(uuid.uuid5(uuid.UUID(host.uuid), "local"))
+    sr = local_sr(host.uuid)
     if not made.exists():
         path.mkdir(0o755, exist_ok=True)
         if shared_group(path) != host.group:  # a mount point inherits nothing

@@ -3,7 +3,9 @@
 from dataclasses import replace
 
 from scheduler.drivers.hypervisor import HostFacts, PowerState, SrFacts
-from scheduler.libvirt.model import Disk, Move, Report, Slot, SrReport, Vm, VmReport
+from scheduler.drivers.storage import StorageKind, StorageSpec
+from scheduler.libvirt.definitions import Definition
+from scheduler.libvirt.model import Disk, Move, Report, Slot, SrReport, Vm, VmReport, local_sr
 from scheduler.libvirt.view import Seen, View
 
 VM = Vm("web", "us", "vm-uuid", "web", 1, 1 << 27, 1, slots=(Slot(0, "root", "shared"),))
@@ -68,3 +70,18 @@ def test_another_owners_things_are_foreign():
     inventory = View("them", [seen("a", VM, srs=[storage("shared", ROOT)])]).inventory("hosts")
     assert [(vm.server_id, vm.disks[0].disk_id) for vm in inventory.vms] == [("", "")]
     assert [(disk.disk_id, disk.server_id) for disk in inventory.disks] == [("", "")]
+
+
+def test_a_hosts_stores_are_its_tagged_directories_or_else_its_own():
+    """Shared storage is none, and a host without a disk service has none."""
+    host = "00000000-0000-0000-0000-000000000001"
+    report = seen(host, srs=map(storage, (local_sr(host), "fast", "shared"))).report
+
+    def stores(tagged, address="a:1"):
+        added = tuple(Definition(sr, StorageSpec(sr, StorageKind.DIRECTORY, tags=("ring",)), sr) for sr in tagged)
+        view = View("us", [Seen(replace(report, definitions=added, ring_address=address))])
+        return [sr.uuid for sr in view.inventory("hosts").srs if sr.is_store]
+
+    assert stores([]) == stores(["shared"]) == [local_sr(host)]
+    assert stores(["fast"]) == ["fast"]
+    assert stores(["fast"], address="") == []
