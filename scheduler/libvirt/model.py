@@ -232,7 +232,7 @@ class Report:
     ring_address: str = ""
     """`HOST:PORT` of its disk service. Empty if it has none, as on Xen and in earlier versions."""
     ring_config: str = ""
-    """`RingConfig.digest` of what its disk service was last told. Empty before that."""
+    """`RingConfig.digest` of the last `ConfigureRing`. Empty before that."""
 
 
 def local_sr(host: str) -> str:

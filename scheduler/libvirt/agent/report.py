@@ -14,6 +14,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.foreign import with_devices
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import MIB
+from scheduler.libvirt.agent.ring import ring_of, service_address
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
 from scheduler.libvirt.model import Guest, Report, Vm, VmReport
 from scheduler.records.types import Firmware
@@ -75,6 +76,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
     """See `Describe`."""
     generation, machine, settings = host.generation, await host.machine(), host.settings
     definitions = tuple(each.without_secret() for each in host.definitions.values())
+    ring_config = "" if (ring := ring_of(host)) is None else ring.config.digest
     before = {vm.uuid for vm in host.vms}
     domains = await host.libvirt.call(read_domains, host.libvirt.connection)
     vms, overhead_bytes = list(host.vms), await host.overhead_bytes()
@@ -111,6 +113,8 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         tuple(reports),
         foreign,
         definitions,
+        await service_address(host),
+        ring_config,
     )
 
 

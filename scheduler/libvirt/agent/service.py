@@ -34,6 +34,7 @@ from scheduler.libvirt.agent import (
     power,
     quiescing,
     report,
+    ring,
     snapshots,
     takeover,
     volumes,
@@ -59,6 +60,7 @@ HANDLERS: Final[Handlers] = {
     **ports.HANDLERS,
     **power.HANDLERS,
     **report.HANDLERS,
+    **ring.HANDLERS,
     **metrics.HANDLERS,
     **takeover.HANDLERS,
     **volumes.HANDLERS,
@@ -71,6 +73,7 @@ HANDLERS: Final[Handlers] = {
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     volumes.open_local_storage,
     added_storage.open_added_storage,
+    ring.open_ring,
     ports.find_network_agent,
 )
 """They run in this order before the first call is taken. libvirt may be down."""
@@ -85,6 +88,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     leases.watch_leases,
     ports.tend_taps,
     added_storage.tend_added_storage,
+    ring.follow_ring,
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 

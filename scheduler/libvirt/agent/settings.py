@@ -29,6 +29,8 @@ class AgentSettings:
     """The bridges that servers may be on."""
     network_socket: Path | None = None
     """Where the network agent listens, if the host is to use one."""
+    ring_address: str = ""
+    """`HOST:PORT` at which other hosts reach this host's disk service. Empty: it has none."""
     migration_folder: Path = Path("/run/ringstead/moves")
     """For QEMU's sockets during a live migration. Source and target need the same path."""
     memory_mib: int = 0

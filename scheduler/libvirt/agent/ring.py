@@ -1,0 +1,143 @@
+"""The agent's link to its host's disk service: the ring's configuration, news of its disks, and the calls to pass on.
+
+The controller sends the configuration once. The agent stores it, and adds the paths of this host's directories. It tells the
+service again whenever they change, and after any sign that the service has restarted.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError, Refused
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.files import read_record, write_record
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.agent.storage.ring import RingStorage
+from scheduler.libvirt.calls.ring import (
+    CONTROL_SOCKET,
+    FOLDER,
+    RING_SR,
+    Configure,
+    ConfigureRing,
+    ListRingDisks,
+    RecoverRingDisk,
+    ReplaceCopy,
+    RingConfig,
+    ScrubRingDisk,
+)
+from scheduler.libvirt.wire import UNIX, Agent, Call
+
+WAIT_S: Final = 20.0
+RETRY_S: Final = 0.5
+"""Also the least time between two changes of the report that the ring causes: a repair's progress changes all the time."""
+_LOCK: Final = "the ring's configuration"
+
+
+def ring_of(host: Host) -> RingStorage | None:
+    """None until the ring is configured."""
+    return storage if isinstance(storage := host.storages.get(RING_SR), RingStorage) else None
+
+
+async def service_address(host: Host) -> str:
+    """See `Report.ring_address`."""
+    return "" if (await host.machine()).is_xen else host.settings.ring_address
+
+
+def _file(host: Host) -> Path:
+    return host.settings.folder / "ring.json"
+
+
+def _open(host: Host, config: RingConfig) -> RingStorage:
+    if (ring := ring_of(host)) is None:
+        address = f"{UNIX}{host.settings.folder.absolute() / FOLDER / CONTROL_SOCKET}"
+        ring = host.storages[RING_SR] = RingStorage(Agent(host.name, address, host.access), host.libvirt, config)
+    ring.config = config
+    return ring
+
+
+async def open_ring(host: Host) -> None:
+    """Read the stored configuration. Raises Unreadable, OSError."""
+    if (config := read_record(_file(host), RingConfig)) is not None:
+        _open(host, config)
+
+
+def _wanted(host: Host, ring: RingStorage) -> Configure:
+    found = (host.storages.get(store.sr) for store in ring.config.stores if store.host == host.uuid)
+    folders = tuple((each.uuid, str(each.folder.path)) for each in found if isinstance(each, Directory))
+    return Configure(host.uuid, ring.config, folders)
+
+
+async def _tell(host: Host, ring: RingStorage) -> Configure:
+    """Under a lock, so that an older configuration never arrives after a newer one."""
+    async with host.locks[_LOCK]:
+        await ring.call(told := _wanted(host, ring))
+    return told
+
+
+async def configure_ring(host: Host, call: ConfigureRing, channel: Channel) -> None:
+    """See `ConfigureRing`. A service that is down learns it when it is back."""
+    if not await service_address(host):
+        raise Refused(f"host {host.name} has no disk service")
+    async with host.locks[_LOCK]:
+        await trio.to_thread.run_sync(write_record, _file(host), call.config)
+        ring = _open(host, call.config)
+    with suppress(HypervisorError):
+        await _tell(host, ring)
+
+
+async def follow_ring(host: Host) -> None:
+    """Keep the service configured, and change the host's report with the ring's disks. Runs until cancelled."""
+    while (ring := ring_of(host)) is None:
+        await host.next_change.wait()
+    told: Configure | None = None
+    generation, problem = "", ""
+
+    async def until_outdated(scope: trio.CancelScope) -> None:
+        while _wanted(host, ring) == told:
+            await host.next_change.wait()
+        scope.cancel()
+
+    while True:
+        before = generation, problem
+        try:
+            if problem or told != _wanted(host, ring):
+                told = await _tell(host, ring)
+        except HypervisorError as error:
+            told, generation, problem = None, "", str(error)
+        else:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(until_outdated, nursery.cancel_scope)
+                generation, problem = await _await_news(ring, generation)
+                nursery.cancel_scope.cancel()
+        if (generation, problem) != before:
+            host.changed()
+        await trio.sleep(RETRY_S)
+
+
+async def _await_news(ring: RingStorage, generation: str) -> tuple[str, str]:
+    """The next generation of the list of disks, and its problem."""
+    try:
+        listed = await ring.call(ListRingDisks(generation, WAIT_S))
+    except HypervisorError as error:
+        return "", str(error)
+    return listed.generation, listed.problem
+
+
+async def pass_on(host: Host, call: Call[None], channel: Channel) -> None:
+    """To the disk service."""
+    if (ring := ring_of(host)) is None:
+        raise Refused(f"host {host.name} keeps no disks on the ring")
+    await ring.call(call)
+
+
+HANDLERS: Final[Handlers] = {
+    ConfigureRing: configure_ring,
+    ReplaceCopy: pass_on,
+    ScrubRingDisk: pass_on,
+    RecoverRingDisk: pass_on,
+}
