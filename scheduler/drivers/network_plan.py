@@ -101,10 +101,14 @@ class Peer:
     """It is known to be off, so leases don't need its vote."""
     fenced_boot: str = ""
     """The boot in which it was last fenced. When this changes, the host knows that the others have gone on without it."""
+    ring_address: str = ""
+    """The IP address of its disk service, which guests must not reach. Empty if it has none."""
+    ring_port: int = 0
 
     def __post_init__(self) -> None:
         check_ids(self.id)
-        check_addresses(self.address)
+        check_addresses(self.address, self.ring_address)
+        check_range("port", 0, 65535, self.ring_port)
 
 
 @dataclass(frozen=True, slots=True)

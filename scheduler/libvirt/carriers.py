@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from scheduler.drivers.network_plan import Peer, version_of
 from scheduler.libvirt.calls.networks import SWITCHED, NetworkStatus
 from scheduler.libvirt.model import Report, Vm
+from scheduler.libvirt.wire import split_address
 
 VXLAN_BYTES: Final = {4: 50, 6: 70}
 """By the IP version between the hosts: the outer IP, UDP and VXLAN headers, and the guest's Ethernet header."""
@@ -22,9 +25,13 @@ def peer_of(report: Report) -> Peer | None:
     if SWITCHED not in report.bridges and not any(is_switched(each.vm) for each in report.vms):
         return None
     try:
-        return Peer(report.host.uuid, report.host.address)
+        peer = Peer(report.host.uuid, report.host.address)
     except ValueError:
         return None
+    with suppress(ValueError):  # it has no disk service, or one at a host name
+        address, port = split_address(report.ring_address)
+        peer = replace(peer, ring_address=address, ring_port=port)
+    return peer
 
 
 def largest_mtu(peer: Peer, status: NetworkStatus, device: str) -> int:

@@ -21,7 +21,7 @@ from typing import Any, Final
 from scheduler.drivers.network_plan import Port, link_local, version_of
 from scheduler.libvirt.network.dnsmasq import metadata_address, served_subnets
 from scheduler.libvirt.network.firewall.groups import IP, SENDER_SHIFT, Policy, policy_of
-from scheduler.libvirt.network.firewall.host import forgery_rules, host_sets
+from scheduler.libvirt.network.firewall.host import guest_rules, guest_sets
 from scheduler.libvirt.network.firewall.tables import Table, hook, named_set
 from scheduler.libvirt.network.local import SERVICE_MAC, UPLINK, LocalNetwork, port_device
 
@@ -64,9 +64,9 @@ def frames_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table:
         **_serving(),
     }
     if local.network.device:  # the hosts' own addresses may be reachable through the uplink
-        sets += host_sets(local.cluster)
-        chains["forward"].insert(1, f'oifname "{UPLINK}" jump forgery')
-        chains["forgery"] = forgery_rules(local.cluster)
+        sets += guest_sets(local.cluster)
+        chains["forward"].insert(1, f'oifname "{UPLINK}" jump to-hosts')
+        chains["to-hosts"] = guest_rules(local.cluster)
     return Table(sets, chains)
 
 

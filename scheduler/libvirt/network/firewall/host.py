@@ -1,12 +1,13 @@
-"""Only the cluster's hosts may send into an overlay: the tables in the host's own namespace. Pure.
+"""Guests may neither send into an overlay nor reach a disk service: the tables in the host's own namespace. Pure.
 
 Problem: VXLAN has no authentication. A packet's source address is all that says where it is from.
 
 Idea: the host drops packets with our VNIs from other addresses. Guests must then not send from a host's address, so each way
 from a guest to the hosts' network drops VXLAN packets that do. The operator's network must do the same for other machines.
+The same ways drop packets for the disk services. Those ask for the cluster key, but a guest could use up their connections.
 
-Invariant: only packets for the VXLAN port are touched, and no rule turns conntrack on. VXLAN between guests, and the
-operator's with other VNIs, passes.
+Invariant: only packets for the VXLAN port or a disk service are touched, and no rule turns conntrack on. VXLAN between
+guests, and the operator's with other VNIs, passes.
 """
 
 from __future__ import annotations
@@ -27,11 +28,22 @@ def host_sets(cluster: Cluster) -> list[str]:
     return [named_set(f"hosts{v}", f"type ipv{v}_addr", (a for a in addresses if version_of(a) == v)) for v in IP]
 
 
-def forgery_rules(cluster: Cluster) -> list[str]:
-    """For guests' frames in the `bridge` family, with `host_sets`. They ignore the VNI, which a later fragment may hold."""
+def guest_sets(cluster: Cluster) -> list[str]:
+    """For `guest_rules`."""
+    sets = host_sets(cluster)
+    for v in IP:
+        hosts = (host for host in cluster.hosts if host.ring_address and version_of(host.ring_address) == v)
+        services = (f"{host.ring_address} . {host.ring_port}" for host in hosts)
+        sets.append(named_set(f"disk-services{v}", f"type ipv{v}_addr . inet_service", services))
+    return sets
+
+
+def guest_rules(cluster: Cluster) -> list[str]:
+    """For guests' frames in the `bridge` family. They ignore the VNI, which a later fragment may hold."""
     return [
         # `meta protocol` looks behind one VLAN tag. A host also strips any further tags of VLAN 0.
         *(f"meta protocol {ip} udp dport {cluster.vxlan_port} {ip} saddr @hosts{v} drop" for v, ip in IP.items()),
+        *(f"meta protocol {ip} {ip} daddr . tcp dport @disk-services{v} drop" for v, ip in IP.items()),
         "meta protocol { 8021q, 8021ad } @nh,4,12 0 drop",
     ]
 
@@ -60,11 +72,12 @@ def tunnels_table(plan: Plan) -> Table | None:
 
 
 def plain_bridges_table(plan: Plan) -> Table | None:
-    """Of the `bridge` family, for the taps that libvirt puts on the host's own bridges. None without an overlay."""
-    if not any(network.vni for network in plan.networks.values()):
+    """Of the `bridge` family, for the taps that libvirt puts on the host's own bridges. None if nothing needs it."""
+    has_overlay = any(network.vni for network in plan.networks.values())
+    if not has_overlay and not any(host.ring_address for host in plan.cluster.hosts):
         return None
     chains = {
-        "enter": [hook("prerouting", -200), 'iifname "vnet*" goto forgery'],
-        "forgery": forgery_rules(plan.cluster),
+        "enter": [hook("prerouting", -200), 'iifname "vnet*" goto to-hosts'],
+        "to-hosts": guest_rules(plan.cluster),
     }
-    return Table(host_sets(plan.cluster), chains)
+    return Table(guest_sets(plan.cluster), chains)

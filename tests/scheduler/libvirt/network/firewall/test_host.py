@@ -1,18 +1,39 @@
-"""Who may send into an overlay."""
+"""Who may send into an overlay, and who reaches a disk service."""
 
 import struct
+from dataclasses import replace
 
 import pytest
 
 from ringstead.one_machine.hosts import switch
-from scheduler.drivers.network_plan import Network, Peer
-from tests.support.frames import BROADCAST, arp, delivered, ethernet, packet_socket, pings, tagged, udp, waiting_frames
-from tests.support.network_hosts import Machine, NetworkHosts, mac_of, needs_network_hosts, overlay, port, provider
+from scheduler.drivers.network_plan import Interface, Network, Peer, Router, Subnet
+from tests.support.frames import (
+    BROADCAST,
+    arp,
+    delivered,
+    ethernet,
+    ip,
+    packet_socket,
+    pings,
+    tagged,
+    udp,
+    waiting_frames,
+)
+from tests.support.network_hosts import (
+    SILENCE_S,
+    Machine,
+    NetworkHosts,
+    mac_of,
+    needs_network_hosts,
+    overlay,
+    port,
+    provider,
+)
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, needs_network_hosts]
 
-VXLAN = 4789
+VXLAN, AGENT, DISKS = 4789, 6300, 6301
 INSIDE = ethernet(mac_of("x"), BROADCAST, arp(mac_of("x"), "10.0.0.66", "10.0.0.67"))
 OUTSIDER = "10.231.9.9"
 
@@ -32,6 +53,14 @@ def gets_in(sender: Machine, address: str, vni: int, receiver: Machine) -> bool:
         sending.send(vxlan(vni))
         assert pings(sender, address)
         return INSIDE in waiting_frames(receiving)
+
+
+def on_plain_bridge(hosts: NetworkHosts) -> Machine:
+    """A guest of the first host, with a device as libvirt names it."""
+    hosts.machines.append(guest := Machine("guest", hosts[0].log))
+    guest.ip(f"link add eth0 type veth peer name vnet0 netns {hosts[0].pid}", "link set eth0 up")
+    hosts[0].namespaces.ip(f"link set vnet0 master {switch.BRIDGE} up")
+    return guest
 
 
 def test_only_hosts_send_into_an_overlay(hosts: NetworkHosts):
@@ -86,12 +115,7 @@ def test_a_guest_cannot_send_vxlan_as_a_host(hosts: NetworkHosts, way: str):
     """Also not behind VLAN tags that a host would strip. Its own VXLAN passes, with any VNI."""
     lan, public = two_ports(), provider("public", port("guest", anti_spoofing=False))
     hosts.apply(hosts.plan(lan, public))
-    if way == "provider network":
-        guest: Machine = hosts[0].guest(public, "guest")
-    else:
-        hosts.machines.append(guest := Machine("guest", hosts[0].log))
-        guest.ip(f"link add eth0 type veth peer name vnet0 netns {hosts[0].pid}", "link set eth0 up")
-        hosts[0].namespaces.ip(f"link set vnet0 master {switch.BRIDGE} up")
+    guest = hosts[0].guest(public, "guest") if way == "provider network" else on_plain_bridge(hosts)
 
     def packet(source: str, source_port: int) -> bytes:
         return udp(source, source_port, OUTSIDER, VXLAN, vxlan(lan.vni))
@@ -121,3 +145,49 @@ def test_masquerading_does_not_make_a_guest_a_host(hosts: NetworkHosts, request:
     host.run("nft", "add table ip own; add chain ip own out { type nat hook postrouting priority 100; masquerade; }")
     request.addfinalizer(lambda: host.run("nft", "delete table ip own"))
     assert not gets_in(guest, hosts[1].address, lan.vni, hosts[1].guest(lan, "b"))
+
+
+@pytest.mark.parametrize("way", ["provider network", "plain bridge"])
+def test_a_guest_sends_nothing_to_a_disk_service(hosts: NetworkHosts, way: str):
+    """Also not over IPv6, behind VLAN tags, or without any overlay. Other ports and machines stay open."""
+    one, two, _ = hosts.cluster.hosts
+    peers = (
+        replace(one, ring_address=one.address, ring_port=DISKS),
+        replace(two, ring_address="fd99::2", ring_port=DISKS),
+    )
+    public = provider("public", port("guest", anti_spoofing=False))
+    hosts.apply(hosts.plan(public, hosts=peers))
+    guest = hosts[0].guest(public, "guest") if way == "provider network" else on_plain_bridge(hosts)
+
+    def syn(address: str, number: int) -> bytes:
+        header = struct.pack("!HHIIBBHHH", 40000, number, 0, 0, 5 << 4, 2, 1024, 0, 0)
+        return ip("fd99::8" if ":" in address else "10.231.9.8", address, 6, header)
+
+    contents = {
+        "IPv4": syn(one.address, DISKS),
+        "IPv6": syn("fd99::2", DISKS),
+        "one tag": tagged(0, syn(one.address, DISKS)),
+        "two tags": tagged(0, tagged(0, syn(one.address, DISKS))),
+        "other port": syn(one.address, AGENT),
+        "other machine": syn(OUTSIDER, DISKS),
+    }
+    frames = {name: ethernet(mac_of("guest"), mac_of("nobody"), each) for name, each in contents.items()}
+    assert delivered(guest, hosts.outsider("outsider"), frames) == {"other port", "other machine"}
+
+
+def test_a_router_takes_no_guest_to_a_disk_service(hosts: NetworkHosts):
+    """A machine that is no guest still gets there."""
+    service = hosts.outsider("service", f"{OUTSIDER}/16")
+    service.serve("tcp", AGENT, DISKS)
+    own = {"owner_id": "edge", "anti_spoofing": False}
+    public = provider("public", port("out", "10.231.9.2", **own), subnets=(Subnet("10.231.0.0/16"),))
+    ports = port("a", "10.0.0.2"), port("in", "10.0.0.1", **own)
+    lan = overlay("lan", *ports, subnets=(Subnet("10.0.0.0/24", "10.0.0.1"),))
+    outside = Interface("public", mac_of("out"), ("10.231.9.2/16",))
+    edge = Router("edge", outside, (Interface("lan", mac_of("in"), ("10.0.0.1/24",)),))
+    first, *others = hosts.cluster.hosts
+    hosts.apply(hosts.plan(public, lan, edge, hosts=(replace(first, ring_address=OUTSIDER, ring_port=DISKS), *others)))
+    guest = hosts[0].guest(lan, "a")
+    assert guest.ask("tcp", OUTSIDER, AGENT) == "service sees 10.231.9.2"
+    assert guest.ask("tcp", OUTSIDER, DISKS, timeout_s=SILENCE_S) == ""
+    assert hosts.outsider("peer", "10.231.9.7/16").ask("tcp", OUTSIDER, DISKS) == "service sees 10.231.9.7"
