@@ -54,9 +54,9 @@ class Authority:
         """The CA certificate in PEM. Those of different nodes differ in serial number and signature only."""
         return self._sign(self._builder(self._name, self._key, _ALWAYS, authority=True))
 
-    def for_node(self, address: str) -> str:
-        """Certificate and private key in PEM, for connections from other nodes."""
-        return self._issue(self._derive(f"node {address}"), [address], _ALWAYS)
+    def for_node(self, address: str, further: Iterable[str] = ()) -> str:
+        """Certificate and private key in PEM, for connections from other nodes to `address` and to `further` addresses."""
+        return self._issue(self._derive(f"node {address}"), [address, *further], _ALWAYS)
 
     def pin(self, address: str) -> bytes:
         """What `pin_of` gives for that certificate."""
@@ -114,14 +114,14 @@ class Authority:
         return builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
-def issue_all(files: TlsFiles, address: str, names: Iterable[str], now: datetime) -> None:
-    """Write a node's certificates anew. Raises ConfigError, OSError."""
+def issue_all(files: TlsFiles, address: str, names: Iterable[str], now: datetime, further: Iterable[str] = ()) -> None:
+    """Write a node's certificates anew. Clients may use `names`, and other nodes `further`. Raises ConfigError, OSError."""
     authority = Authority(load_cluster_key(files.key_file))
     files.folder.mkdir(exist_ok=True)
     write_private(files.authority, authority.certificate())
     files.authority.chmod(0o644)
     write_private(files.https, authority.for_clients([address, *names], now))
-    write_private(files.node, authority.for_node(address))
+    write_private(files.node, authority.for_node(address, further))
 
 
 def issue_date(files: TlsFiles) -> datetime | None:

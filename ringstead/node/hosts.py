@@ -17,7 +17,7 @@ from typing import Final
 import msgpack
 
 from ringstead.errors import RingsteadError
-from ringstead.node.record import DISKS_MAX, Member, Record
+from ringstead.node.record import DISKS_MAX, Member, Place, Record
 from ringstead.processes.sockets import tcp_address
 
 VERSION: Final = 1
@@ -26,6 +26,11 @@ VERSION: Final = 1
 def compute_port(node_port: int) -> int:
     """The first port after those of a node's disks."""
     return node_port + DISKS_MAX + 1
+
+
+def compute_address(place: Place) -> str:
+    """Where the agent of the host at this place listens."""
+    return tcp_address(place.address, compute_port(place.port))
 
 
 @dataclass(frozen=True)

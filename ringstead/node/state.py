@@ -27,7 +27,7 @@ from typing import Any, Final
 from ring.durable import sync_directory
 from ringstead.errors import ConfigError
 from ringstead.node.certificates import issue_all, issue_date
-from ringstead.node.hosts import compute_port
+from ringstead.node.hosts import compute_address
 from ringstead.node.record import Member, as_plain
 from ringstead.node.settings import NodeSettings, load_settings
 from ringstead.one_machine.layout import DataDirectory, Shape, common_settings, load_shape, write_shape
@@ -41,6 +41,7 @@ from ringstead.settings.config import (
     ProxyConfig,
     ServiceConfig,
     StorageConfig,
+    split_port,
 )
 from ringstead.settings.config_file import render
 from ringstead.settings.wire_tls import TlsFiles
@@ -126,7 +127,7 @@ class Node:
         return self.settings.compute(
             **self._common(COMPUTE),
             host_name=self.member.name,
-            listen=tcp_address(at.address, compute_port(at.port)),
+            listen=compute_address(at),
             region=at.region,
             zone=at.zone,
         )
@@ -198,7 +199,9 @@ class Node:
         names = [*config.hostnames, socket.gethostname(), "localhost", "127.0.0.1", "::1", config.listen]
         names += [*domains, *(f"*.{domain}" for domain in domains)]
         usable = [name for name in names if name and name.isascii() and name not in ("0.0.0.0", "::")]
-        issue_all(self.tls, self.member.place.address, usable, now or issue_date(self.tls) or datetime.now(UTC))
+        further = [split_port(ring)[0]] if (ring := self.compute().ring_listen) else []
+        dated = now or issue_date(self.tls) or datetime.now(UTC)
+        issue_all(self.tls, self.member.place.address, usable, dated, further)
 
     def attach(self, name: str, path: Path, *, replacement: bool = False) -> None:
         """Make an empty device on a disk and link to it. It counts as filling until it was compared with its peers."""

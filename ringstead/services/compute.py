@@ -5,8 +5,7 @@ It runs on every host beside the guests, so it imports nothing of the object sto
 
 from __future__ import annotations
 
-import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -18,13 +17,14 @@ from ringstead.settings.config import ComputeConfig
 from ringstead.settings.wire_tls import client_context, server_context
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.agent.settings import AgentSettings
+from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 from scheduler.libvirt.wire import Access
 
 
 def agent_settings(config: ComputeConfig) -> AgentSettings:
     """The agent's own settings, from the service's."""
     return AgentSettings(
-        name=config.host_name or socket.gethostname(),
+        name=config.host,
         folder=config.data_dir,
         listen=config.address,
         zone=(config.region, config.zone),
@@ -34,6 +34,7 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         cpu_model=config.cpu_model,
         bridges=config.bridges,
         network_socket=config.network_socket,
+        ring_address=config.ring_address,
         memory_mib=config.memory_mib,
         reserved_memory_mib=config.reserved_memory_mib,
         user_mode_outbound=config.user_mode_outbound,
@@ -53,16 +54,27 @@ async def run_compute(config: ComputeConfig, stop: Stop, ready: Callable[[], Non
         ) from error
     from scheduler.libvirt.agent.service import serve
 
+    await serve_host(config, serve, agent_settings(config), stop, ready)
+
+
+async def serve_host(
+    config: ComputeConfig,
+    serve: Callable[..., Awaitable[None]],
+    settings: AgentSettings | DiskServiceSettings,
+    stop: Stop,
+    ready: Callable[[], None],
+) -> None:
+    """Run the agent or the disk service with the cluster's key. Raises RingsteadError if it cannot begin."""
     key_file = config.cluster_key_file
     access = Access(load_wire_key(key_file), client_context(key_file), server_context(key_file))
     async with trio.open_nursery() as nursery:
         try:
             config.socket_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-            await nursery.start(serve, agent_settings(config), access)
+            await nursery.start(serve, settings, access)
         except HypervisorError as error:
             raise RingsteadError(str(error)) from error
         except OSError as error:
-            raise RingsteadError(f"{error.filename or config.address}: {error.strerror or error}") from error
+            raise RingsteadError(f"{error.filename or settings.listen}: {error.strerror or error}") from error
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), {})
         ready()
         await stop.wait()

@@ -5,12 +5,14 @@
 from __future__ import annotations
 
 import re
+import socket
 from dataclasses import dataclass
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import ClassVar
 
 from ring.messages import short
+from ringstead.errors import ConfigError
 from ringstead.settings.common_config import (
     API_WRITER,
     COMMAND_WRITER_FIRST,
@@ -25,6 +27,11 @@ NETWORK_STATE = Path("/var/lib/ringstead-network")
 """The network agent's folder."""
 USER_NETWORK = "user-mode-network"
 """Stands for QEMU's own network among a host's bridges. It is too long to be the name of a real one."""
+RING_DISKS = "ring-disks"
+"""A host's disk service. It has no settings of its own, and reads those of `compute`."""
+RING_PORT = 6301
+"""Of the disk service beside an agent that listens at a Unix socket."""
+_SOCKET_PATH_BYTES_MAX = 107
 _DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -282,6 +289,23 @@ def check_agent_address(address: str) -> None:
         raise ValueError(f"{address!r} is not an address; write it like 192.0.2.11:6300")
 
 
+def split_port(address: str) -> tuple[str, int]:
+    """Host and port of what `check_agent_address` accepts."""
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def check_ring_address(address: str) -> None:
+    """Raises ValueError unless other hosts can connect to this IP:PORT."""
+    try:
+        check_agent_address(address)
+        usable = not address or not ip_address(split_port(address)[0]).is_unspecified
+    except ValueError:
+        usable = False
+    if not usable:
+        raise ValueError(f"{address!r} is not one IP address with a port; write it like 198.51.100.11:{RING_PORT}")
+
+
 def check_bridges(names: tuple[str, ...]) -> None:
     """Raises ValueError for a name that Linux would refuse."""
     for name in names:
@@ -300,6 +324,12 @@ class ComputeConfig(ServiceConfig):
         "",
         "IP:PORT for the controller and the other hosts. Empty: the Unix socket NAME.sock in `socket_dir`.",
         check=check_agent_address,
+    )
+    ring_listen: str = setting(
+        "",
+        "IP:PORT for the traffic of disks on the ring, such as an address on a separate network. Empty: the agent's "
+        "address, and the port after the agent's.",
+        check=check_ring_address,
     )
     data_dir: Path = setting(
         Path("compute"), "The folder for server records and local disks. QEMU's user needs access to it."
@@ -342,3 +372,40 @@ class ComputeConfig(ServiceConfig):
     def address(self) -> str:
         """Where the agent listens: `IP:PORT` or `unix:PATH`."""
         return self.listen or f"unix:{self.socket_dir / self.title}.sock"
+
+    @property
+    def host(self) -> str:
+        """The host's name in the pool."""
+        return self.host_name or socket.gethostname()
+
+    @property
+    def ring_title(self) -> str:
+        """The name of the disk service's process: `ring-disks-2` beside `compute-2`."""
+        return f"{RING_DISKS}-{self.title.removeprefix(self.service).lstrip('-')}".rstrip("-")
+
+    @property
+    def ring_address(self) -> str:
+        """`IP:PORT` of the disk service. Empty on Xen, and if no other host could reach it."""
+        is_xen = self.libvirt_uri.startswith("xen") if self.libvirt_uri else Path("/proc/xen/capabilities").exists()
+        if is_xen or self.hypervisor == "xen":
+            return ""
+        if self.ring_listen:
+            return self.ring_listen
+        host, port = split_port(self.listen) if self.listen else ("", RING_PORT - 1)
+        if host in ("", "0.0.0.0", "::"):
+            if self.node == ServiceConfig.node:
+                return ""
+            host = self.node
+        return f"[{host}]:{port + 1}" if ":" in host else f"{host}:{port + 1}"
+
+    @property
+    def nbd_socket(self) -> Path:
+        """Where QEMU reaches the disk service. The Debian package's rule for AppArmor has this name."""
+        return self.data_dir / "ring-nbd.sock"
+
+    def check_nbd_socket(self) -> None:
+        """Raises ConfigError if QEMU could not connect to it."""
+        if (excess := len(bytes(self.nbd_socket)) - _SOCKET_PATH_BYTES_MAX) > 0:
+            raise ConfigError(
+                f"the path {self.data_dir} is too long for a socket; shorten compute.data_dir by {excess} bytes"
+            )

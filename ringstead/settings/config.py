@@ -21,11 +21,13 @@ from ringstead.errors import ConfigError
 from ringstead.settings.cloud_config import (
     NETWORK_SOCKET,
     NETWORK_STATE,
+    RING_DISKS,
     USER_NETWORK,
     ApiConfig,
     ComputeConfig,
     ControllerConfig,
     check_agent_address,
+    split_port,
 )
 from ringstead.settings.common_config import (
     API_WRITER,
@@ -56,6 +58,8 @@ __all__ = [
     "NETWORK_STATE",
     "PROXY_WRITER_FIRST",
     "PROXY_WRITER_LAST",
+    "RING_DISKS",
+    "SERVICES",
     "USER_NETWORK",
     "ApiConfig",
     "ComputeConfig",
@@ -70,12 +74,15 @@ __all__ = [
     "check_public_url",
     "config_class_of",
     "setting",
+    "split_port",
 ]
 
 CONFIG_CLASSES: dict[str, type[ServiceConfig]] = {
     config_class.service: config_class
     for config_class in (ApiConfig, ComputeConfig, ControllerConfig, DaemonsConfig, ProxyConfig, StorageConfig)
 }
+SERVICES: dict[str, type[ServiceConfig]] = {**CONFIG_CLASSES, RING_DISKS: ComputeConfig}
+"""What `ringstead serve` runs, and whose settings each reads."""
 
 
 def config_class_of(service: str) -> type[ServiceConfig]:

@@ -44,8 +44,9 @@ def ring_of(host: Host) -> RingStorage | None:
 
 
 async def service_address(host: Host) -> str:
-    """See `Report.ring_address`."""
-    return "" if (await host.machine()).is_xen else host.settings.ring_address
+    """See `Report.ring_address`. Where services are run by hand, the disk service may never have been started."""
+    has_run = await trio.Path(host.settings.folder / FOLDER).is_dir()
+    return host.settings.ring_address if has_run and not (await host.machine()).is_xen else ""
 
 
 def _file(host: Host) -> Path:
