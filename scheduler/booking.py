@@ -135,7 +135,7 @@ class Booking:
             if isinstance(request, VolumeRequest):
                 chosen = place_volume(self.inventory, request, self.settings, seed=seed)
                 sr_ids = (chosen.sr_id, *chosen.alternates)
-                return [(None, (DiskPlacement(request.disk.disk_id, sr_id),)) for sr_id in sr_ids]
+                return [(None, (DiskPlacement(request.disk.disk_id, sr_id, None, chosen.copies),)) for sr_id in sr_ids]
             placement = place(self.inventory, request, self.settings, seed=seed)
         return [(candidate.host_id, candidate.disks) for candidate in (placement.chosen, *placement.alternates)]
 
@@ -167,7 +167,7 @@ class Booking:
         role: Role,
     ) -> Batch:
         if isinstance(request, VolumeRequest):
-            return volume_batch(request, disks[0].sr_id, key)
+            return volume_batch(request, disks[0].sr_id, key, disks[0].copies)
         assert host_id is not None
         with self._lock:
             return batch_for(self.inventory, request, Candidate(host_id, 0.0, disks), key, role)
@@ -198,7 +198,7 @@ class Booking:
         self, host_id: str | None, disks: tuple[DiskPlacement, ...], request: ServerRequest | VolumeRequest
     ) -> None:
         """Take over what the claims say of what was just refused."""
-        ids = [disk.sr_id for disk in disks]
+        ids = [sr_id for disk in disks for sr_id in (disk.sr_id, *disk.copies)]
         if host_id is not None:
             ids.append(host_id)
         hosts, srs = self.claims.usage_of(ids)
@@ -241,13 +241,14 @@ def _host_in(change: Change) -> str | None:
 
 def _disks_in(change: Change, disks: Iterable[Disk]) -> tuple[DiskPlacement, ...] | None:
     """Where these disks are after that change, None if one of them is nowhere."""
-    where = {disk.disk_id: disk.sr_id for claim in change.claims for disk in claim.disks}
+    shares = {disk.disk_id: disk for claim in change.claims for disk in claim.disks}
     placed = []
     for disk in disks:
-        sr_id = where.get(disk.disk_id) or disk.sr_id
+        share = shares.get(disk.disk_id)
+        sr_id, copies = (share.sr_id, share.copies) if share else (disk.sr_id, ())
         if sr_id is None:
             return None
-        placed.append(DiskPlacement(disk.disk_id, sr_id, disk.sr_id if disk.sr_id != sr_id else None))
+        placed.append(DiskPlacement(disk.disk_id, sr_id, disk.sr_id if disk.sr_id != sr_id else None, copies))
     return tuple(placed)
 
 
@@ -266,7 +267,7 @@ def batch_for(
         goes = where[disk.disk_id]
         if disk.sr_id is not None and goes.moves_from is None:
             continue
-        share = DiskShare(disk.disk_id, goes.sr_id, disk.size_bytes)
+        share = DiskShare(disk.disk_id, goes.sr_id, disk.size_bytes, goes.copies)
         if disk.volume:
             volume_role = Role.HELD if disk.sr_id is None else Role.TARGET
             volumes.append(Claim(disk.disk_id, request.project, None, (share,), None, volume_role))
@@ -279,11 +280,13 @@ def batch_for(
         (server, *volumes),
         request.same_host_as,
         request.different_host_from,
-        inventory.generations(candidate.host_id, [disk.sr_id for disk in candidate.disks]),
+        inventory.generations(
+            candidate.host_id, [sr for disk in candidate.disks for sr in disk.copies or (disk.sr_id,)]
+        ),
     )
 
 
-def volume_batch(request: VolumeRequest, sr_id: str, key: str) -> Batch:
-    """The claim of a volume alone on that SR."""
-    share = DiskShare(request.disk.disk_id, sr_id, request.disk.size_bytes)
+def volume_batch(request: VolumeRequest, sr_id: str, key: str, copies: tuple[str, ...] = ()) -> Batch:
+    """The claim of a volume alone on that SR; on the ring, in the stores `copies`."""
+    share = DiskShare(request.disk.disk_id, sr_id, request.disk.size_bytes, copies)
     return Batch(key, (Claim(request.disk.disk_id, request.project, None, (share,)),))

@@ -8,10 +8,11 @@ in a group must count as a change of the group as well as of the host.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import ClaimStateError, Conflict, QuotaExceeded
 from scheduler.placement import reasons
 from scheduler.placement.claim import (
@@ -90,10 +91,10 @@ def check_batch(batch: Batch, view: View) -> Outcome:
 def check_growth(old: Claim, new: Claim, view: View) -> Outcome:
     """What changing the size of a held claim makes of the sums. Conflict or QuotaExceeded if it may not be."""
     outcome = change((old,), (new,), view)
-    for usage in outcome.srs.values():
-        before = view.sr(usage.limit.sr_id)
-        if before is not None and usage.size_bytes > before.size_bytes:
-            _check_sr(usage)
+    for before, disk in zip(old.disks, new.disks, strict=True):
+        if disk.size_bytes > before.size_bytes:
+            growing = [sr for sr in disk.sr_ids if (was := view.sr(sr)) and outcome.srs[sr].size_bytes > was.size_bytes]
+            _check_disk(disk, [outcome.srs[sr_id] for sr_id in growing])
     quota, held = view.quota(new.project)
     check_project_quota(new.project, quota, held, outcome.projects[new.project])
     if old.host is not None and new.host is not None:
@@ -120,7 +121,7 @@ def grown(claim: Claim, disk_id: str, size_bytes: int) -> Claim:
     if not any(disk.disk_id == disk_id for disk in claim.disks):
         raise ClaimStateError(f"{claim.owner} holds no disk {disk_id}")
     disks = tuple(
-        DiskShare(disk_id, disk.sr_id, max(size_bytes, disk.size_bytes)) if disk.disk_id == disk_id else disk
+        replace(disk, size_bytes=max(size_bytes, disk.size_bytes)) if disk.disk_id == disk_id else disk
         for disk in claim.disks
     )
     return Claim(claim.owner, claim.project, claim.host, disks, claim.membership, claim.role)
@@ -132,6 +133,12 @@ def resized(claim: Claim, size: Size) -> Claim:
         raise ClaimStateError(f"{claim.owner} holds no host")
     disks = tuple(replace(disk, size_bytes=size.disk_bytes.get(disk.disk_id, disk.size_bytes)) for disk in claim.disks)
     return replace(claim, host=replace(claim.host, memory_mib=size.memory_mib, vcpus=size.vcpus), disks=disks)
+
+
+def with_copies(claim: Claim, copies: Mapping[str, tuple[str, ...]]) -> Claim:
+    """The claim with these stores for its disks on the ring, by disk id."""
+    disks = (replace(d, copies=copies.get(d.disk_id) or d.copies) if d.sr_id == RING_SR else d for d in claim.disks)
+    return replace(claim, disks=tuple(disks))
 
 
 def moved(held: Claim, target: Claim) -> Claim:
@@ -158,14 +165,15 @@ def _add_claim(outcome: Outcome, claim: Claim, sign: int, view: View) -> None:
     disk_bytes = 0
     for disk in claim.disks:
         disk_bytes += disk.size_bytes
-        on_sr = outcome.srs.get(disk.sr_id)
-        step = 0
-        if on_sr is None:
-            on_sr = view.sr(disk.sr_id) or SrUsage(SrLimit(disk.sr_id, 0, False), 0, 0)
-            step = 1
-        outcome.srs[disk.sr_id] = SrUsage(
-            on_sr.limit, on_sr.size_bytes + sign * disk.size_bytes, on_sr.generation + step
-        )
+        for sr_id in disk.sr_ids:
+            on_sr = outcome.srs.get(sr_id)
+            step = 0
+            if on_sr is None:
+                on_sr = view.sr(sr_id) or SrUsage(SrLimit(sr_id, 0, False), 0, 0)
+                step = 1
+            outcome.srs[sr_id] = SrUsage(
+                on_sr.limit, on_sr.size_bytes + sign * disk.size_bytes, on_sr.generation + step
+            )
     if claim.role is Role.HELD:
         held = outcome.projects.get(claim.project) or view.quota(claim.project)[1]
         outcome.projects[claim.project] = ProjectUsage(
@@ -267,12 +275,12 @@ def _check_company(batch: Batch, view: View) -> None:
                 )
 
 
-def _check_limits(claims: Iterable[Claim], outcome: Outcome) -> None:
+def _check_limits(claims: tuple[Claim, ...], outcome: Outcome) -> None:
     for claim in claims:
         if claim.host is not None:
             _check_host(outcome.hosts[claim.host.host_id], claim)
-    for usage in outcome.srs.values():
-        _check_sr(usage)
+    for disk in (disk for claim in claims for disk in claim.disks):
+        _check_disk(disk, [outcome.srs[sr_id] for sr_id in disk.sr_ids])
 
 
 def _check_host(after: HostUsage, claim: Claim) -> None:
@@ -294,9 +302,16 @@ def _check_host(after: HostUsage, claim: Claim) -> None:
         )
 
 
-def _check_sr(after: SrUsage) -> None:
+def _check_disk(disk: DiskShare, srs: list[SrUsage]) -> None:
+    """A disk needs room in all its SRs. A minority of its copies may be in closed ones, whose hosts are away."""
+    is_minority = 2 * sum(not usage.limit.is_open for usage in srs) < len(disk.copies)
+    for usage in srs:
+        _check_sr(usage, may_be_closed=is_minority)
+
+
+def _check_sr(after: SrUsage, *, may_be_closed: bool) -> None:
     limit = after.limit
-    if not limit.is_open:
+    if not limit.is_open and not may_be_closed:
         raise Conflict(f"SR {limit.sr_id} takes no new disks", kind=reasons.CLOSED, resource=limit.sr_id)
     if after.size_bytes > limit.size_bytes:
         over = -(-(after.size_bytes - limit.size_bytes) // _MIB)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from old_imports import names_of
@@ -70,6 +70,13 @@ class Claims(Protocol):
         """Make what a server holds larger or smaller, in place; repeatable. Only what grows is checked.
 
         QuotaExceeded, Conflict if its host or an SR has no room, ClaimStateError if it holds no host or is moving.
+        """
+        ...
+
+    def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
+        """Claim these stores for held disks on the ring, by disk id; repeatable. The copies exist, so no limit is checked.
+
+        ClaimStateError if the owner holds nothing or is moving.
         """
         ...
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hashlib import blake2b
-from typing import Any
+from typing import Any, Final
 
 from sqlalchemy import Connection, Row, Select, select
 
@@ -27,6 +27,8 @@ from scheduler.placement.request import Membership, Policy
 from scheduler.statements import IDS_MAX, Lookup
 
 USAGE_FIELDS = ("servers", "vcpus", "memory_mib", "volumes", "disk_bytes")
+_COPY: Final = "/copy-in/"
+"""Each copy of a disk on the ring has a row after the disk's own. Its id is the disk's, this, and the store's."""
 
 _CLAIM_COLUMNS: Select[Any] = select(*CLAIMS.c, DISKS.c.disk_id, DISKS.c.sr_id, DISKS.c.size_bytes).select_from(
     CLAIMS.outerjoin(DISKS, (CLAIMS.c.owner == DISKS.c.owner) & (CLAIMS.c.role == DISKS.c.role))
@@ -135,7 +137,9 @@ def claims_of(rows: Iterable[Row[Any]]) -> list[tuple[Claim, str]]:
         if last is not None and (row.owner, row.role) != (last.owner, last.role):
             found.append((_claim(last, disks), last.key))
             disks = []
-        if row.disk_id is not None:
+        if disks and row.disk_id == disks[-1].disk_id + _COPY + row.sr_id:
+            disks[-1] = replace(disks[-1], copies=(*disks[-1].copies, row.sr_id))
+        elif row.disk_id is not None:
             disks.append(DiskShare(row.disk_id, row.sr_id, row.size_bytes))
         last = row
     if last is not None:
@@ -168,16 +172,20 @@ def claim_row(claim: Claim, key: str) -> dict[str, object]:
 
 def disk_rows(claim: Claim) -> list[dict[str, object]]:
     """The disks of a claim as rows."""
+    places = []
+    for disk in claim.disks:
+        places.append((disk.disk_id, disk.sr_id, disk.size_bytes))
+        places += [(disk.disk_id + _COPY + store, store, disk.size_bytes) for store in disk.copies]
     return [
         {
             "owner": claim.owner,
             "role": claim.role.value,
-            "disk_id": disk.disk_id,
+            "disk_id": disk_id,
             "position": position,
-            "sr_id": disk.sr_id,
-            "size_bytes": disk.size_bytes,
+            "sr_id": sr_id,
+            "size_bytes": size_bytes,
         }
-        for position, disk in enumerate(claim.disks)
+        for position, (disk_id, sr_id, size_bytes) in enumerate(places)
     ]
 
 

@@ -26,7 +26,7 @@ from __future__ import annotations
 import json
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -34,7 +34,7 @@ from sqlalchemy import Connection, Engine, bindparam, delete, insert, select, up
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
 from scheduler import statements
-from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized
+from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized, with_copies
 from scheduler.claims.claim import Guard
 from scheduler.claims.history import record_change
 from scheduler.claims.rows import (
@@ -172,6 +172,10 @@ class SqlClaims:
         """Give a server's claim another size. See `Claims.resize`."""
         return self._alter(owner, lambda claim: resized(claim, size), guard)
 
+    def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
+        """Claim where copies are. See `Claims.set_copies`."""
+        return self._alter(owner, lambda claim: with_copies(claim, copies), None)
+
     def _alter(self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None) -> Change:
 
         def work(connection: Connection) -> Change:
@@ -180,6 +184,7 @@ class SqlClaims:
             if len(claims) != 1:
                 raise ClaimStateError(f"{owner} " + ("is moving; wait for the move" if claims else "holds nothing"))
             new = alter(claims[0])
+            picture.read_usage(connection, (), _srs_of([new]) - picture.srs.keys())
             outcome = check_growth(claims[0], new, picture)
             key = picture.keys[owner, Role.HELD]
             return self._write(connection, picture, outcome, claims, (new,), (key,))
@@ -407,7 +412,7 @@ def _hosts_of(claims: Iterable[Claim]) -> set[str]:
 
 
 def _srs_of(claims: Iterable[Claim]) -> set[str]:
-    return {disk.sr_id for claim in claims for disk in claim.disks}
+    return {sr_id for claim in claims for disk in claim.disks for sr_id in disk.sr_ids}
 
 
 def _groups_of(claims: Iterable[Claim]) -> set[str]:

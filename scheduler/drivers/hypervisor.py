@@ -207,6 +207,18 @@ class DiskFacts:
     replication: Replication | None = None
     """Where the pool itself keeps several copies of it."""
 
+    @property
+    def stores(self) -> tuple[str, ...]:
+        """The SRs in which its copies take room, an incoming one's too; empty unless it is on the ring."""
+        if self.replication is None:
+            return ()
+        return tuple(sorted({copy.sr for copy in (*self.replication.copies, self.replication.incoming) if copy}))
+
+    @property
+    def copies(self) -> tuple[str, ...]:
+        """The stores of its present copies, for a disk that is to lie beside it."""
+        return tuple(copy.sr for copy in self.replication.copies) if self.replication else ()
+
 
 @dataclass(frozen=True, slots=True)
 class AttachedDisk:
@@ -320,6 +332,7 @@ class DiskSpec:
     image        its content; None and no `copy_of`: zeros
     copy_of      the disk id that it is a copy of, in the same pool
     image_id     names `image` for good, so that a driver may keep a copy on the SR and clone that
+    copies       on the ring: the stores that get its copies. Without them the pool chooses
     """
 
     disk_id: str
@@ -329,6 +342,7 @@ class DiskSpec:
     image: ImageSource | None = None
     copy_of: str = ""
     image_id: str = ""
+    copies: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -428,12 +442,14 @@ class Migration:
                between hosts that share the storage
     networks   network uuid -> network uuid over there; needed between pools
     ticket     from the receiving pool; needed as soon as `disks` is not empty
+    copies     disk id -> `DiskSpec.copies` of the disks that go on the ring
     """
 
     host: str
     disks: Mapping[str, str] = field(default_factory=dict)
     networks: Mapping[str, str] = field(default_factory=dict)
     ticket: MigrationTicket | None = None
+    copies: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
 # ------------------------------------------------------------------------------------------------------------- the verbs

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import uuid
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
 RING: Final = "ring"
 """The name and the type of the storage whose disks have copies."""
+RING_SR: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, "ringstead:disks-on-the-ring"))
+"""Its uuid."""
 COPIES: Final = 3
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from scheduler.booking import Booked, Booking
@@ -32,6 +32,7 @@ from scheduler.placement.claim import (
     SrLimit,
     SrUsage,
 )
+from scheduler.placement.copies import place_copy
 from scheduler.placement.evacuate import plan_evacuation
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.moves import Move, MovePlan, PlacedServer
@@ -135,6 +136,23 @@ class RingChooser:
         with self._lock:
             return place_volume(self._booking.inventory, request, self._settings)
 
+    def place_copy(
+        self,
+        size_bytes: int,
+        kept: Collection[str],
+        *,
+        excluded: Collection[str] = (),
+        host_id: str | None = None,
+        beside: Collection[str] = (),
+        taken: Mapping[str, int] | None = None,
+    ) -> str:
+        """See `scheduler.placement.copies.place_copy`. Nothing is claimed until the pool reports the incoming copy."""
+        with self._lock:
+            inventory = self._booking.inventory
+            return place_copy(
+                inventory, size_bytes, kept, excluded=excluded, host_id=host_id, beside=beside, taken=taken or {}
+            )
+
     def plan_evacuation(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
         """How to empty these hosts of these servers."""
         with self._lock:
@@ -219,6 +237,10 @@ class TrackedClaims:
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
         """As `Claims`."""
         return self._tell(self._claims.resize(owner, size, guard=guard))
+
+    def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
+        """As `Claims`."""
+        return self._tell(self._claims.set_copies(owner, copies))
 
     def made(self, key: str) -> Change | None:
         """As `Claims`."""

@@ -23,6 +23,7 @@ from ring.messages import short
 from scheduler import references
 from scheduler.drivers.limits import DISK_BYTES_MAX as DISK_BYTES_MAX
 from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
+from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.machine import verb_of
@@ -171,8 +172,8 @@ def check_own_root(server: ServerRecord, advice: str) -> None:
 
 def check_storage(text: str) -> str:
     """A kind of storage, or empty. RequestError."""
-    if text not in ("", LOCAL, SHARED):
-        raise RequestError(f"storage {short(text)!r} is neither {LOCAL} nor {SHARED}")
+    if text not in ("", LOCAL, SHARED, RING):
+        raise RequestError(f"storage {short(text)!r} is not {LOCAL}, {SHARED} or {RING}")
     return text
 
 

@@ -37,6 +37,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     VmFacts,
 )
+from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.table import driver_of
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
@@ -372,7 +373,7 @@ def hosts_of(
 def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = THIN_RATIO) -> list[Sr]:
     """The pool's SRs for placement. Disks that are not ours are foreign; so are snapshots, which no claim covers. A snapshot
     counts with what it takes and not with its size: backups leave several on every disk. Cached images count like snapshots,
-    config drives and CDs with their size."""
+    config drives and CDs with their size. On the ring they count in each of their stores."""
     if link.inventory is None:
         return []
     foreign: dict[str, int] = {}
@@ -384,12 +385,16 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
         unclaimed = image_id or is_companion(disk.disk_id) or is_temporary(disk.disk_id)
         if not disk.disk_id or disk.snapshot_of or unclaimed:
             taken = min(disk.used_bytes, disk.size_bytes) if disk.frozen or image_id else disk.size_bytes
-            foreign[disk.sr] = foreign.get(disk.sr, 0) + taken
+            for sr_id in disk.stores or (disk.sr,):
+                foreign[sr_id] = foreign.get(sr_id, 0) + taken
     found = []
+    has_ring = any(facts.uuid == RING_SR for facts in link.inventory.srs)
     for facts in link.inventory.srs:
         record = records.get(facts.uuid)
         if record is None or facts.type in SYSTEM_SR_TYPES:
             continue
+        # The volume type `ring` means the ring itself, not a directory that has this tag to be a store.
+        tags = facts.tags | {RING} if facts.uuid == RING_SR else facts.tags - {RING} if has_ring else facts.tags
         reached = facts.hosts if facts.shared else frozenset(sorted(facts.hosts)[:1])
         found.append(
             Sr(
@@ -406,9 +411,10 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
                 over_subscription=thin_ratio,
                 shared=facts.shared,
                 image_ids=frozenset(images.get(facts.uuid, ())),
-                volume_types=facts.tags,
+                volume_types=tags,
                 enabled=record.enabled and bool(facts.hosts) and not link.problem,
                 other_zones=link.zones.get(facts.uuid, ())[1:],
+                is_store=facts.is_store and record.enabled,
             )
         )
     return found

@@ -35,7 +35,7 @@ from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import Pools
 from scheduler.placement.claim import Change as ClaimsChange
 from scheduler.placement.claim import Claim, Role
-from scheduler.placement.placement import Explanation
+from scheduler.placement.placement import Explanation, VolumePlacement
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import Sr
 from scheduler.records.json_fields import JsonFields
@@ -79,6 +79,10 @@ class Chooser(Protocol):
 
     def explain(self, request: ServerRequest) -> Explanation:
         """The same with a verdict on every host."""
+        ...
+
+    def place_volume(self, request: VolumeRequest) -> VolumePlacement:
+        """Where a volume would go; nothing is claimed. NoValidSr."""
         ...
 
     def plan_evacuation(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:

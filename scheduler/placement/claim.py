@@ -18,7 +18,8 @@ Rejected: a status in each claim (building, active): that is the server's, not t
 themselves: a build that takes long would lose its host, and absence of news is no reason to delete; the reconciler
 finds claims without an owner.
 
-Invariants: for each host and SR the sum of claims is at most its limit, unless the limit was lowered since; in a group
+Invariants: for each host and SR the sum of claims is at most its limit, unless the limit was lowered since or a copy
+was found elsewhere than claimed; in a group
 of hard anti-affinity no two members hold a claim (of either role) on one host; in one of hard affinity all hold on
 one, unless of members that moved together some arrived and some did not (nobody joins while members move, so a move may
 end either way); a project's held claims are within its quota, unless that was lowered since.
@@ -55,11 +56,17 @@ class HostShare:
 
 @dataclass(frozen=True, slots=True)
 class DiskShare:
-    """What is claimed of an SR for one disk."""
+    """What is claimed for one disk. On the ring it takes its size in each store of `copies`, and counts once for quotas."""
 
     disk_id: str
     sr_id: str
     size_bytes: int
+    copies: tuple[str, ...] = ()
+
+    @property
+    def sr_ids(self) -> tuple[str, ...]:
+        """The SRs in which it takes room."""
+        return self.copies or (self.sr_id,)
 
 
 @dataclass(frozen=True, slots=True)

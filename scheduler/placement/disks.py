@@ -10,17 +10,21 @@ ask.
 
 Which SR is best: one that the host reaches before one in its zone before any other; a shared one, since a server on a
 host's own disk cannot be started elsewhere when the host is gone; one that has the disk's image; the one with most (or
-least) bytes free; the first by id.
+least) bytes free; the first by id. Disks on the ring come last, and get stores from `copies`.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import TypeAlias
 
+from scheduler.drivers.replication import RING, RING_SR
+from scheduler.errors import NoValidSr
+from scheduler.placement.copies import assign_copies, goes_on_ring
 from scheduler.placement.inventory import NOTHING, Inventory
 from scheduler.placement.placement import DiskPlacement
-from scheduler.placement.request import SHARED, Disk, Nearness
+from scheduler.placement.request import OFF_RING, SHARED, Disk, Nearness
 from scheduler.placement.resources import Sr
 from scheduler.placement.settings import PlacementSettings
 
@@ -37,6 +41,7 @@ def assign_disks(
     """An SR for each disk, in the order given, such that all fit together; None if there is no way on this host."""
     chosen: dict[str, DiskPlacement] = {}
     rest: list[Disk] = []
+    on_ring: list[Disk] = []
     for disk in disks:
         if stays(inventory, host_index, disk):
             assert disk.sr_id is not None
@@ -44,7 +49,7 @@ def assign_disks(
         elif disk.sr_id is not None and not disk.movable:
             return None
         else:
-            rest.append(disk)
+            (on_ring if goes_on_ring(inventory, host_index, disk) else rest).append(disk)
     if len(rest) == 1:
         sr_index = _best_sr(inventory, host_index, rest[0], settings)
         if sr_index is None:
@@ -55,6 +60,16 @@ def assign_disks(
         if found is None:
             return None
         chosen.update(found)
+    if on_ring:
+        taken: Counter[str] = Counter()
+        for disk in rest:
+            taken[chosen[disk.disk_id].sr_id] += disk.size_bytes
+        beside = next((inventory.copies[disk.disk_id] for disk in disks if disk.disk_id in inventory.copies), ())
+        try:
+            placed = assign_copies(inventory, on_ring, inventory.hosts[host_index].host_id, beside, taken)
+        except NoValidSr:
+            return None
+        chosen.update({disk.disk_id: disk for disk in placed})
     return tuple([chosen[disk.disk_id] for disk in disks])
 
 
@@ -65,7 +80,7 @@ def stays(inventory: Inventory, host_index: int, disk: Disk) -> bool:
     if disk.near is Nearness.ANYWHERE:
         return True
     sr_index = inventory.sr_index.get(disk.sr_id)
-    if sr_index is None:
+    if sr_index is None or (disk.converts and not suits(inventory.srs[sr_index], disk)):
         return False
     if disk.near is Nearness.ZONE and inventory.hosts[host_index].zone in inventory.srs[sr_index].zones:
         return True
@@ -74,7 +89,9 @@ def stays(inventory: Inventory, host_index: int, disk: Disk) -> bool:
 
 def suits(sr: Sr, disk: Disk) -> bool:
     """Whether an SR is of the kind of storage that a disk asks for."""
-    return disk.storage == "" or sr.shared == (disk.storage == SHARED)
+    if sr.sr_id == RING_SR or disk.storage == RING:
+        return sr.sr_id == RING_SR and disk.storage == RING
+    return disk.storage in ("", OFF_RING) or sr.shared == (disk.storage == SHARED)
 
 
 def choices(inventory: Inventory, host_index: int, disk: Disk, settings: PlacementSettings) -> list[tuple[Order, int]]:

@@ -171,7 +171,7 @@ def _target_claim(move: Move) -> Claim:
     request = move.server.request
     sizes = {disk.disk_id: disk.size_bytes for disk in request.disks}
     share = HostShare(move.to.host_id, request.flavor.memory_mib, request.flavor.vcpus)
-    disks = tuple(DiskShare(disk.disk_id, disk.sr_id, sizes[disk.disk_id]) for disk in move.disks)
+    disks = tuple(DiskShare(disk.disk_id, disk.sr_id, sizes[disk.disk_id], disk.copies) for disk in move.disks)
     return Claim(request.server_id, request.project, share, disks, request.membership, Role.TARGET)
 
 

@@ -15,7 +15,9 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import numpy as np
 
+from scheduler.errors import NoValidSr
 from scheduler.placement import reasons
+from scheduler.placement.copies import assign_copies, goes_on_ring, wants_ring
 from scheduler.placement.disks import largest_in_reach, stays, suits
 from scheduler.placement.inventory import NOTHING, Inventory, Mask
 from scheduler.placement.members import Member, hosts_open_to
@@ -174,6 +176,12 @@ def _disk_sentence(inventory: Inventory, request: ServerRequest, index: int) -> 
             continue
         if disk.sr_id is not None and not disk.movable:
             return reasons.DISK_REACH, f"does not reach SR {disk.sr_id}, where disk {disk.disk_id} is"
+        if goes_on_ring(inventory, index, disk):
+            try:
+                assign_copies(inventory, [disk], inventory.hosts[index].host_id)
+            except NoValidSr as error:
+                return next(iter(error.counts)), str(error)
+            continue
         largest = largest_in_reach(inventory, index, disk)
         if largest == NOTHING:
             if any(disk.volume_type in inventory.srs[sr].unenforced_types for sr in inventory.in_reach(index)):
@@ -225,6 +233,8 @@ def _disk_mask(inventory: Inventory, disk: Disk) -> Mask | None:
 
 def _room_mask(inventory: Inventory, disk: Disk) -> Mask:
     """The hosts for which some SR would take this disk."""
+    if wants_ring(inventory, disk):  # stores depend on the host, so `assign_disks` decides
+        return np.ones(len(inventory.hosts), dtype=bool)
     mask: Mask = inventory.largest(disk.volume_type) >= disk.size_bytes
     if disk.near is Nearness.HOST:
         return mask

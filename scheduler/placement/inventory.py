@@ -28,8 +28,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ring.walk import WalkOrder
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import InventoryError
-from scheduler.placement.claim import Change, Claim, HostUsage, SrUsage
+from scheduler.placement.claim import Change, Claim, HostUsage, Role, SrUsage
 from scheduler.placement.members import Member, Members
 from scheduler.placement.reach import Reach
 from scheduler.placement.request import DISKS_MAX, ServerRequest
@@ -81,6 +82,9 @@ class Inventory:
         self.failures: dict[int, int] = {}
         """Recent failed builds by host index."""
         self.members = Members()
+        self.stores = [index for index, sr in enumerate(self.srs) if sr.is_store]
+        self.copies: dict[str, tuple[str, ...]] = {}
+        """The claimed stores of each disk on the ring, by disk id."""
         self._reach = Reach(self.hosts, self.srs, self.host_index)
         self.zones = self._reach.zones
         """Each host's availability zone as one number."""
@@ -104,7 +108,13 @@ class Inventory:
         twin.failures = dict(self.failures)
         twin._closed_hosts, twin._closed_srs = set(self._closed_hosts), set(self._closed_srs)
         twin.members = self.members.copy()
+        twin.copies = dict(self.copies)
         return twin
+
+    @property
+    def ring(self) -> Sr | None:
+        """The storage `ring`, if there is one. It takes no disk by itself; see `scheduler.placement.copies`."""
+        return self.srs[self.sr_index[RING_SR]] if RING_SR in self.sr_index else None
 
     # ------------------------------------------------------------------------------------------------- what changes
 
@@ -112,13 +122,18 @@ class Inventory:
         """What a call to the claims changed."""
         for claim in change.gone:
             self.members.note(claim, present=False)
+            for disk in claim.disks if claim.role is Role.HELD else ():
+                self.copies.pop(disk.disk_id, None)
         for claim in change.claims:
             self.members.note(claim, present=True)
+        self.copies.update(_copies_in(change.claims))
         self.refresh(change.hosts, change.srs)
 
     def load(self, claims: Iterable[Claim], hosts: Iterable[HostUsage], srs: Iterable[SrUsage]) -> None:
         """Forget what is claimed and take it from here: all that there is."""
+        claims = list(claims)
         self.members.load(claims)
+        self.copies = _copies_in(claims)
         self.refresh(hosts, srs)
 
     def add(self, claims: Iterable[Claim]) -> None:
@@ -201,6 +216,8 @@ class Inventory:
         self.sr_free[index] += sr.limit_bytes - self.sr_limit[index]
         self.sr_limit[index] = sr.limit_bytes
         self.srs[index] = sr
+        if sr.is_store != old.is_store:
+            self.stores = sorted({*self.stores} ^ {index})
         self._image_hosts.clear()
         if sr.volume_types != old.volume_types:
             self._largest.clear()
@@ -368,8 +385,7 @@ class Inventory:
                 self._set_room(index)
         touched = set()
         for disk in claim.disks:
-            index = self.sr_index.get(disk.sr_id)
-            if index is not None:
+            for index in (self.sr_index[sr_id] for sr_id in disk.sr_ids if sr_id in self.sr_index):
                 self.sr_free[index] -= sign * disk.size_bytes
                 touched.add(index)
         for index in touched:
@@ -397,7 +413,7 @@ class Inventory:
     def _largest_disk(self, sr_index: int) -> int:
         sr = self.srs[sr_index]
         free = int(self.sr_free[sr_index])
-        if free < 0 or not self.sr_is_open(sr_index):
+        if free < 0 or not self.sr_is_open(sr_index) or sr.sr_id == RING_SR:
             return NOTHING
         return free if sr.disk_bytes_max is None else min(free, sr.disk_bytes_max)
 
@@ -430,3 +446,8 @@ class Inventory:
             ],
             dtype=bool,
         )
+
+
+def _copies_in(claims: Iterable[Claim]) -> dict[str, tuple[str, ...]]:
+    held = (disk for claim in claims if claim.role is Role.HELD for disk in claim.disks)
+    return {disk.disk_id: disk.copies for disk in held if disk.copies}

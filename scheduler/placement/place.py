@@ -18,8 +18,10 @@ from __future__ import annotations
 import numpy as np
 import xxhash
 
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import InventoryError, NoValidHost, NoValidSr
 from scheduler.placement import reasons
+from scheduler.placement.copies import assign_copies, goes_on_ring, needs_ring, wants_ring
 from scheduler.placement.disks import assign_disks, suits
 from scheduler.placement.filters import MIB, count_in_the_way, kinds_in_the_way, passing, sentence
 from scheduler.placement.inventory import Inventory, Shares
@@ -85,7 +87,7 @@ def place_volume(
 ) -> VolumePlacement:
     """An SR for a volume alone, with alternates. NoValidSr if there is none.
 
-    Of the SRs that take it, shared ones come first, then those with the image, then those with the largest
+    Off the ring, of the SRs that take it, shared ones come first, then those with the image, then those with the largest
     (`sr_spread`) share free; where several are within `choice_margin` of the best, the seed draws.
     """
     disk = request.disk
@@ -96,6 +98,8 @@ def place_volume(
         if host_index is None:
             raise InventoryError(f"host {request.host_id} is not in the inventory")
         reach = inventory.in_reach(host_index)
+    if _is_for_ring(inventory, request):
+        return _on_ring(inventory, request)
     found: list[tuple[float, int]] = []
     counts: dict[str, int] = {}
     for index, sr in enumerate(inventory.srs):
@@ -132,6 +136,38 @@ def place_volume(
     return VolumePlacement(request, ids.pop(chosen), tuple(ids[: settings.alternate_count]))
 
 
+def _is_for_ring(inventory: Inventory, request: VolumeRequest) -> bool:
+    if request.host_id is not None:
+        return goes_on_ring(inventory, inventory.host_index[request.host_id], request.disk)
+    in_zone = inventory.ring is not None and request.zone in (None, *inventory.ring.zones)
+    return needs_ring(request.disk) or (in_zone and wants_ring(inventory, request.disk))
+
+
+def _on_ring(inventory: Inventory, request: VolumeRequest) -> VolumePlacement:
+    ring, refusal = inventory.ring, f"cannot place volume {request.disk.disk_id}"
+    if ring is not None and request.zone is not None and request.zone not in ring.zones:
+        zone = zone_label(zone_name(request.zone))
+        raise NoValidSr(f"{refusal}: no host in zone {zone} reaches the ring; choose another zone", {reasons.ZONE: 1})
+    if RING_SR in request.excluded_sr_ids:
+        raise NoValidSr(f"{refusal}: the ring could not create it; see `ringstead status`", {reasons.EXCLUDED: 1})
+    try:
+        (placed,) = assign_copies(inventory, [request.disk], request.host_id)
+    except NoValidSr as error:
+        raise NoValidSr(f"{refusal}: {error}", error.counts) from None
+    return VolumePlacement(request, RING_SR, copies=placed.copies)
+
+
+def _ring_obstacle(inventory: Inventory, request: ServerRequest) -> str:
+    """Why the ring does not take the server's disks on any host, as the end of a message; empty if it does."""
+    disks = [disk for disk in request.disks if disk.sr_id != RING_SR and wants_ring(inventory, disk)]
+    try:
+        if disks:
+            assign_copies(inventory, disks)
+    except NoValidSr as error:
+        return f"; {error}"
+    return ""
+
+
 def no_valid_host(inventory: Inventory, request: ServerRequest) -> NoValidHost:
     """The error that says why there is none, with how many hosts each thing is in the way of."""
     counts = count_in_the_way(inventory, request)
@@ -140,7 +176,7 @@ def no_valid_host(inventory: Inventory, request: ServerRequest) -> NoValidHost:
     where = f" in zone {zone_label(zone_name(request.zone))}" if request.zone is not None else ""
     return NoValidHost(
         f"no host{where} can take server {request.server_id} ({size}); "
-        + (f"hosts ruled out, by reason: {listed}" if listed else _NO_HOSTS),
+        + (f"hosts ruled out, by reason: {listed}{_ring_obstacle(inventory, request)}" if listed else _NO_HOSTS),
         counts,
     )
 

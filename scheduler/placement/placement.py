@@ -13,11 +13,13 @@ class DiskPlacement:
     """Where a disk goes.
 
     moves_from   the SR that a disk lies on now and has to be copied from; None for a new disk and for one that stays
+    copies       the stores of a disk that comes to the ring
     """
 
     disk_id: str
     sr_id: str
     moves_from: str | None = None
+    copies: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,11 +50,12 @@ class Placement:
 
 @dataclass(frozen=True, slots=True)
 class VolumePlacement:
-    """Where a volume goes: an SR, and SRs to try next."""
+    """Where a volume goes: an SR, and SRs to try next. On the ring, `copies` are its stores."""
 
     request: VolumeRequest
     sr_id: str
     alternates: tuple[str, ...] = ()
+    copies: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,13 +16,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
+from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.placement.resources import SR_BYTES_MAX, Zone
 
 DISKS_MAX = 64
 """On any host: a limit keeps the search for SRs short."""
 LOCAL, SHARED = "local", "shared"
-"""Storage on one host's own disks, and storage that several hosts reach: a server there can be started on another host."""
+"""Storage on one host's own disks, and storage that several hosts reach: a server there can be started on another host.
+The ring is neither."""
+OFF_RING = "shared-or-local"
+"""Shared storage if there is room, and otherwise local: the default of a cluster whose default is not the ring."""
 MEMORY_MIB_MAX = 1 << 30
 VCPUS_MAX = 4096
 
@@ -110,7 +114,9 @@ class Disk:
     image_id      the image that a new disk is made from; an SR that has it is preferred
     sr_id         where it lies; None for a new disk
     movable       of a disk that is there: whether it may be copied to another SR; if not, the host must suit the disk
-    storage       LOCAL or SHARED: only on an SR of that kind, when it is new or moves; empty: shared if there is room
+    storage       LOCAL, SHARED, RING or OFF_RING: where it goes when it is new or moves. Empty: a new disk follows the
+                  cluster's default, and one that is there stays on or off the ring
+    converts      of a disk that is there: it moves if its SR is not of the kind `storage`, although the host reaches it
     """
 
     disk_id: str
@@ -122,10 +128,11 @@ class Disk:
     sr_id: str | None = None
     movable: bool = False
     storage: str = ""
+    converts: bool = False
 
     def __post_init__(self) -> None:
-        if self.storage not in ("", LOCAL, SHARED):
-            raise RequestError(f"storage {self.storage!r} is neither {LOCAL} nor {SHARED}")
+        if self.storage not in ("", LOCAL, SHARED, RING, OFF_RING):
+            raise RequestError(f"storage {self.storage!r} is not {LOCAL}, {SHARED} or {RING}")
         if not self.disk_id:
             raise RequestError("a disk needs an id")
         if not 1 <= self.size_bytes <= SR_BYTES_MAX:

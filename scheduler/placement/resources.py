@@ -142,6 +142,8 @@ class Sr:
     enabled             False: an operator keeps new disks away
     other_zones         zones beside its device's in which hosts reach it
     unenforced_types    types that it would offer, if its pool could enforce their limits on IOPS and bandwidth
+    is_store            new copies of disks on the ring may go there, in a minority also while its host is away
+    is_default          of the ring: new disks that name no storage go there
     """
 
     sr_id: str
@@ -162,6 +164,8 @@ class Sr:
     enabled: bool = True
     other_zones: tuple[Zone, ...] = ()
     unenforced_types: frozenset[str] = frozenset()
+    is_store: bool = False
+    is_default: bool = False
 
     def __post_init__(self) -> None:
         _check_id("SR", self.sr_id)

@@ -33,6 +33,7 @@ class PlacementSettings:
     choice_margin    but only those whose score is less than this below the best
     alternate_count  hosts named to be tried next
     sr_spread        True puts a disk on the SR with most free bytes, False on the one with least that has room
+    copy             times the share of the server's disks on the ring that have a copy on the host, or could get one
     """
 
     spread: float = 1.0
@@ -45,6 +46,7 @@ class PlacementSettings:
     choice_margin: float = 0.03
     alternate_count: int = 3
     sr_spread: bool = True
+    copy: float = 2.0
 
     def __post_init__(self) -> None:
         for setting in fields(self):

@@ -19,6 +19,7 @@ from typing import TypeAlias
 import numpy as np
 import xxhash
 
+from scheduler.placement.copies import wants_ring
 from scheduler.placement.inventory import Indexes, Inventory, Shares
 from scheduler.placement.request import Policy, ServerRequest
 from scheduler.placement.settings import RING_POSITIONS, PlacementSettings
@@ -56,6 +57,8 @@ def contributions(inventory: Inventory, request: ServerRequest, settings: Placem
         for sr_id in there:
             if sr_id in inventory.sr_index:
                 yield "volume", inventory.reached_by(inventory.sr_index[sr_id]), settings.volume / len(there)
+    if settings.copy and inventory.ring is not None:
+        yield from _near_copies(inventory, request, settings)
     if settings.failure and inventory.failures:
         indexes = np.fromiter(inventory.failures, dtype=np.intp)
         counts = np.fromiter(inventory.failures.values(), dtype=np.float64)
@@ -64,6 +67,21 @@ def contributions(inventory: Inventory, request: ServerRequest, settings: Placem
         yield from _apart(inventory, request, settings)
     if settings.soft_affinity and request.membership is not None:
         yield from _soft(inventory, request, settings)
+
+
+def _near_copies(inventory: Inventory, request: ServerRequest, settings: PlacementSettings) -> Iterator[Contribution]:
+    """A host with a copy reads locally. A new disk gets a copy on its server's host if a store there has room."""
+    stores_by_disk = []
+    for disk in request.disks:
+        if not wants_ring(inventory, disk):
+            continue
+        if copies := inventory.copies.get(disk.disk_id):
+            stores_by_disk.append([inventory.sr_index[sr_id] for sr_id in copies if sr_id in inventory.sr_index])
+        else:
+            stores_by_disk.append([index for index in inventory.stores if inventory.sr_free[index] >= disk.size_bytes])
+    for stores in stores_by_disk:
+        hosts = {int(host) for index in stores for host in inventory.reached_by(index)}
+        yield "copy", np.fromiter(hosts, dtype=np.intp), settings.copy / len(stores_by_disk)
 
 
 def apart_steps(settings: PlacementSettings, others: int) -> tuple[float, float]:
@@ -75,6 +93,7 @@ def apart_steps(settings: PlacementSettings, others: int) -> tuple[float, float]
         settings.volume,
         settings.failure,
         settings.soft_affinity,
+        settings.copy,
     )
     host = 1.0 + sum(abs(weight) for weight in weights) + settings.choice_margin
     return host * (others + 1), host

@@ -7,9 +7,9 @@ process.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
-from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized
+from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized, with_copies
 from scheduler.claims.claim import Guard
 from scheduler.errors import ClaimStateError, KeyReused, KeySpent
 from scheduler.placement.claim import (
@@ -145,6 +145,10 @@ class MemoryClaims:
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
         """Give a server's claim another size. See `Claims.resize`."""
         return self._alter(owner, lambda claim: resized(claim, size), guard)
+
+    def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
+        """Claim where copies are. See `Claims.set_copies`."""
+        return self._alter(owner, lambda claim: with_copies(claim, copies), None)
 
     def _alter(self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None) -> Change:
         if guard is not None:

@@ -390,6 +390,7 @@ class MemoryHypervisor:
         if size_bytes < disk.size_bytes:
             raise Refused(f"disk {disk_id} has {disk.size_bytes} bytes; it cannot shrink to {size_bytes}")
         self._check_sr(disk.sr, size_bytes - disk.size_bytes, "")
+        self._pool.check_room(disk.stores, size_bytes - disk.size_bytes)
         self._pool.disks[disk.uuid] = replace(disk, size_bytes=size_bytes)
         return await self._answer("resize_disk", disk_id, self._pool.disks[disk.uuid])
 
@@ -588,9 +589,7 @@ class MemoryHypervisor:
         facts = self._pool.srs.get(sr)
         if facts is None or not facts.hosts or (host and host not in facts.hosts):
             raise NextSr(f"SR {sr} is out of reach", "SR_HAS_NO_PBDS")
-        if self._pool.sr_used(sr) + more_bytes > facts.size_bytes:
-            self._pool.overruns += 1
-            raise NextSr(f"SR {sr} is full", "SR_FULL")
+        self._pool.check_room([sr], more_bytes)
 
     async def _make_disk(
         self, spec: DiskSpec, server_id: str, host: str, undo: list[Callable[[], object]]
@@ -601,9 +600,9 @@ class MemoryHypervisor:
             raise Refused(f"an image of {spec.image.size_bytes} bytes does not fit a disk of {spec.size_bytes}")
         source = self._need_disk(spec.copy_of) if spec.copy_of else None
         self._check_sr(spec.sr, spec.size_bytes, host)
-        disk = DiskFacts(
-            pool.new_uuid("disk"), spec.sr, spec.name, spec.size_bytes, spec.disk_id, server_id, unfinished=True
-        )
+        copies = pool.new_copies(spec.sr, spec.copies, spec.size_bytes)
+        disk = DiskFacts(pool.new_uuid("disk"), spec.sr, spec.name, spec.size_bytes, spec.disk_id, server_id)
+        disk = replace(disk, unfinished=True, replication=copies)
         pool.disks[disk.uuid] = disk
         undo.append(lambda: pool.disks.pop(disk.uuid, None))
         if spec.image is not None:

@@ -11,7 +11,7 @@ uses the pool.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
 from scheduler.drivers.hypervisor import (
@@ -27,6 +27,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.drivers.replication import COPIES, RING, RING_SR, CopyFacts, CopyState, Replication
 from scheduler.drivers.traits import Traits
 
 
@@ -67,19 +68,50 @@ class MemoryPool:
         """An SR that these hosts reach."""
         self.srs[uuid] = SrFacts(uuid, uuid, "nfs" if shared else "ext", shared, size_bytes, 0, 0, hosts)
 
+    def add_ring(self) -> None:
+        """The storage `ring`, which all hosts reach. Their local SRs become its stores."""
+        stores = [replace(sr, is_store=True) for sr in self.srs.values() if not sr.shared]
+        self.srs.update({sr.uuid: sr for sr in stores})
+        size_bytes = sum(sr.size_bytes for sr in stores) // COPIES
+        self.srs[RING_SR] = SrFacts(RING_SR, RING, RING, True, size_bytes, 0, 0, frozenset(self.hosts), thin=True)
+
+    def new_copies(self, sr: str, stores: tuple[str, ...], size_bytes: int) -> Replication | None:
+        """For a new disk on that SR: None off the ring. Without `stores` the first ones are taken. Raises NextSr."""
+        if sr != RING_SR:
+            return None
+        stores = stores or tuple(each.uuid for each in self.srs.values() if each.is_store)[:COPIES]
+        states = {store: CopyState.CURRENT if self.srs[store].hosts else CopyState.AWAY for store in stores}
+        copies = Replication(self.new_uuid("copies"), tuple(CopyFacts(*each) for each in states.items()))
+        if 2 * len(copies.current) < COPIES:
+            raise NextSr("too few stores answer")
+        self.check_room(stores, size_bytes)
+        return copies
+
+    def check_room(self, srs: Iterable[str], more_bytes: int) -> None:
+        """Raises NextSr if one of them is too full."""
+        for sr in srs:
+            if self.sr_used(sr) + more_bytes > self.srs[sr].size_bytes:
+                self.overruns += 1
+                raise NextSr(f"SR {sr} is full", "SR_FULL")
+
     def kill_host(self, uuid: str) -> None:
         """It stops. Its VMs count as running on it until it is declared dead, and its local SRs are out of reach."""
         self.hosts[uuid] = replace(self.hosts[uuid], live=False)
         for sr in self.srs.values():
             self.srs[sr.uuid] = replace(sr, hosts=sr.hosts - {uuid})
+        for disk in self.disks.values():
+            if disk.replication is not None:
+                copies = disk.replication.copies
+                copies = tuple(c if self.srs[c.sr].hosts else replace(c, state=CopyState.AWAY) for c in copies)
+                self.disks[disk.uuid] = replace(disk, replication=replace(disk.replication, copies=copies))
 
     def memory_used(self, host: str) -> int:
         """By VMs that run or are paused there."""
         return sum(vm.memory_bytes for vm in self.vms.values() if vm.host == host)
 
     def sr_used(self, sr: str) -> int:
-        """By all disks, as if thick."""
-        return sum(disk.size_bytes for disk in self.disks.values() if disk.sr == sr)
+        """By all disks and copies, as if thick."""
+        return sum(disk.size_bytes for disk in self.disks.values() if sr == disk.sr or sr in disk.stores)
 
     def disk_of(self, disk_id: str) -> DiskFacts | None:
         """The disk of that id."""
@@ -131,9 +163,8 @@ def check_arrival(
         sr = moving.get(attached.disk, disk.sr)
         if sr not in target.srs or migration.host not in target.srs[sr].hosts:
             raise NextSr(f"host {migration.host} does not reach SR {sr}", "VDI_NOT_IN_MAP")
-        if sr != disk.sr and target.sr_used(sr) + disk.size_bytes > target.srs[sr].size_bytes:
-            target.overruns += 1
-            raise NextSr(f"SR {sr} is full", "SR_FULL")
+        if sr != disk.sr:
+            target.check_room(migration.copies.get(disk.disk_id) or (sr,), disk.size_bytes)
 
 
 def move_vm(source: MemoryPool, target: MemoryPool, vm: VmFacts, migration: Migration, moving: dict[str, str]) -> None:
@@ -145,7 +176,9 @@ def move_vm(source: MemoryPool, target: MemoryPool, vm: VmFacts, migration: Migr
         if attached.disk in moving:
             content = source.contents.pop(disk.uuid, None)
             del source.disks[disk.uuid]
-            disk = replace(disk, uuid=target.new_uuid("disk"), sr=moving[attached.disk])
+            sr = moving[attached.disk]
+            copies = target.new_copies(sr, migration.copies.get(disk.disk_id, ()), 0)
+            disk = replace(disk, uuid=target.new_uuid("disk"), sr=sr, replication=copies)
             target.disks[disk.uuid] = disk
             if content is not None:
                 target.contents[disk.uuid] = content
@@ -169,7 +202,8 @@ def _move_snapshot(source: MemoryPool, target: MemoryPool, snapshot: VmFacts, mo
     for attached in snapshot.disks:
         disk = source.disks.pop(attached.disk)
         uuid = target.new_uuid("disk")
-        target.disks[uuid] = replace(disk, uuid=uuid, sr=next(iter(moving.values())))
+        sr = next(iter(moving.values()))
+        target.disks[uuid] = replace(disk, uuid=uuid, sr=sr, replication=target.new_copies(sr, (), 0))
         if disk.uuid in source.contents:
             target.contents[uuid] = source.contents.pop(disk.uuid)
         kept.append(replace(attached, disk=uuid))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any
@@ -36,6 +36,20 @@ def spanning_world(**more: Any) -> World:
     pool.networks["br0"] = NetworkFacts("br0", "lan", "br0", frozenset(pool.hosts))
     with world.engine.begin() as connection:
         store.add(connection, PoolRecord("hosts", "hosts", "libvirt://cluster", "", "cluster-key", 0, 0, 0.0))
+    return world
+
+
+def ring_world(zones: Sequence[int] = (1, 2, 3), **more: Any) -> World:
+    """The same pool with the ring and no shared SR. Host `hN` is in the Nth of `zones`, and `hN-local` is its store."""
+    world = spanning_world(**more)
+    pool = world.pools["hosts"]
+    del pool.srs["shared"]
+    for number, zone in enumerate(zones, 1):
+        name = f"h{number}"
+        pool.hosts[name] = replace(pool.hosts["h1"], uuid=name, name=name, zone=(1, zone), address=f"10.0.0.{number}")
+        pool.add_sr(f"{name}-local", 40 * GIB, frozenset({name}), shared=False)
+    pool.networks["br0"] = replace(pool.networks["br0"], hosts=frozenset(pool.hosts))
+    pool.add_ring()
     return world
 
 

@@ -294,7 +294,7 @@ def storage_option(function: F) -> F:
     """`--storage local|shared`."""
     return click.option(
         "--storage",
-        type=click.Choice(["local", "shared"]),
+        type=click.Choice(["local", "shared", "ring"]),
         help="On a host's own storage, or on storage that several hosts reach.  [shared, if there is room]",
     )(function)
 

@@ -8,14 +8,13 @@ After Unreachable it may still take effect. `seen` is the record on which the ca
 from __future__ import annotations
 
 import hashlib
-import uuid
 from dataclasses import dataclass
 from typing import Final
 
+from scheduler.drivers.replication import RING_SR as RING_SR
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Call, pack
 
-RING_SR: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, "ringstead:disks-on-the-ring"))
 FOLDER: Final = "ring"
 """In a storage directory: its copies. In a host's folder: the disk service's own files."""
 CONTROL_SOCKET: Final = "control.sock"

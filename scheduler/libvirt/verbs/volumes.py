@@ -42,6 +42,7 @@ class Volumes:
 
         Raises NextSr, Gone (`copy_of`), Refused."""
         disk = Disk(spec.disk_id, self._hosts.owner, str(uuid.uuid4()), spec.sr, spec.name, spec.size_bytes)
+        disk = replace(disk, copies=spec.copies)
         if server_id:
             disk = replace(disk, server_id=server_id, attached_to=server_id, holder=host)
         send: _Send = partial(self._hosts.call, host) if report else self._hosts.agent(host).call

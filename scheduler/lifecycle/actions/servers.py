@@ -151,23 +151,31 @@ async def create_server(job: Job) -> Outcome:
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface(services) for port in managed]
     guest = await job.tools.database.look_up(lambda c: guest_of(c, server, interfaces, secrets=job.tools.secrets))
     drive = () if guest is None else (drive_spec(server, guest, root.sr),)
+    claims = [held, *[(await job.holds(volume.id))[0] for volume in volumes]]
+    copies = {share.disk_id: share.copies for claim in claims if claim for share in claim.disks}
+
+    def with_copies(disk: DiskSpec) -> DiskSpec:
+        """A disk without a claim lies beside the root disk."""
+        return replace(disk, copies=copies.get(disk.disk_id, copies.get(server.disk_id, ())))
+
+    cd = from_image.cd(images, server, image, root.sr)
     spec = ServerSpec(
         server.id,
         server.name,
         job.build,
         server.memory_mib * MIB,
         server.vcpus,
-        root,
+        with_copies(root),
         server.template,
-        disks=(*from_image.data_disks(images, server, image, srs), *drive),
-        cd=from_image.cd(images, server, image, root.sr),
+        disks=tuple(map(with_copies, (*from_image.data_disks(images, server, image, srs), *drive))),
+        cd=cd and with_copies(cd),
         hardware=from_image.hardware(server.firmware, image),
         nics=nics,
         root_is_volume=server.boots_from_volume,
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
     for volume in server_volumes.unfinished(volumes):
-        await hypervisor.create_disk(await _new_disk(job, volume), job.progress)
+        await hypervisor.create_disk(with_copies(await _new_disk(job, volume)), job.progress)
     vm = await hypervisor.create_server(spec, held.host.host_id, job.progress)
     if managed:
         await put_cards(job.tools, server.id, pool_id)

@@ -93,6 +93,7 @@ async def create_volume(job: Job) -> Outcome:
         await restored_image(job) if image is None else job.tools.images.source(image),
         copy_of=frozen or data.copy_of,
         image_id=volume.image_id,
+        copies=held.disks[0].copies,
     )
     disk = await hypervisor.create_disk(spec, job.progress)
     if frozen:

@@ -185,7 +185,7 @@ class NaivePlacement:
         apart = (Policy.ANTI_AFFINITY, Policy.SOFT_ANTI_AFFINITY)
         if group and request.membership.policy in apart:
             zones = {each.host_id: each.zone for each in self.hosts}
-            names = ("spread", "ring", "image", "volume", "failure", "soft_affinity")
+            names = ("spread", "ring", "image", "volume", "failure", "soft_affinity", "copy")
             on_host = 1.0 + sum(abs(getattr(settings, name)) for name in names) + settings.choice_margin
             in_zone = on_host * (len(group) + 1)
             score += -in_zone * sum(zones.get(self.settled(owner)) == host.zone for owner in group)
