@@ -49,7 +49,8 @@ class Disk:
     attached_to: str = ""
     """Id of the server that has it, or that is about to."""
     epoch: int = 0
-    """Raised when it is copied to other storage. Of two finished copies, the higher one is the disk."""
+    """Raised when it is copied to other storage, and on the ring by a takeover. Of two finished copies, the higher one is
+    the disk."""
     limits: DiskLimits = field(default_factory=DiskLimits)
     used_bytes: int = field(default=0, compare=False)
     """Physically taken. Only reports have it."""
@@ -117,6 +118,8 @@ class Move:
     """Set by the source: from now on it may ask the target to commit."""
     committed: bool = False
     """Set by the target: the VM is its own from now on."""
+    ring_epochs: tuple[tuple[str, int], ...] = ()
+    """Id and epoch, when the move began, of each disk that stays on the ring."""
 
     @property
     def is_live(self) -> bool:

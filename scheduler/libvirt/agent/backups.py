@@ -22,8 +22,10 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.snapshots import capture, earlier_snapshot, snapshot_record, undo_snapshot
 from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
+from scheduler.libvirt.calls.ring import RingChanges, TrackRingDisk
 from scheduler.libvirt.model import Disk
 
 UNDO_S_MAX: Final = 60.0
@@ -32,6 +34,10 @@ UNDO_S_MAX: Final = 60.0
 async def track_changes(host: Host, call: TrackChanges, channel: Channel) -> str:
     """See `TrackChanges`."""
     storage = host.storage(call.sr)
+    if isinstance(storage, RingStorage):
+        async with host.locked_disk(call.sr, call.disk_id) as disk:
+            await storage.call(TrackRingDisk(disk))
+        return ""
     if not isinstance(storage, Directory):
         return f"storage {storage.name} keeps no dirty bitmaps"
     if (await host.machine()).is_xen:
@@ -96,6 +102,8 @@ async def _capture(host: Host, pairs: list[tuple[Disk, Disk]]) -> Consistency:
 async def changed_blocks(host: Host, call: ChangedBlocks, channel: Channel) -> list[int]:
     """See `ChangedBlocks`."""
     storage = host.storage(call.sr)
+    if isinstance(storage, RingStorage):
+        return await storage.call(RingChanges(call.older, call.newer))
     if not isinstance(storage, Directory):
         raise Refused(f"storage {storage.name} keeps no dirty bitmaps")
     async with host.locked_with_original(call.sr, call.newer) as snapshot:

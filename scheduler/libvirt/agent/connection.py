@@ -25,6 +25,8 @@ Domain: TypeAlias = Any
 
 NO_LIBVIRT: Final = "NO_LIBVIRT"
 """The code of an Unreachable that means: the agent answers, and its libvirt does not."""
+IO_ERROR: Final = (libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_IOERROR)
+"""State and reason of a domain that QEMU has paused because a request to a disk failed."""
 RECONNECT_S: Final = 1.0
 THREADS_MAX: Final = 200
 _ERRORS: Final[dict[int, type[HypervisorError]]] = {
@@ -137,6 +139,17 @@ class Libvirt:
             return await self.call(self.connection.lookupByUUIDString, uuid)
         except Gone:
             return None
+
+    async def has_io_error(self, domain: Domain) -> bool:
+        """Whether the domain is paused for one."""
+        return tuple(await self.call(domain.state)) == IO_ERROR
+
+    async def pause(self, domain: Domain) -> None:
+        """Raises TryAgain if the domain is paused for an I/O error: libvirt keeps that reason, and such a pause is ended."""
+        await self.call(domain.suspend)
+        state, reason = await self.call(domain.state)
+        if state != libvirt.VIR_DOMAIN_PAUSED or (state, reason) == IO_ERROR:
+            raise TryAgain(f"a guest on host {self._host_name} waits for one of its disks")
 
     def _silent(self, reason: str) -> Unreachable:
         return Unreachable(f"libvirt on host {self._host_name} does not answer: {reason}", NO_LIBVIRT)

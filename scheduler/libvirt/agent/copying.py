@@ -126,7 +126,9 @@ async def _make_room(host: Host, copy: Copy, original: Original) -> None:
 
 def _copy_record(host: Host, copy: Copy, disk: Disk) -> Disk:
     holder = host.uuid if disk.holder else ""
-    return replace(disk, sr=copy.new_sr, epoch=disk.epoch + 1, unfinished=True, holder=holder, used_bytes=0)
+    return replace(
+        disk, sr=copy.new_sr, epoch=disk.epoch + 1, unfinished=True, holder=holder, used_bytes=0, replication=None
+    )
 
 
 async def _receive_blocks(

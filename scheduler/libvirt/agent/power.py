@@ -32,11 +32,12 @@ from scheduler.libvirt.agent import holding, ports, xen, xen_xml
 from scheduler.libvirt.agent.access import create_nvram, keep_readable
 from scheduler.libvirt.agent.adopted_xml import description
 from scheduler.libvirt.agent.channel import Channel, Handlers
-from scheduler.libvirt.agent.connection import Domain
+from scheduler.libvirt.agent.connection import IO_ERROR, Domain
 from scheduler.libvirt.agent.domain_xml import Platform, firmware_probe_xml, relocated
 from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.report import memory_of, read_domains
+from scheduler.libvirt.agent.ring import renew_connections, ring_slots
 from scheduler.libvirt.agent.storage.base import end_copies
 from scheduler.libvirt.calls.servers import Power
 from scheduler.libvirt.model import Vm
@@ -68,11 +69,12 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def state_of(host: Host, vm: Vm) -> tuple[PowerState, Domain | None]:
-    """Its power state, and its domain if it has one."""
+    """Its power state, and its domain if it has one. A guest that waits for a disk on the ring counts as running."""
     if (domain := await host.domain(vm)) is not None:
         with suppress(Gone):
-            state, _ = await host.libvirt.call(domain.state)
-            return PowerState.PAUSED if state == libvirt.VIR_DOMAIN_PAUSED else PowerState.RUNNING, domain
+            state, reason = await host.libvirt.call(domain.state)
+            is_paused = state == libvirt.VIR_DOMAIN_PAUSED and not ((state, reason) == IO_ERROR and ring_slots(vm))
+            return PowerState.PAUSED if is_paused else PowerState.RUNNING, domain
     return PowerState.SUSPENDED if await host.is_suspended(vm) else PowerState.HALTED, None
 
 
@@ -108,7 +110,7 @@ async def _switch(host: Host, vm: Vm, action: PowerAction, state: PowerState, do
     elif action is PowerAction.SUSPEND:
         await _suspend(host, vm, domain)
     elif action is PowerAction.PAUSE:
-        await host.libvirt.call(domain.suspend)
+        await host.libvirt.pause(domain)
     elif action is PowerAction.RESET and (await host.machine()).is_xen:  # libxl has no reset
         xml = await xml_of(host, vm)
         await cut(host, vm)
@@ -196,6 +198,7 @@ async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
     if (await host.machine()).is_xen:
         await host.libvirt.call(xen.save, domain, memory)
         return
+    await renew_connections(host, vm)
     await trio.Path(memory).touch(0o660)
     try:
         await host.libvirt.call(domain.save, str(memory))

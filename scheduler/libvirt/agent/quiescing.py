@@ -23,6 +23,7 @@ from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.domain_xml import GUEST_AGENT
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.ring import ring_slots
 from scheduler.libvirt.model import Vm
 
 GUEST_S_MAX: Final = 30
@@ -53,6 +54,8 @@ async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[
     """
     domain = await host.domain(vm)
     if domain is None or (await host.libvirt.call(domain.state))[0] != libvirt.VIR_DOMAIN_RUNNING:
+        if pause and domain is not None and ring_slots(vm):
+            await host.libvirt.pause(domain)  # or it may be resumed at any moment
         yield False
         return
     freeze = await _has_agent(host, domain)
@@ -63,7 +66,7 @@ async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[
         await trio.to_thread.run_sync(write_record, _note(host, vm.server_id), Stillness(domain.ID(), freeze, pause))
         is_frozen = freeze and await _freeze(host, vm, domain)
         if pause:
-            await host.libvirt.call(domain.suspend)
+            await host.libvirt.pause(domain)
         yield is_frozen
     finally:
         with trio.CancelScope(shield=True):

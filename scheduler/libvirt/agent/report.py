@@ -11,10 +11,11 @@ import trio
 
 from scheduler.drivers.hypervisor import HostFacts, PowerState, VmFacts
 from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.connection import IO_ERROR
 from scheduler.libvirt.agent.foreign import with_devices
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import MIB
-from scheduler.libvirt.agent.ring import ring_of, service_address
+from scheduler.libvirt.agent.ring import ring_of, ring_slots, service_address
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
 from scheduler.libvirt.model import Guest, Report, Vm, VmReport
 from scheduler.records.types import Firmware
@@ -42,6 +43,7 @@ class DomainFacts:
     power: PowerState
     memory_bytes: int
     vcpu_count: int
+    has_io_error: bool = False
 
 
 def read_domains(connection: Any) -> dict[str, DomainFacts]:
@@ -60,7 +62,9 @@ def read_domains(connection: Any) -> dict[str, DomainFacts]:
         is_passing |= is_transient
         power = PowerState.RUNNING if is_passing else _POWER.get(state, PowerState.RUNNING)
         if domain.ID() != 0:
-            found[domain.UUIDString()] = DomainFacts(domain.name(), power, memory_kib << 10, vcpu_count)
+            found[domain.UUIDString()] = DomainFacts(
+                domain.name(), power, memory_kib << 10, vcpu_count, (state, reason) == IO_ERROR
+            )
     return found
 
 
@@ -121,7 +125,8 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
 def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_bytes: int) -> VmReport:
     files = host.vms.files(vm.server_id)
     if vm.uuid in domains:
-        power = domains[vm.uuid].power
+        is_stalled = domains[vm.uuid].has_io_error and ring_slots(vm)  # it goes on by itself: see `stalls.py`
+        power = PowerState.RUNNING if is_stalled else domains[vm.uuid].power
     else:
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
     guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()

@@ -17,7 +17,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage.directory import Directory
-from scheduler.libvirt.agent.storage.ring import RingStorage
+from scheduler.libvirt.agent.storage.ring import RingStorage, renew_connection
 from scheduler.libvirt.calls.ring import (
     CONTROL_SOCKET,
     FOLDER,
@@ -30,6 +30,7 @@ from scheduler.libvirt.calls.ring import (
     RingConfig,
     ScrubRingDisk,
 )
+from scheduler.libvirt.model import Disk, Slot, Vm
 from scheduler.libvirt.wire import UNIX, Agent, Call
 
 WAIT_S: Final = 20.0
@@ -41,6 +42,23 @@ _LOCK: Final = "the ring's configuration"
 def ring_of(host: Host) -> RingStorage | None:
     """None until the ring is configured."""
     return storage if isinstance(storage := host.storages.get(RING_SR), RingStorage) else None
+
+
+def ring_slots(vm: Vm) -> list[Slot]:
+    """The VM's disks and CD that lie on the ring."""
+    return [slot for slot in vm.media if slot.sr == RING_SR]
+
+
+async def renew_connections(host: Host, vm: Vm) -> list[Disk]:
+    """Before QEMU saves or migrates a guest, which one failed request would end. Returns its disks on the ring.
+
+    Raises NextSr if they do not answer.
+    """
+    disks = [await host.disk(slot.sr, slot.disk_id) for slot in ring_slots(vm)]
+    for disk in disks:
+        if (running := await host.running(disk)) is not None:
+            await renew_connection(running)
+    return disks
 
 
 async def service_address(host: Host) -> str:

@@ -36,6 +36,7 @@ from scheduler.libvirt.agent import (
     report,
     ring,
     snapshots,
+    stalls,
     takeover,
     volumes,
 )
@@ -89,6 +90,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     ports.tend_taps,
     added_storage.tend_added_storage,
     ring.follow_ring,
+    stalls.resume_stalled,
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 

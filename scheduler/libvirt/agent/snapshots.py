@@ -25,6 +25,7 @@ from scheduler.libvirt.agent.quiescing import quiesced
 from scheduler.libvirt.agent.storage import live
 from scheduler.libvirt.agent.storage.base import Storage, prepared
 from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDisk, SnapshotVm
 from scheduler.libvirt.model import Disk, Slot, Vm, VmSnapshot
@@ -65,7 +66,7 @@ async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Dis
             await storage.delete(call.snapshot_id, found)
         snapshot = snapshot_record(disk, call.snapshot_id, call.name)
         try:
-            if isinstance(storage, Directory) and (vm := host.vms.find(disk.attached_to)) is not None:
+            if isinstance(storage, Directory | RingStorage) and (vm := host.vms.find(disk.attached_to)) is not None:
                 await capture(host, vm, [(disk, snapshot)])
             else:  # other storage may copy for minutes, which is too long for a frozen guest
                 await storage.snapshot(disk, snapshot, await host.running(disk))

@@ -3,6 +3,7 @@
 Invariants:
 - A disk's holder changes only from a host that the caller names, and only while the disk belongs to the same server.
 - The disks are taken before the VM's record is written, so a new home never has a VM that it may not start.
+- A takeover raises the epoch of each disk on the ring, so the target of an earlier move can no longer take it.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.power import cut, require_bridges
 from scheduler.libvirt.agent.report import read_domains
+from scheduler.libvirt.agent.ring import ring_slots
 from scheduler.libvirt.agent.storage.base import evict
 from scheduler.libvirt.agent.vms import FOLDER_MODE
 from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
@@ -68,7 +70,8 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         await require_bridges(host, vm)
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
-            host.storage(slot.sr)
+            await host.storage(slot.sr).find(slot.disk_id)  # take none unless all answer
+        await _fence_ring_disks(host, vm, call.from_hosts)
         await _take_disks(host, vm.server_id, call.from_hosts)
         vm = await _with_held_disks(host, vm)
         for slot in vm.slots:
@@ -79,6 +82,18 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         await trio.to_thread.run_sync(files.write_nvram, call.nvram)
         await host.vms.save(vm)
         log.warning("a failed host's server is taken over", server=vm.name)
+
+
+async def _fence_ring_disks(host: Host, vm: Vm, from_hosts: tuple[str, ...]) -> None:
+    """From then on their copies refuse the old holder, which may still be running."""
+
+    def taken(disk: Disk) -> Disk:
+        is_wanted = disk.holder in (*from_hosts, host.uuid) and disk.user == vm.server_id
+        return replace(disk, holder=host.uuid, epoch=disk.epoch + 1) if is_wanted else disk
+
+    for slot in ring_slots(vm):
+        with suppress(Gone):
+            await host.storage(slot.sr).change(slot.disk_id, taken)
 
 
 async def _with_held_disks(host: Host, vm: Vm) -> Vm:
@@ -140,11 +155,20 @@ async def _guard(host: Host) -> None:
     holders = {(disk.sr, disk.disk_id): disk.holder for report in reports for disk in report.disks}
     for vm in vms:
         allowed = {"", host.uuid, *((vm.move.source, vm.move.target) if vm.move else ())}
-        is_taken = any(holders.get((slot.sr, slot.disk_id), "") not in allowed for slot in vm.slots)
-        # A disk is taken before it enters a record and released after it has left, so the record must not have changed.
-        if is_taken and host.vms.find(vm.server_id) is vm:
-            log.error("another host has taken a running server's disk; its power is cut", server=vm.name)
-            await cut(host, vm)
+        for slot in (each for each in vm.slots if holders.get((each.sr, each.disk_id), "") not in allowed):
+            # The ring may list an old record while copies are away. It finds one only in a majority of them.
+            with suppress(HypervisorError):
+                if (await host.disk(slot.sr, slot.disk_id)).holder not in allowed:
+                    await cut_dispossessed(host, vm)
+                    break
+
+
+async def cut_dispossessed(host: Host, vm: Vm) -> None:
+    """For a VM of whose disks one was found with another holder, after `vm` had been read."""
+    # A disk is taken before it enters a record and released after it has left, so the record must not have changed.
+    if host.vms.find(vm.server_id) is vm:
+        log.error("another host has taken a running server's disk; its power is cut", server=vm.name)
+        await cut(host, vm)
 
 
 HANDLERS: Final[Handlers] = {

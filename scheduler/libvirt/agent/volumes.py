@@ -26,6 +26,7 @@ from scheduler.libvirt.agent.storage.base import Storage, opened, require_seen
 from scheduler.libvirt.agent.storage.content import SECTOR_BYTES, Content, copied, fill, uploaded
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import label
+from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.blocks import opened_disk
 from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, OpenDisk
@@ -145,6 +146,8 @@ async def grow_disk(host: Host, call: GrowDisk, channel: Channel) -> Disk:
             if running is not None and running.is_xen:
                 raise WrongState(f"Xen cannot grow disk {disk.name} while its server runs; stop the server first")
             await host.storage(call.sr).grow(disk, size_bytes, running)
+        elif isinstance(storage := host.storage(call.sr), RingStorage) and (running := await host.writing(disk)):
+            await storage.show_size(disk, running)  # the record has grown first, and a crash may have followed
         disk = await host.disk(call.sr, call.disk_id)
     await merge_briefly(host, [(call.sr, call.disk_id)])
     return disk

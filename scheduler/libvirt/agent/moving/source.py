@@ -30,6 +30,7 @@ from scheduler.libvirt.agent.copying import discard
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.moving.tunnels import send_domain
 from scheduler.libvirt.agent.power import state_of
+from scheduler.libvirt.agent.ring import renew_connections
 from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, MoveVm, PrepareTarget, Readdress
 from scheduler.libvirt.model import Move, Slot, Vm
 from scheduler.libvirt.wire import CONNECT_S, PIECE_BYTES, Agent
@@ -62,7 +63,10 @@ async def move_vm(host: Host, call: MoveVm, channel: Channel) -> None:
     """See `MoveVm`."""
     async with host.locked_vm(call.server_id) as vm:
         power, domain = await state_of(host, vm)
-        move, xml = replace(call.move, power=power), await _describe(host, vm, power, domain)
+        copied = {disk_id for disk_id, _, _ in call.move.copied}
+        staying = (disk for disk in await renew_connections(host, vm) if disk.disk_id not in copied)
+        move = replace(call.move, power=power, ring_epochs=tuple((disk.disk_id, disk.epoch) for disk in staying))
+        xml = await _describe(host, vm, power, domain)
         target = Agent(*move.target_agent, host.access)
         try:
             await target.call(CheckTarget(as_arrived(vm, move), xml))

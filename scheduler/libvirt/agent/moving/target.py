@@ -22,7 +22,7 @@ from scheduler.libvirt.agent.domain_xml import Medium, relocated, text_of
 from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
-from scheduler.libvirt.agent.moving.disks import copy_disks, take_disks
+from scheduler.libvirt.agent.moving.disks import copy_disks, take_disks, take_ring_disks
 from scheduler.libvirt.agent.moving.tunnels import make_sockets_folder, sockets_folder
 from scheduler.libvirt.agent.power import cut, require_bridges, require_room, state_of
 from scheduler.libvirt.agent.vms import checked_id
@@ -180,6 +180,8 @@ async def is_awaited(host: Host, server_id: str, move: Move) -> bool:
 async def _arrive(host: Host, vm: Vm, move: Move) -> None:
     if not move.committed:
         vm = await host.vms.save(replace(vm, move=replace(move, committed=True)))
+    if not (has_ring_disks := await take_ring_disks(host, vm, move)):
+        await cut(host, vm)
     power, domain = await state_of(host, vm)
     if domain is not None:
         # A paused guest runs for a moment, too. Only that activates its disks; before, QEMU 7 crashes in another move.
@@ -187,7 +189,7 @@ async def _arrive(host: Host, vm: Vm, move: Move) -> None:
             await host.libvirt.call(domain.resume)
         await ports.announce(host, vm)
         if move.power is PowerState.PAUSED:
-            await host.libvirt.call(domain.suspend)
+            await host.libvirt.pause(domain)
     # A target that returns from the dead must not take the disks from a source that has restarted the server meanwhile.
     # Where the source cannot be asked, the controller hands them over.
     is_entitled = not move.committed or domain is not None
@@ -195,7 +197,7 @@ async def _arrive(host: Host, vm: Vm, move: Move) -> None:
         is_entitled = is_entitled or await is_awaited(host, vm.server_id, move)
     for disk_id, _, new_sr in move.copied:
         await finish(host, new_sr, disk_id)
-    if is_entitled:
+    if is_entitled and has_ring_disks:
         await take_disks(host, vm, move)
     await _decide(host, move.move_id, committed=True)
     await _remove_sockets(host, move)

@@ -142,16 +142,14 @@ class RingStorage:
     async def show_size(self, disk: Disk, running: Running) -> None:
         """Make the guest see the size that the record has. It can be repeated.
 
-        QEMU accepts no size above that of its connection. It connects again only when it has a request, which an idle guest
-        never makes. So the monitor makes some. The guest does not see them fail.
+        QEMU accepts no size above the one that it has learned when it connected.
         """
         if not await _resize(running, disk.size_bytes):
             return
         await self.call(Reconnect(disk.disk_id))
-        read = f'qemu-io -d {await _qemu_device(running)} "read -q 0 512"'
-        as_text, deadline = libvirt_qemu.VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP, trio.current_time() + RESIZE_S_MAX
+        deadline = trio.current_time() + RESIZE_S_MAX
         while True:
-            await running.libvirt.call(libvirt_qemu.qemuMonitorCommand, running.domain, read, as_text)
+            await renew_connection(running)
             if not (refusal := await _resize(running, disk.size_bytes)):
                 return
             if trio.current_time() > deadline:
@@ -177,6 +175,18 @@ class RingStorage:
     async def delete(self, disk_id: str, seen: Disk | None = None) -> None:
         """See `Storage.delete`."""
         await self.call(DeleteRingDisk(disk_id, seen))
+
+
+async def renew_connection(running: Running) -> None:
+    """Have QEMU connect again if its connection to a disk is broken.
+
+    QEMU notices that at one request, and connects at the next. An idle guest makes none, so the monitor does. The guest does
+    not see them fail.
+    """
+    read = f'qemu-io -d {await _qemu_device(running)} "read -q 0 512"'
+    as_text = libvirt_qemu.VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP
+    for _ in range(2):
+        await running.libvirt.call(libvirt_qemu.qemuMonitorCommand, running.domain, read, as_text)
 
 
 async def _resize(running: Running, size_bytes: int) -> str:

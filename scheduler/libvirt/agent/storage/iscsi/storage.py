@@ -126,7 +126,7 @@ class IscsiStorage(NetworkStorage):
     async def _move_running(self, entry: Entry, size_bytes: int, running: Running) -> None:
         was_running = not await mirror.is_paused(running.libvirt, running.domain)
         async with self._mirror(entry, size_bytes, running, resumes=was_running) as spare:
-            await running.libvirt.call(running.domain.suspend)
+            await running.libvirt.pause(running.domain)
             await mirror.is_ready(running, self._source_name)
             await self._commit(spare, entry.disk, entry)
         if (await self._entry(entry.disk)).place != spare.place:
