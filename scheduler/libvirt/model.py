@@ -118,6 +118,8 @@ class Move:
     """Set by the source: from now on it may ask the target to commit."""
     committed: bool = False
     """Set by the target: the VM is its own from now on."""
+    stores: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """Id and `Disk.copies` of each disk that is copied to the ring."""
     ring_epochs: tuple[tuple[str, int], ...] = ()
     """Id and epoch, when the move began, of each disk that stays on the ring."""
 

@@ -50,6 +50,8 @@ class Copy:
     new_sr: str
     mirrored: bool = False
     """A domain writes to it, and libvirt is to copy what it has. The copy's top is left empty."""
+    stores: tuple[str, ...] = ()
+    """See `Disk.copies`."""
 
 
 async def receive(
@@ -126,9 +128,8 @@ async def _make_room(host: Host, copy: Copy, original: Original) -> None:
 
 def _copy_record(host: Host, copy: Copy, disk: Disk) -> Disk:
     holder = host.uuid if disk.holder else ""
-    return replace(
-        disk, sr=copy.new_sr, epoch=disk.epoch + 1, unfinished=True, holder=holder, used_bytes=0, replication=None
-    )
+    disk = replace(disk, used_bytes=0, replication=None, copies=copy.stores)
+    return replace(disk, sr=copy.new_sr, epoch=disk.epoch + 1, unfinished=True, holder=holder)
 
 
 async def _receive_blocks(

@@ -68,32 +68,31 @@ class Migrations:
 
     async def migrate(self, server_id: str, migration: Migration, progress: Progress) -> tuple[str, ...]:
         """See `Hypervisor.migrate`."""
-        await self._move(await self._hosts.vm(server_id), migration.host, migration.disks, progress)
+        await self._move(await self._hosts.vm(server_id), migration, progress)
         progress(1.0)
         return ()
 
     async def rehome(self, placed: Placed, target: str) -> None:
         """For a start on another host. Nothing is copied, so that host has to reach the disks. Raises NextHost."""
         try:
-            await self._move(placed, target, {}, lambda done: None)
+            await self._move(placed, Migration(target), lambda done: None)
         except NextSr as error:
             raise NextHost(str(error)) from error
 
-    async def _move(self, placed: Placed, target: str, disks: Mapping[str, str], progress: Progress) -> None:
-        hosts, vm = self._hosts, placed.vm
+    async def _move(self, placed: Placed, migration: Migration, progress: Progress) -> None:
+        hosts, vm, target = self._hosts, placed.vm, migration.host
         if vm.move is not None:
             raise TryAgain(f"server {vm.name} is being moved")
         await self._require_target(target)
-        copied = disks_to_copy(hosts.view, vm, target, disks)
+        copied = disks_to_copy(hosts.view, vm, target, migration.disks)
         if placed.host == target:
             if copied:
                 raise NextHost(f"the disks of server {vm.name} move to other storage only together with the server")
             return
         await self._fabric.confirm_for(vm, target)
         here, there = hosts.agent(placed.host), hosts.agent(target)
-        move = Move(
-            str(uuid.uuid4()), placed.host, target, (here.name, here.address), (there.name, there.address), copied
-        )
+        agents, stores = ((here.name, here.address), (there.name, there.address)), tuple(migration.copies.items())
+        move = Move(str(uuid.uuid4()), placed.host, target, *agents, copied, stores=stores)
         try:
             await here.call(MoveVm(vm.server_id, move), progress)
         except trio.Cancelled:

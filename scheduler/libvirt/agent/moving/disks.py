@@ -17,7 +17,8 @@ from scheduler.libvirt.wire import Agent, first_error
 async def copy_disks(host: Host, vm: Vm, move: Move, progress: Progress) -> tuple[tuple[str, ...], bool]:
     """Copy what no guest writes to. Returns the devices that QEMU has to copy, and whether only their top layers."""
     written = {slot.disk_id: device_name(slot.position) for slot in vm.slots if move.is_live and not slot.read_only}
-    copies = [copying.Copy(disk_id, old, new, disk_id in written) for disk_id, old, new in move.copied]
+    stores = dict(move.stores)
+    copies = [copying.Copy(each, old, new, each in written, stores.get(each, ())) for each, old, new in move.copied]
     shallow = await copying.receive(host, Agent(*move.source_agent, host.access), copies, progress)
     return tuple(written[copy.disk_id] for copy in copies if copy.mirrored), shallow
 
