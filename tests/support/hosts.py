@@ -37,16 +37,20 @@ import trio
 
 from ringstead.one_machine.hosts import switch
 from ringstead.one_machine.hosts.host import NETWORK_AGENT, LocalHost
+from ringstead.one_machine.hosts.mounts import QEMU_ID
 from ringstead.one_machine.hosts.namespaces import kill_inside
 from ringstead.one_machine.hosts.requirements import missing_packages
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
 from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
-from ringstead.settings.config import NETWORK_SOCKET, ComputeConfig
+from ringstead.settings.config import NETWORK_SOCKET, RING_DISKS, ComputeConfig
 from ringstead.settings.config_file import render
 from scheduler.drivers.notes import MemoryNotes, Notes
+from scheduler.drivers.replication import RING_SR
+from scheduler.libvirt.calls.ring import CONTROL_SOCKET, FOLDER, ConfigureRing, RingConfig, Store
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.hosts import Member
-from scheduler.libvirt.wire import Access, Agent, first_error
+from scheduler.libvirt.model import local_sr
+from scheduler.libvirt.wire import UNIX, Access, Agent, first_error
 from tests.support.capabilities import keep_capabilities, seed_capabilities
 from tests.support.waiting import TIMEOUT_S
 
@@ -111,8 +115,10 @@ class TestHost:
         self.config = dataclasses.replace(config, **settings)
         self.agent = Agent(self.name, self.config.address, hosts.access)
         """For calls without a pool."""
+        self.disk_service = Agent(self.name, f"{UNIX}{self.folder / FOLDER / CONTROL_SOCKET}", hosts.access)
         self._hosts = hosts
         self._process: subprocess.Popen[bytes] | None = None
+        self._disk_service: subprocess.Popen[bytes] | None = None
 
     def command(self, *arguments: str | Path) -> list[str]:
         """The command line that runs a program on this host."""
@@ -146,19 +152,33 @@ class TestHost:
     def start_agent(self, program: Sequence[str] = ("-m", "ringstead"), **environment: str) -> None:
         """Returns once it listens. `program` is given to Python, before `serve compute`."""
         assert self._process is None or self._process.poll() is not None
+        self._process = self._serve("compute", program, environment)
+
+    def start_disk_service(self) -> None:
+        """Returns once it listens. It writes to the agent's log."""
+        assert self._disk_service is None or self._disk_service.poll() is not None
+        self._disk_service = self._serve(RING_DISKS, ("-m", "ringstead"), {})
+
+    def kill_disk_service(self) -> None:
+        """kill -9."""
+        if self._disk_service is not None:
+            kill_inside(self._disk_service)
+
+    def _serve(self, service: str, program: Sequence[str], environment: dict[str, str]) -> subprocess.Popen[bytes]:
         path = self._hosts.folder / f"{self.name}.toml"
         path.write_text(render(self.config))
         ready_read, ready_write = os.pipe()
         with os.fdopen(ready_read, "rb") as pipe:
             with os.fdopen(ready_write, "wb"):
-                self._process = self.local.namespaces.start(
-                    [sys.executable, *program, "serve", "compute", "--config", path],
+                process = self.local.namespaces.start(
+                    [sys.executable, *program, "serve", service, "--config", path],
                     self.agent_log,
                     {**os.environ, **environment, READY_VARIABLE: str(ready_write)},
                     (ready_write,),
                 )
             assert select.select([pipe], [], [], TIMEOUT_S)[0], self.agent_log.read_text()
             assert pipe.readline() == READY_LINE, self.agent_log.read_text()
+        return process
 
     def kill_agent(self) -> None:
         """kill -9."""
@@ -184,7 +204,7 @@ class TestHost:
         self.local.await_daemons()
 
     def power_cut(self) -> None:
-        """Kill the agent, libvirt and all guests at once. What they wrote stays, even if it was not synced."""
+        """Kill its services, libvirt and all guests at once. What they wrote stays, even if it was not synced."""
         self.local.power_cut()
 
     def power_on(self, *, agent: bool = True) -> None:
@@ -192,6 +212,10 @@ class TestHost:
         seed_capabilities(self.local.capabilities_cache)
         self.local.power_on(self._hosts.switch)
         self.local.await_daemons()
+        if self._hosts.has_ring:
+            self.folder.mkdir(exist_ok=True)
+            shutil.chown(self.folder, group=QEMU_ID)  # the service's socket gets this group
+            self.start_disk_service()
         if agent:
             self.start_agent()
 
@@ -202,8 +226,14 @@ class TestHosts:
     __test__ = False
     switch: switch.Switch
 
-    def __init__(self, count: int, *, agents: bool = True, networks: bool = False, **settings: Any) -> None:
-        """`settings` are fields of ComputeConfig, for all hosts. With `networks`, each has a network agent."""
+    def __init__(
+        self, count: int, *, agents: bool = True, networks: bool = False, ring: bool = False, **settings: Any
+    ) -> None:
+        """`settings` are fields of ComputeConfig, for all hosts. With `networks`, each has a network agent.
+
+        With `ring`, each has a disk service. Three hosts or more then have the storage `ring` after `configure_ring`.
+        """
+        self.has_ring = ring
         # Not pytest's folder: QEMU's user must reach this one, and the sockets in it need short paths.
         self.folder = Path(tempfile.mkdtemp(prefix="rs-", dir="/tmp"))
         self.folder.chmod(0o755)
@@ -258,6 +288,19 @@ class TestHosts:
                 await nursery.start(pool.run)
                 yield pool
                 nursery.cancel_scope.cancel()
+
+    async def configure_ring(self) -> None:
+        """Each host's local storage becomes a store. Returns once all hosts can use the ring."""
+        pool = self.pool()
+        stores = tuple(
+            Store(local_sr(each.uuid), each.uuid, each.name, each.zone, self.named(each.name).config.ring_address)
+            for each in (await pool.inventory(fresh=True)).hosts
+        )
+        for host in self.hosts:
+            await host.agent.call(ConfigureRing(RingConfig(stores)))
+        with trio.fail_after(TIMEOUT_S):
+            while len((await pool.hosts.refresh()).reach.get(RING_SR, ())) < len(self.hosts):
+                await trio.sleep(0.05)
 
     def switch_command(self, *arguments: str | Path) -> list[str]:
         """The command line that runs a program where it reaches guests and hosts."""
