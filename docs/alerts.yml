@@ -171,6 +171,42 @@ groups:
         annotations:
           summary: "{{ $labels.storage }} of {{ or $labels.host $labels.pool }} is {{ $value | humanizePercentage }} full"
           description: Guests cannot write to thin disks on full storage. Move or delete volumes and snapshots, or add storage.
+      - alert: RingsteadDisksStalled
+        expr: max(ringstead_ring_disks{state="stalled"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Some disks on the ring have no majority of current copies
+          description: Their guests wait. `ringstead status` says which hosts to bring back.
+      - alert: RingsteadDisksDamaged
+        expr: max(ringstead_ring_disks{state="damaged"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A scrub found damage on the ring that it could not repair
+          description: "`ringstead status` names the disks. Check their data in the guests, or restore backups."
+      - alert: RingsteadDisksDegraded
+        expr: max(ringstead_ring_disks{state="degraded"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Some disks on the ring have fewer than three current copies
+          description: "`ringstead status` says which hosts must not be stopped, and how far the repair is."
+      - alert: RingsteadDiskCopiesFailed
+        expr: max by (host) (ringstead_ring_disk_failed_copies) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Copies of disks on the ring have failed on {{ $labels.host }}"
+          description: Their file system is full or returns errors. Make room there, or check its drive.
+      - alert: RingsteadDisksUnknown
+        expr: >-
+          max(ringstead_ring_disks{state="unknown"}) > 0
+          or (count(last_over_time(ringstead_ring_disks_known[1d])) unless max(ringstead_ring_disks_known) == 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The state of some disks on the ring is unknown
+          description: No controller runs, or too few hosts answer it. `ringstead status` says which.
       - alert: RingsteadNoMetrics
         expr: absent(ringstead_cluster_status)
         for: 2m

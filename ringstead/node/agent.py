@@ -43,6 +43,7 @@ from ringstead.node.state import AGENT, Node
 from ringstead.processes.control import Answer, ask, control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.processes.liveness import silent_services
+from ringstead.processes.ring_disks import controller_news, host_news
 from ringstead.processes.sockets import listen, tcp_address
 from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
@@ -266,7 +267,12 @@ class Agent:
         daemons = status("daemons").get("daemons", {})
         replicator, bodies = daemons.get("replicator", {}).get("statistics", {}), BodyCounts.of_daemons(daemons)
         controller = self._node.settings.config.run_controller
-        return protocol.Report(self._version, controller, open_disks, replicator, silent, bodies=bodies._asdict())
+        ring = controller_news(self._node.directory.run_dir) if controller and "controller" not in silent else None
+        if ring is None and self._node.settings.config.run_compute:
+            ring = host_news([self._node.compute().data_dir])
+        return protocol.Report(
+            self._version, controller, open_disks, replicator, silent, bodies=bodies._asdict(), ring_disks=ring
+        )
 
     def _status(self, service: str) -> Mapping[str, Any]:
         try:

@@ -6,6 +6,9 @@ round that included all running devices, and have left nothing undone.
 
 Fragments need no such round: a thorough census has just seen where they are, and what a device missed or lost is not in it.
 
+A node's disk service stops with it, so each disk on the ring must keep a majority of current copies elsewhere. Guests that
+pause meanwhile are named, but do not change the answer: it is about the data.
+
 The command reads rings and devices anew, while running proxies learn of a change seconds later. So a yes counts only if it
 is repeated after that time.
 """
@@ -14,12 +17,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from proxy.monitoring.health.availability import DOWN, DeviceState, Tables
 from proxy.monitoring.health.bodies import NO_CENSUS, Census, unit_of
 from proxy.monitoring.health.verdict import Level, judge
 from ring.ring import Ring
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.safety.ring import RingHealth
 
 LOOK_S: Final = 2.0
 CONFIRM_S: Final = 4.0
@@ -63,6 +69,23 @@ def may_stop(
     kept = [f"{left} of {verdict.wanted} copies"]
     kept += [f"{count} of {layout.width} {unit_of(layout)} in {layout}" for layout, count in fewest]
     return Permission(True, f"clients are served without it, and all data keeps {', or '.join(kept)}")
+
+
+def with_ring_disks(objects: Permission, address: str, ring: RingHealth | None) -> Permission:
+    """The answer of `may_stop`, with the disks on the ring counted too."""
+    if ring is None or not objects.may_stop:
+        return objects
+    if not ring.known:
+        return Permission(False, ring.troubles[0].text)
+    loss = ring.stops.get(address) or ring.stops.get("")
+    if loss is None or not loss.lines or (loss.harmless and address not in ring.stops):
+        return objects
+    if not loss.harmless:
+        return Permission(False, f"without it, {'; '.join(loss.lines)}")
+    reason = objects.reason.replace("all data keeps", "every object keeps").replace(
+        "of its disks", "of its object disks"
+    )
+    return Permission(True, "; ".join((reason, *loss.lines)))
 
 
 def wait_for_permission(

@@ -52,6 +52,8 @@ class Report:
     """Of a compute host, if that was asked for."""
     bodies: Mapping[str, int] = field(default_factory=dict)
     """Its `BodyCounts` by name. Earlier versions report none."""
+    ring_disks: Mapping[str, Any] | None = None
+    """See `ringstead.processes.ring_disks.News`."""
 
 
 def member_proof(key_file: Path) -> bytes:
@@ -115,6 +117,7 @@ async def ask_reports(
                 said.get("silent", {}),
                 host,
                 said.get("bodies", {}),
+                said.get("ring_disks"),
             )
 
     async with trio.open_nursery() as nursery:

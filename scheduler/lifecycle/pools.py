@@ -42,6 +42,7 @@ from scheduler.drivers.table import driver_of
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle.requests import SERVER_OVERHEAD_MIB, memory_claim_mib
+from scheduler.lifecycle.safety.pool import PoolDisks
 from scheduler.lifecycle.zones import ZonesById, zone_of_host, zones_of_pool
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, Zone
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
@@ -80,6 +81,14 @@ class PoolLink:
     """Ranks the inventory against other reads: (number of the last fresh read that it includes, its own number)."""
     zones: ZonesById = field(default_factory=dict)
     """Of its hosts and SRs, as last recorded; empty if its hosts report none."""
+    _disks: PoolDisks | None = field(default=None, init=False, repr=False, compare=False)
+
+    def disks(self) -> PoolDisks | None:
+        """How safe its disks are. The verdicts are kept until the inventory changes; None before the first one."""
+        known, inventory = self._disks, self.inventory
+        if inventory is not None and (not known or known.inventory is not inventory or known.problem != self.problem):
+            known = self._disks = PoolDisks(inventory, self.problem)
+        return known
 
     @property
     def traits(self) -> Traits:

@@ -19,6 +19,7 @@ from scheduler.lifecycle.actions.move import require_fenced
 from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.safety.ring import Loss
 from scheduler.lifecycle.task_data import HostsData
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.moves import MovePlan
@@ -26,6 +27,7 @@ from scheduler.placement.resources import OVERCOMMIT_MAX, Host, zone_name
 from scheduler.records import store
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
+from scheduler.service.disk_safety import ring_without
 from scheduler.service.pools import all_pools
 from scheduler.service.server_details import ServerDetails, details_of_servers, down_state
 from scheduler.service.service import Context, Request
@@ -456,6 +458,7 @@ class ZoneDetails:
     volumes: tuple[VolumeDetails, ...]
     groups: tuple[GroupWithoutZone, ...]
     room: RoomWithoutZone
+    ring_disks: Loss | None = None
 
 
 @dataclass(frozen=True)
@@ -468,6 +471,7 @@ class ShowZone(Request[ZoneDetails]):
     async def perform(self, context: Context) -> ZoneDetails:
         zone, _ = await context.controller.read(lambda c: _zone(c, self.name))
         hosts = await _all_hosts(context)
+        ring_disks = await ring_without(context, {host.name for host in hosts if host.zone == zone})
 
         def read(connection: Connection) -> ZoneDetails:
             servers = details_of_servers(connection, store.all_of(connection, ServerRecord))
@@ -485,6 +489,7 @@ class ShowZone(Request[ZoneDetails]):
                 tuple(each for each in volumes if context.sees("volume", each.record.name, each.record.project)),
                 _groups_without(context.visible("group", store.all_of(connection, GroupRecord)), servers, zone),
                 _room_without(hosts, len(inside), zone),
+                ring_disks,
             )
 
         return await context.controller.read(read)

@@ -13,6 +13,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.recovery import Recovery
+from scheduler.lifecycle.safety.disks import DiskSafety
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.first_boot import FIRST_BOOTS, FirstBootRecord
@@ -52,6 +53,8 @@ class ServerDetails:
     """If its host is dead and has a disk of it. The same two requests have it."""
     instance_id: str = field(default="", compare=False)
     """See `running_instance_id`. Only `ShowServer` has it."""
+    disk_safety: tuple[DiskSafety, ...] = field(default=(), compare=False)
+    """Of its disks and volumes; `ListServers` and `ShowServer` have it."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:

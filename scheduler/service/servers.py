@@ -49,6 +49,7 @@ from scheduler.records.types import (
     VolumeRecord,
 )
 from scheduler.service.defaults import with_defaults, with_keys
+from scheduler.service.disk_safety import SafetyView
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of
 from scheduler.service.service import Context, InProject, Request, Resource
@@ -56,7 +57,12 @@ from scheduler.service.tasks import await_adoption, await_claim
 
 
 def _observed(
-    context: Context, connection: Connection, server: ServerDetails, layout: Layout, guests: Mapping[str, GuestFacts]
+    context: Context,
+    connection: Connection,
+    server: ServerDetails,
+    layout: Layout,
+    guests: Mapping[str, GuestFacts],
+    safety: SafetyView,
 ) -> ServerDetails:
     """The server with what its pool last said of it."""
     tools, key = context.controller.tools, server.record.id
@@ -66,6 +72,7 @@ def _observed(
         silence=silence,
         recovery=recovery_of(connection, tools.pools, server.record),
         status=status_of(layout, key, guests.get(key), None if silence else tools.now_s()),
+        disk_safety=safety.of_server(server.record),
     )
 
 
@@ -259,7 +266,7 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
     tags: tuple[str, ...] = ()
 
     async def perform(self, context: Context) -> tuple[ServerDetails, ...]:
-        guests = guests_of(context.controller.tools.pools)
+        guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
 
         def read(connection: Connection) -> tuple[ServerDetails, ...]:
             zone = known_zone(connection, self.zone)
@@ -267,7 +274,7 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
             shown = context.visible("server", [each for each in records if {*self.tags} <= {*each.tags}])
             layout = read_layout(connection)
             return tuple(
-                _observed(context, connection, each, layout, guests)
+                _observed(context, connection, each, layout, guests, safety)
                 for each in details_of_servers(connection, shown)
                 if zone in ("", each.zone) and self.state in ("", each.record.state.value)
             )
@@ -300,7 +307,7 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
     project: str = ""
 
     async def perform(self, context: Context) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
-        guests = guests_of(context.controller.tools.pools)
+        guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
 
         def read(connection: Connection) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
             server = references.owned(connection, ServerRecord, self.name, context.searched(self.project))
@@ -308,7 +315,7 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
             snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
             layout = read_own_layout(connection, server.id)
             details = replace(server_details(connection, server), instance_id=running_instance_id(connection, server))
-            return _observed(context, connection, details, layout, guests), tuple(snapshots)
+            return _observed(context, connection, details, layout, guests, safety), tuple(snapshots)
 
         return await context.controller.read(read)
 

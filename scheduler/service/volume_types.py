@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.limits import check_disk_limits
+from scheduler.drivers.replication import COPIES, RING
 from scheduler.errors import RequestError
 from scheduler.lifecycle.labels import check_description
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
@@ -185,6 +186,10 @@ class StorageDetails:
     types: tuple[str, ...]
     host_ids: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
+    copies: int = 1
+    """How many copies of each disk Ringstead keeps."""
+    is_store: bool = False
+    """Copies of disks on the ring go here."""
 
 
 @dataclass(frozen=True)
@@ -196,7 +201,7 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
     async def perform(self, context: Context) -> tuple[StorageDetails, ...]:
         tools = context.controller.tools
         claimed = {each.limit.sr_id: each.size_bytes for each in (await tools.database.block(tools.claims.usage))[1]}
-        problems = {sr.uuid: sr.problems for pool in context.inventories() for sr in pool.srs}
+        seen = {sr.uuid: sr for pool in context.inventories() for sr in pool.srs}
         found = (
             StorageDetails(
                 sr.sr_id,
@@ -208,7 +213,9 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
                 max(0, sr.limit_bytes - claimed.get(sr.sr_id, 0)),
                 tuple(sorted(sr.volume_types)),
                 tuple(sorted(sr.host_ids)),
-                problems.get(sr.sr_id, ()),
+                facts.problems if (facts := seen.get(sr.sr_id)) else (),
+                copies=COPIES if facts and facts.type == RING else 1,
+                is_store=bool(facts and facts.is_store),
             )
             for sr in tools.chooser.srs()
             if sr.pool_id in tools.pools.links

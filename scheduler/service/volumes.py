@@ -19,12 +19,14 @@ from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwr
 from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS, image_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
+from scheduler.lifecycle.safety.disks import DiskSafety
 from scheduler.lifecycle.task_data import VolumeRevertData
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.records.types import ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord, VolumeState
+from scheduler.service.disk_safety import SafetyView
 from scheduler.service.service import Context, InProject, Request
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -42,6 +44,8 @@ class VolumeDetails:
     server: str
     snapshots: tuple[SnapshotRecord, ...]
     task: TaskRecord | None
+    safety: DiskSafety | None = field(default=None, compare=False)
+    """`ListVolumes` and `ShowVolume` have it, once the volume has a disk."""
 
 
 def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetails:
@@ -170,7 +174,18 @@ class ListVolumes(Request[tuple[VolumeDetails, ...]]):
 
     async def perform(self, context: Context) -> tuple[VolumeDetails, ...]:
         found = await context.controller.tools.database.read_cached(_volumes_in, self.project, self.zone)
-        return tuple(each for each in found if context.sees("volume", each.record.name, each.record.project))
+        view = SafetyView(context)
+        return tuple(
+            _judged(each, view) for each in found if context.sees("volume", each.record.name, each.record.project)
+        )
+
+
+def _judged(volume: VolumeDetails, view: SafetyView) -> VolumeDetails:
+    """`dataclasses.replace` would double the time of a long list."""
+    record = volume.record
+    return VolumeDetails(
+        record, volume.zone, volume.pool, volume.server, volume.snapshots, volume.task, view.of_volume(record)
+    )
 
 
 def _volumes_in(connection: Connection, project: str, zone: str) -> list[VolumeDetails]:
@@ -193,7 +208,7 @@ class ShowVolume(Request[VolumeDetails]):
             context.require("volume", volume.name, volume.project)
             return volume_details(connection, volume)
 
-        return await context.controller.read(read)
+        return _judged(await context.controller.read(read), SafetyView(context))
 
 
 @dataclass(frozen=True)

@@ -30,6 +30,7 @@ OF_SEVERAL_MACHINES = {"ClockWrong", "DeletionWaitsForClocks"}
 """One machine can't cause these. They are tried on given series."""
 
 OF_POLICIES = {"ObjectsUnreadable", "NoFragmentToSpare", "PolicyDiverted"}
+OF_RING_DISKS = {"DisksStalled", "DisksDamaged", "DisksDegraded", "DiskCopiesFailed", "DisksUnknown"}
 OF_POOLS = {"HostSilent", "StorageFull"}
 """Tried on given series too."""
 
@@ -80,6 +81,19 @@ def test_the_alerts_on_pools_fire_for_a_silent_host_and_full_storage(tmp_path: P
         'ALERTS{alertname="RingsteadStorageFull", alertstate="firing", severity="warning", storage="full"}',
     ]
     check_alerts(tmp_path, OF_POOLS, series, expected)
+
+
+def test_the_alerts_on_ring_disks_fire_for_each_state_and_when_the_controller_stops(tmp_path: Path) -> None:
+    """Safe disks fire nothing."""
+    series = {f'ringstead_ring_disks{{state="{state}"}}': "1x20" for state in ("stalled", "damaged", "degraded")}
+    series |= {f'ringstead_ring_disk_failed_copies{{host="n{count}"}}': f"{count}x20" for count in (0, 1)}
+    firing = 'ALERTS{{alertname="Ringstead{}", alertstate="firing", severity={}}}'.format
+    expected = [firing(name, '"critical"') for name in ("DisksStalled", "DisksDamaged")]
+    expected += [firing(name, '"warning"') for name in ("DisksDegraded", "DisksUnknown")]
+    expected.append(firing("DiskCopiesFailed", '"warning", host="n1"'))
+    check_alerts(tmp_path, OF_RING_DISKS, series | {"ringstead_ring_disks_known": "1x3"}, expected)
+    safe = {'ringstead_ring_disks{state="safe"}': "5x20", "ringstead_ring_disks_known": "1x20"}
+    check_alerts(tmp_path, OF_RING_DISKS, safe, [])
 
 
 def test_the_alerts_on_policies_fire_for_missing_fragments(tmp_path: Path) -> None:
@@ -205,7 +219,7 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
                     assert prometheus.query(expression), panel["title"]
             (small_disk / "filler").unlink()
             faults_of_processes(cluster, prometheus, ask)
-        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS | OF_POLICIES == set(
+        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS | OF_RING_DISKS | OF_POLICIES == set(
             re.findall(r"alert: Ringstead(\w+)", RULES.read_text())
         )
     finally:

@@ -40,6 +40,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
+from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
 from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
@@ -188,6 +189,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "MEMORY": lambda each: f"{each['memory_mib']}M",
             "DISK": lambda each: short_size_text(each["disk_bytes"]),
             "ADDRESSES": addresses_text,
+            COLUMN: safety_cell,
         },
         right=["VCPUS", "MEMORY", "DISK"],
         as_json=as_json,
@@ -245,6 +247,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("volumes", ", ".join(f"{each['name']} ({each['device']})" for each in found["volumes"])),
             ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
             *status_pairs(found),
+            *safety_pairs(found),
             ("restart", f"{found['restart']}, start order {found['start_order']}"),
             ("created", when_text(found["created_s"])),
         ]

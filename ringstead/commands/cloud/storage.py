@@ -20,6 +20,7 @@ from ringstead.commands.cloud.client import (
     show_list,
     wait_option,
 )
+from ringstead.commands.cloud.safety import COLUMN, storage_cell
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
@@ -77,6 +78,7 @@ def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
             "SIZE": lambda each: short_size_text(each["size_bytes"]),
             "FREE": lambda each: short_size_text(each["free_bytes"]),
             "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
+            COLUMN: storage_cell,
         },
         right=["SIZE", "FREE"],
         as_json=as_json,

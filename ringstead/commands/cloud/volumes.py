@@ -29,6 +29,7 @@ from ringstead.commands.cloud.client import (
     storage_option,
     wait_option,
 )
+from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
@@ -97,6 +98,7 @@ def volume_list(data: Path, config: Path | None, as_json: bool, **where: Any) ->
             "ZONE": lambda each: zone_text(each["zone"]),
             "SERVER": lambda each: f"{each['server']} {each['device']}".strip(),
             "SNAPSHOTS": lambda each: ", ".join(snapshot["name"] for snapshot in each["snapshots"]),
+            COLUMN: safety_cell,
         },
         right=["SIZE"],
         as_json=as_json,
@@ -127,6 +129,7 @@ def volume_show(name: str, project: str | None, data: Path, config: Path | None,
             ("zone", zone_text(found["zone"])),
             ("pool", found["pool"]),
             ("SR", found["sr_id"]),
+            *safety_pairs(found),
             ("server", f"{found['server']} {found['device']}".strip()),
             ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
             ("created", when_text(found["created_s"])),

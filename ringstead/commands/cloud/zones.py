@@ -132,6 +132,10 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
     click.echo(
         f"  {len(compute['volumes'])} would be unreachable" + (f", {short_size_text(size_bytes)}" if size_bytes else "")
     )
+    if ring := compute.get("ring_disks"):
+        click.echo("ring disks")
+        for line in ring["lines"] or ["none has a copy there"]:
+            click.echo(f"  {line}")
 
 
 @zone.command()

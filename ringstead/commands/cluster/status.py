@@ -46,7 +46,9 @@ if TYPE_CHECKING:
     from proxy.store.replicas.cluster import Cluster
     from ringstead.commands.cluster.status_findings import Finding
     from ringstead.node.pending import Pending
+    from ringstead.processes.ring_disks import News
     from ringstead.rings.change import Progress
+    from scheduler.lifecycle.safety.ring import RingHealth
 
 EXIT_CODES: Final = (0, 0, 3, 4)
 """By the verdict's level: 3 where data has fewer copies, 4 where requests fail. 1 is left to "no device answers"."""
@@ -95,11 +97,14 @@ class ClusterStatus:
     now_us: int = 0
     """The cluster's time, by which the age of their backlogs is judged."""
     is_copy: bool = False
+    ring_disks: RingHealth | None = None
+    """None if the cluster has no storage `ring`."""
 
     @property
     def healthy(self) -> bool:
-        """Every device is up and takes writes, and no service hangs."""
-        return all(device.well for device in self.devices) and not self.silent
+        """Every device is up and takes writes, no service hangs, and no disk on the ring is in trouble."""
+        troubles = self.ring_disks and self.ring_disks.troubles
+        return all(device.well for device in self.devices) and not self.silent and not troubles
 
 
 def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool = False) -> None:
@@ -143,6 +148,14 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from ringstead.commands.cluster.status_findings import of_copy, of_held_tasks, of_pending, of_pools_down, of_wait
     from ringstead.commands.cluster.status_replication import link_findings, read_links
     from ringstead.processes.findings import of_all_silent, with_findings
+    from ringstead.processes.ring_disks import (
+        controller_news,
+        health_of,
+        host_news,
+        hosts_of_up,
+        of_objects_only,
+        ring_findings,
+    )
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
     from ringstead.rings.move_rules import Conditions, layouts_in_use, waits
@@ -163,8 +176,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         store = ObjectStore(cluster)
         census = await CensusTaker(store).take(up_in(states), sizes=True)
         forecast = await RoomHistory(store).soonest(room_of(rings[0], states), layout_health(census, rings[0], states))
-        pending, elsewhere, counted, closed = (
-            await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [], [])
+        pending, elsewhere, counted, closed, news = (
+            await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [], [], [])
         )
         can_read = EXIT_CODES[judge(rings, states).level] != EXIT_FAILING
         held_up = []
@@ -185,6 +198,9 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     silent = [*here, *elsewhere]
     findings = of_all_silent(silent, settings.title)
     controller = _controller_figures(ask_process)
+    own_news = controller_news(settings.socket_dir) if controller else None
+    ring_disks = health_of([own_news, *news, host_news(hosts_of_up(settings.ring_file.parent))])
+    findings += (of_ring := ring_findings(ring_disks))
     findings += map(of_wait, held_up)
     if pending is not None:
         findings.append(of_pending(pending, verdict))
@@ -196,7 +212,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         findings.insert(0, of_copy())
     elif links is not None:
         findings += link_findings(links)
-    verdict, findings = with_findings(verdict, findings)
+    verdict, findings = with_findings(of_objects_only(verdict, of_ring), findings)
     host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
     scheme = "https" if on_node and settings.tls_certificate_file else "http"
     move = progress(settings, load_generations(settings.ring_file), ask_replicator=bool(daemons))
@@ -221,13 +237,14 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         links,
         now_us,
         cluster.is_copy,
+        ring_disks,
     )
 
 
 async def _ask_nodes(
     settings: ProxyConfig, cluster: Cluster, devices: list[DeviceStatus]
-) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]], list[int]]:
-    """What waits for approval, and other nodes' silent services, counts of bodies and ids of disks that are not open.
+) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]], list[int], list[News]]:
+    """What waits for approval, and other nodes' silent services, counts of bodies, ids of closed disks and ring news.
 
     Nothing without the record.
     """
@@ -242,7 +259,7 @@ async def _ask_nodes(
     with suppress(StoreError), trio.move_on_after(ASK_TIMEOUT_S):
         record = await Registry(ObjectStore(cluster)).read()
     if record is None:
-        return None, [], [], []
+        return None, [], [], [], []
     up = {device.node for device in devices if device.up} - {settings.node}
     running = [member for member in record.members if member.place.address in up]
     reports = await ask_reports(running, settings.cluster_key_file, PROBE_TIMEOUT_S + ASK_TIMEOUT_S)
@@ -257,7 +274,8 @@ async def _ask_nodes(
         for disk in member.disks
         if member.number in reports and disk.name not in reports[member.number].open_disks
     ]
-    return pending_changes(record, cluster.rings[0]), silent, [report.bodies for report in reports.values()], closed
+    bodies, news = [each.bodies for each in reports.values()], [each.ring_disks for each in reports.values()]
+    return pending_changes(record, cluster.rings[0]), silent, bodies, closed, news
 
 
 async def _who_is_behind(cluster: Cluster) -> str:
@@ -356,6 +374,8 @@ def _print(found: ClusterStatus) -> None:
         console.print("daemons    [red]do not answer[/]")
     if found.controller:
         console.print(_controller_line(found.controller))
+    if found.ring_disks:
+        say(f"ring disks {found.ring_disks.text}", "yellow" * bool(found.ring_disks.troubles))
     for pool, reason in found.controller.get("mark_refusals", {}).items():
         say(_marks_line(pool, reason), "yellow")
 

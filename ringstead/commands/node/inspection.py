@@ -29,6 +29,7 @@ from ringstead.node.protocol import ask_reports
 from ringstead.node.record import Member, canonical
 from ringstead.node.registry import Registry
 from ringstead.processes.control import ask, control_path
+from ringstead.processes.ring_disks import controller_news, health_of
 from ringstead.settings.config import ProxyConfig
 
 EXIT_NO: Final = 3
@@ -134,7 +135,7 @@ def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool) 
 
 
 async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> maintenance.Permission:
-    """Without a record, only this machine's replicator can be asked."""
+    """Without a record, only this machine's replicator and controller can be asked."""
     replicators: dict[str, Mapping[str, Any]] = {settings.node: {}}
     async with open_cluster(settings) as cluster:
         if has_record:
@@ -144,6 +145,7 @@ async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> 
                 return maintenance.Permission(False, "too few disks answer; see `ringstead status`")
             name = record.member(name).place.address
             reports = await ask_reports(record.members, settings.cluster_key_file)
+            news = [report.ring_disks for report in reports.values()]
             for member in record.members:
                 replicators[member.place.address] = (
                     reports[member.number].replicator if member.number in reports else {}
@@ -151,12 +153,14 @@ async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> 
         elif all(replica.device.node != name for replica in cluster.replicas.values()):
             raise UsageError(f"the ring has no disk at {name}; name the machine by its address")
         else:
+            news = [controller_news(settings.socket_dir)]
             with suppress(ClusterDown, KeyError):
                 status = ask(control_path(settings.socket_dir, "daemons"), "status")
                 replicators[settings.node] = status["daemons"]["replicator"]["statistics"]
         states = states_of(cluster, await ask_statistics(cluster))
         census = await CensusTaker(ObjectStore(cluster)).take(up_in(states), thorough=True, within_s=THOROUGH_S_MAX)
-        return maintenance.may_stop(name, cluster.rings, states, replicators, census)
+        objects = maintenance.may_stop(name, cluster.rings, states, replicators, census)
+        return maintenance.with_ring_disks(objects, name, health_of(news))
 
 
 COMMANDS: Final = (list_, may_stop)

@@ -14,6 +14,7 @@ from typing import Any, Final
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.machine import verb_of
+from scheduler.lifecycle.safety.disks import DiskSafety, worst
 from scheduler.lifecycle.task_data import MovesProgress
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.stamps import without_stamps
@@ -92,6 +93,14 @@ def awaited_task(record: TaskRecord) -> Answer:
 # ------------------------------------------------------------------------------------------------------- servers, volumes
 
 
+def _safety(disk: DiskSafety | None) -> Answer | None:
+    """Without `asdict`, which is too slow for long lists."""
+    if disk is None:
+        return None
+    copies = [{name: getattr(copy, name) for name in copy.__slots__} for copy in disk.copies]
+    return {name: getattr(disk, name) for name in disk.__slots__} | {"state": disk.state.value, "copies": copies}
+
+
 def server(details: ServerDetails) -> Answer:
     """A server with the names of where it is, its volumes, and the work on it."""
     fields = plain(details.record)
@@ -107,6 +116,8 @@ def server(details: ServerDetails) -> Answer:
         "image": details.image,
         "group": details.group,
         **({} if details.status is None else {**asdict(details.status), "addresses": details.status.addresses}),
+        "safety": _safety(worst(details.disk_safety)),
+        "disk_safety": [_safety(disk) for disk in details.disk_safety],
         "hostname": details.hostname,
         "key_pairs": list(details.key_pairs),
         "volumes": [
@@ -146,6 +157,7 @@ def volume(details: VolumeDetails) -> Answer:
         "zone": details.zone,
         "pool": details.pool,
         "server": details.server,
+        "safety": _safety(details.safety),
         "snapshots": [plain(snapshot) for snapshot in details.snapshots],
         "task": None if details.task is None else task(details.task),
     }
@@ -269,6 +281,7 @@ def zone(details: ZoneDetails) -> Answer:
         "volumes": [volume(each) for each in details.volumes],
         "groups": [asdict(each) for each in details.groups],
         "room": asdict(details.room),
+        "ring_disks": details.ring_disks and asdict(details.ring_disks),
     }
 
 
@@ -387,7 +400,7 @@ WRITERS: Final[Writers] = {
     volumes.ShowVolume: _one("volume", volume),
     **_all(_one("type"), volume_types.SetVolumeType, volume_types.DeleteVolumeType),
     volume_types.ListVolumeTypes: _many("types"),
-    volume_types.ListStorage: _many("srs"),
+    volume_types.ListStorage: _many("srs", lambda sr: {**plain(sr), "survives_host": sr.shared}),
     **_all(_one("image", image), images.RegisterImage, images.DeleteImage),
     images.ListImages: _many("images", image),
     images.ShowImage: shown_image,

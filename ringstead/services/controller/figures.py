@@ -22,6 +22,8 @@ from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family
 from ringstead.services.controller.control_api import OPERATOR
 from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.metrics.history import Totals
+from scheduler.lifecycle.safety.ring import RingHealth
+from scheduler.service.disk_safety import ShowRingHealth
 from scheduler.service.errors import ServiceError
 from scheduler.service.service import CloudService
 from scheduler.service.stats import (
@@ -56,7 +58,8 @@ async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str
                 hosts = await cloud.ask(OPERATOR, ListHostStats())
                 storage = await cloud.ask(OPERATOR, ListStorageUsage())
                 servers = await cloud.ask(OPERATOR, ListServerStats())
-                await trio.to_thread.run_sync(files.write, hosts, storage, servers)
+                ring = await cloud.ask(OPERATOR, ShowRingHealth())
+                await trio.to_thread.run_sync(files.write, hosts, storage, servers, ring)
                 failing = False
             except (OSError, DBAPIError, ServiceError) as error:
                 if not failing:
@@ -74,9 +77,14 @@ class _Files:
         self._name = f"{controller}.cloud"
 
     def write(
-        self, hosts: Sequence[HostStats], storage: Sequence[StorageUsage], servers: Sequence[ServerStats]
+        self,
+        hosts: Sequence[HostStats],
+        storage: Sequence[StorageUsage],
+        servers: Sequence[ServerStats],
+        ring: RingHealth | None = None,
     ) -> None:
         shared = [*host_families(hosts, self._controller), *storage_families(storage, hosts, self._controller)]
+        shared += ring_families(ring, self._controller) if ring else []
         leave(self._folder, self._name, shared, time.time())
         measured, written = [each for each in servers if each.load], set()
         for first in range(0, len(measured), SERVERS_PER_FILE):
@@ -132,6 +140,24 @@ def _load_families(noun: str, loads: Iterable[tuple[Mapping[str, str], Load | No
             if (total := getattr(totals, field)) is not None:
                 family.add(round(total, 3), **labels)
     return [memory, *counters.values()]
+
+
+def ring_families(ring: RingHealth, controller: str) -> list[Family]:
+    """Of the disks on the ring."""
+    known = Family("ringstead_ring_disks_known", "1 if a host that answers reports the disks on the ring.", GAUGE)
+    disks = Family("ringstead_ring_disks", "Disks on the ring, by state.", GAUGE)
+    failed = Family("ringstead_ring_disk_failed_copies", "Copies whose file system is full or returns errors.", GAUGE)
+    repairs = Family("ringstead_ring_disk_repairs", "Copies that are behind, or are being filled.", GAUGE)
+    progress = Family("ringstead_ring_disk_repair_ratio", "How much of those repairs is done, on average.", GAUGE)
+    known.add(ring.known, controller=controller)
+    for state, count in ring.disks.items():
+        disks.add(count, state=state, controller=controller)
+    for host, count in ring.failed.items():
+        failed.add(count, host=host, controller=controller)
+    if ring.known:
+        repairs.add(ring.repairs, controller=controller)
+        progress.add(ring.progress, controller=controller)
+    return [known, disks, failed, repairs, progress]
 
 
 def storage_families(storage: Sequence[StorageUsage], hosts: Sequence[HostStats], controller: str) -> list[Family]:

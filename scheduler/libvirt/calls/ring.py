@@ -19,6 +19,8 @@ FOLDER: Final = "ring"
 """In a storage directory: its copies. In a host's folder: the disk service's own files."""
 CONTROL_SOCKET: Final = "control.sock"
 """In the disk service's folder."""
+CONFIG_FILE: Final = "config"
+"""In the same folder: the last `Configure`. `ringstead status` learns from it that the cluster has the ring."""
 
 
 @dataclass(frozen=True, slots=True)

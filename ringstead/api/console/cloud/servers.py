@@ -10,6 +10,7 @@ from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.backups import backups_of
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.recovery import recovery_notice
+from ringstead.api.console.cloud.safety import HEADING, copy_tables, safety_cell, safety_fact, safety_notices
 from ringstead.api.console.cloud.server_actions import ACTIONS, RESTARTS, offers
 from ringstead.api.console.cloud.things import key_of, link, state_badge
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
@@ -35,6 +36,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
+from scheduler.lifecycle.safety.disks import worst
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.protection import policy_of
 from scheduler.public_names import zone_label
@@ -99,6 +101,11 @@ async def servers(visit: Visit) -> Page:
             *(Badge(mark) for mark, on in marks.items() if on),
         )
 
+    def safety(one: ServerSummary) -> Cell:
+        pool = pools.get(one.record.pool_id)
+        disk = worst(disks.of_server(one.record.id)) if pool and (disks := pool.disks()) else None
+        return safety_cell(disk if admin else disk and disk.without_hosts())
+
     found = await visit.ask(SummarizeServers(things.scope(visit)))
     table = Table(
         found,
@@ -109,6 +116,7 @@ async def servers(visit: Visit) -> Page:
             "Addresses": lambda one: tuple(Code(each.address) for each in one.addresses),
             "Size": lambda one: things.hardware(one.record.vcpus, one.record.memory_mib),
             "Place": lambda one: f"{zone_label(one.zone)} · {one.host}" if admin and one.host else zone_label(one.zone),
+            HEADING: safety,
             "Tags": lambda one: ", ".join(one.record.tags),
         },
         empty="No servers yet.",
@@ -146,6 +154,7 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
         yield Notice(_SILENCES[server.silence], "bad", [f"When it was last seen, it was {record.state.value}."])
     if server.recovery:
         yield recovery_notice("It cannot restart elsewhere", record.project, server.recovery)
+    yield from safety_notices(worst(server.disk_safety))
     if record.fault:
         yield Notice("Something went wrong", "bad", [record.fault])
     if server.status and server.status.filter_problem:
@@ -202,7 +211,15 @@ async def show(visit: Visit) -> Page:
         name="volume-",
     )
     return server_page(
-        visit, server, [_facts(visit, server, status), cards, volumes, await things.history(visit, record)]
+        visit,
+        server,
+        [
+            _facts(visit, server, status),
+            cards,
+            volumes,
+            *copy_tables(server.disk_safety),
+            await things.history(visit, record),
+        ],
     )
 
 
@@ -241,6 +258,7 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
     machine: dict[str, Cell] = {
         "Flavor": f"{record.flavor} ({things.hardware(record.vcpus, record.memory_mib)})",
         "Root disk": "a volume" if record.boots_from_volume else Size(record.disk_bytes),
+        HEADING: safety_fact(worst(server.disk_safety), named=len({disk.text for disk in server.disk_safety}) > 1),
         "Image": server.image or record.template,
         "Zone": zone_label(server.zone),
         **({"Host": server.host and host} if visit.admin else {}),

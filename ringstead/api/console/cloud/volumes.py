@@ -10,6 +10,7 @@ from ringstead.api.console.cloud.backups import backups_of
 from ringstead.api.console.cloud.new_server import STORAGES
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.placement import placement
+from ringstead.api.console.cloud.safety import HEADING, copy_tables, safety_cell, safety_fact, safety_notices
 from ringstead.api.console.cloud.server_actions import snapshot_form
 from ringstead.api.console.cloud.things import key_of, link, select, target
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
@@ -77,6 +78,7 @@ async def all_volumes(visit: Visit) -> Page:
             "Attached to": _server_link,
             "Zone": lambda one: zone_label(one.zone),
             "Type": lambda one: one.record.type,
+            HEADING: lambda one: safety_cell(one.safety),
         },
         empty="This project has no volumes yet. A volume is a disk that outlives its server.",
         key=lambda one: key_of(one.record),
@@ -96,6 +98,7 @@ async def show(visit: Visit) -> Page:
         "Attached to": volume.server and (_server_link(volume), record.device),
         "Zone": zone_label(volume.zone),
         "Type": record.type,
+        HEADING: safety_fact(volume.safety),
         "Metadata": ", ".join(f"{name} = {value}" for name, value in record.metadata.items()),
         "Project": record.project,
         "Created": Time(record.created_s),
@@ -110,7 +113,8 @@ async def show(visit: Visit) -> Page:
         actions=["/volumes/copy", "/volumes/snapshot/delete"],
     )
     blocks: list[Block] = [Notice("Something went wrong", "bad", [record.fault])] if record.fault else []
-    blocks += [Facts("", facts), snapshots, await backups_of(visit, record, "/volumes/backup")]
+    blocks += [*safety_notices(volume.safety), Facts("", facts), *copy_tables([volume.safety] if volume.safety else [])]
+    blocks += [snapshots, await backups_of(visit, record, "/volumes/backup")]
     return Page(
         displayed(record),
         [*blocks, await things.history(visit, record)],

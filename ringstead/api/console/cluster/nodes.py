@@ -38,10 +38,11 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.node.approval import Survey
 from ringstead.node.creation import token_for
-from ringstead.node.maintenance import may_stop
+from ringstead.node.maintenance import may_stop, with_ring_disks
 from ringstead.node.planning import holders
 from ringstead.node.record import Disk, Member
 from ringstead.node.registry import Registry
+from ringstead.processes.ring_disks import health_of
 
 routes = Routes()
 
@@ -146,6 +147,7 @@ async def _stopping(visit: Visit, found: Survey, member: Member) -> list[Block]:
     answer = await trio.to_thread.run_sync(
         may_stop, member.place.address, devices.rings, devices.states, replicators, census
     )
+    answer = with_ring_disks(answer, member.place.address, health_of(one.ring_disks for one in found.reports.values()))
     text = "It can be stopped for maintenance" if answer.may_stop else "Do not stop it now"
     return [Notice(text, "good" if answer.may_stop else "warn", [sentence(answer.reason)])]
 

@@ -7,7 +7,7 @@ Invariant: the page is most needed when something is broken. A part that fails o
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -21,6 +21,7 @@ from proxy.sites.watch import trouble_text
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
 from ringstead.api.console.cloud.things import link, task_text
+from ringstead.api.console.cluster import ring_disks
 from ringstead.api.console.cluster.backup_summary import BackupSummaries, backup_tile
 from ringstead.api.console.cluster.charts import chart
 from ringstead.api.console.cluster.layouts import layout_tables, stored_bytes
@@ -44,9 +45,12 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.site_links import visible_links
+from ringstead.processes.findings import Finding
+from ringstead.processes.ring_disks import of_objects_only, ring_findings
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.holds import is_held
+from scheduler.lifecycle.safety.ring import RingHealth
 from scheduler.lifecycle.stage_words import stage_text
 from scheduler.records.types import ServerRecord
 from scheduler.service.backups import ShowProtection
@@ -79,6 +83,7 @@ class _Parts:
     tiles: list[Block] = field(default_factory=list)
     charts: list[Block] = field(default_factory=list)
     rest: list[Block] = field(default_factory=list)
+    ring: RingHealth | None = None
 
 
 @routes.page("/", "Overview", SIGNED_IN, menu=Menu("", "home"))
@@ -90,6 +95,7 @@ async def overview(visit: Visit) -> Page:
         await _add("Capacity", _capacity, visit, parts)
     elif visit.user.iam is None and not visit.user.guest:
         await _add("Storage", _project_storage, visit, parts)
+    await _add("Disks on the ring", _ring_disks, visit, parts)
     if visit.may("server.list"):
         await _add("Servers", _hosts if visit.admin else _project_servers, visit, parts)
         await _add("Failures", _failures, visit, parts)
@@ -134,11 +140,22 @@ def headline(verdict: Verdict, *, has_concerns: bool) -> Notice:
     return Notice(HEADLINES[verdict.level], TONES[verdict.level], buttons=[Button("/topology")])
 
 
+def _ring_headline(ring: RingHealth | None, findings: Sequence[Finding], verdict: Verdict) -> Notice | None:
+    """If the disks on the ring are worse off than the objects."""
+    states = {trouble.state for trouble in ring.troubles} if ring else set()
+    text = next((text for state, text in ring_disks.HEADLINES.items() if state in states), "")
+    level = max((finding.level for finding in findings), default=Level.WELL)
+    return Notice(text, TONES[level]) if text and level > verdict.level else None
+
+
 def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
-    verdict, concerns = parts.survey.verdict, parts.concerns
+    findings, concerns = ring_findings(parts.ring), parts.concerns
+    verdict = of_objects_only(parts.survey.verdict, findings)
     said = [str(verdict), verdict.detail] if visit.admin else []
     said.insert(0 if verdict.level == Level.WELL else len(said), verdict.caveat)  # first the reason for the headline
-    yield replace(headline(verdict, has_concerns=bool(concerns)), details=[*map(sentence, said)])
+    first = _ring_headline(parts.ring, findings, verdict) or headline(verdict, has_concerns=bool(concerns))
+    grave = [str(finding) for finding in findings if visit.admin and finding.level >= Level.FEWER_COPIES]
+    yield replace(first, details=[*map(sentence, (*grave, *said))])
     if concerns:
         more = [f"And {len(concerns) - CONCERNS_SHOWN:,} more."] if concerns[CONCERNS_SHOWN:] else []
         yield Notice("Needs attention", "warn", [*concerns[:CONCERNS_SHOWN], *more])
@@ -259,6 +276,14 @@ async def _hosts(visit: Visit, parts: _Parts) -> None:
             Meter(share, f"{share:.0%} of hosts' memory"),
         )
     )
+
+
+async def _ring_disks(visit: Visit, parts: _Parts) -> None:
+    parts.ring = await ring_disks.ring_health(visit)
+    if parts.ring and visit.admin:
+        lesser = (finding for finding in ring_findings(parts.ring) if finding.level < Level.FEWER_COPIES)
+        parts.concerns += [Link(sentence(str(finding)), "/storage") for finding in lesser]
+        parts.tiles.append(ring_disks.ring_tile(parts.ring))
 
 
 async def _failures(visit: Visit, parts: _Parts) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from ringstead.api.console.cloud.safety import HEADING, safety_cell
 from ringstead.api.console.cloud.things import link, state_badge
 from ringstead.api.console.cluster.load import size_meter
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes
@@ -49,6 +50,13 @@ def _kind(usage: StorageUsage) -> str:
     return f"{'shared' if usage.storage.shared else 'local'}, {usage.type}"
 
 
+def _survival(usage: StorageUsage) -> str:
+    sr = usage.storage
+    if sr.copies > 1:
+        return f"yes, with {sr.copies} copies"
+    return "yes" if sr.shared else "no; it also holds ring copies" if sr.is_store else "no"
+
+
 def _hosts(usage: StorageUsage, names: Mapping[str, str]) -> tuple[Link, ...]:
     found = (Link(names[key], "/hosts/show", {"name": key}) for key in usage.storage.host_ids if key in names)
     return tuple(sorted(found, key=lambda host: host.text))
@@ -79,7 +87,11 @@ async def storage(visit: Visit) -> Page:
         Tile("Promised", Size(sum(one.promised_bytes for one in found)), "If every disk were full"),
     ]
     columns = {"Pool": lambda one: one.storage.pool, "Hosts": hosts, "Volumes": lambda one: volumes[one.storage.id]}
-    table = Table(found, {**usage_columns(), **columns}, empty="No storage yet. Add a pool to see its storage.")
+    table = Table(
+        found,
+        {**usage_columns(), **columns, "Disks survive a host": _survival},
+        empty="No storage yet. Add a pool to see its storage.",
+    )
     subtitle = "Where the disks of servers and volumes are."
     return Page("Storage usage", [*_warnings(found), Beside(tiles), table], subtitle=subtitle)
 
@@ -97,6 +109,7 @@ async def show(visit: Visit) -> Page:
     }
     place: dict[str, Cell] = {
         "Kind": _kind(usage),
+        "Disks survive a host": _survival(usage),
         "Pool": sr.pool,
         "Hosts": _hosts(usage, {host.id: host.name for host in await visit.ask(ListHosts())}),
         "Volume types": ", ".join(sr.types),
@@ -110,6 +123,7 @@ async def show(visit: Visit) -> Page:
             "State": lambda one: state_badge(one.record.state),
             "Size": lambda one: Size(one.record.size_bytes),
             "Server": lambda one: one.server,
+            HEADING: lambda one: safety_cell(one.safety),
         },
         title="Volumes",
         empty="No volumes are here.",

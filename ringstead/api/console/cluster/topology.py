@@ -127,7 +127,7 @@ async def topology(visit: Visit) -> Page:
     compute = await asking if asking else None
     if lose:
         data = await trio.to_thread.run_sync(data_without, found, zone)
-        blocks.append(Beside([data, *([_servers_without(compute)] if compute else [])]))
+        blocks.append(Beside([data, *([_servers_without(compute), *_ring_without(compute)] if compute else [])]))
         buttons = [Button("/topology", {"zone": name}, "End simulation", primary=True)]
     else:
         blocks.append(Beside(list(_tiles(zone, compute))))
@@ -167,6 +167,12 @@ def _servers_without(zone: ZoneDetails) -> Notice:
         details.append(f"Volumes out of reach: {len(zone.volumes):,}.")
     text = f"{running:,} servers would stop" if running > 1 else f"{running or 'No'} server would stop"
     return Notice(text, "bad" if broken or not room.enough else "warn" if details else "good", details)
+
+
+def _ring_without(zone: ZoneDetails) -> Iterator[Notice]:
+    if loss := zone.ring_disks:
+        text = "All ring disks would keep working" if loss.harmless else "Some ring disks may stop"
+        yield Notice(text, "good" if loss.harmless else "bad", [f"{line[0].upper()}{line[1:]}." for line in loss.lines])
 
 
 def _tiles(zone: Zone, compute: ZoneDetails | None) -> Iterator[Tile]:

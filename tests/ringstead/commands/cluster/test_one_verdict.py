@@ -34,6 +34,8 @@ WITH_A_CONTROLLER = {
     "ringstead_host_up",
     "ringstead_storage_used_bytes",
     "ringstead_storage_size_bytes",
+    *(f"ringstead_ring_{name}" for name in ("disks", "disks_known", "disk_failed_copies", "disk_repairs")),
+    "ringstead_ring_disk_repair_ratio",
 }
 
 

@@ -1,0 +1,71 @@
+"""Whether disks survive their host, and where their copies are."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
+
+from ringstead.api.console.frame.view import Badge, Cell, Meter, Notice, Table, Tone
+from scheduler.lifecycle.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
+from scheduler.lifecycle.safety.ring import percent
+from scheduler.public_names import zone_label
+
+HEADING: Final = "Survives its host"
+_ANSWERS: Final = {True: "yes", False: "no", None: "unknown"}
+_TONES: Final[Mapping[Safety, Tone]] = {
+    Safety.STALLED: "bad",
+    Safety.DAMAGED: "bad",
+    Safety.UNKNOWN: "warn",
+    Safety.LOCAL: "plain",
+    Safety.DEGRADED: "warn",
+    Safety.SHARED: "good",
+    Safety.SAFE: "good",
+}
+_COPY_TONES: Final[Mapping[str, Tone]] = {CURRENT: "good", BEHIND: "busy", AWAY: "bad", FAILED: "bad"}
+_ALARMS: Final = {Safety.STALLED: "Its disk waits for a majority of its copies", Safety.DAMAGED: "Its disk is damaged"}
+
+
+def safety_cell(safety: DiskSafety | None) -> Cell:
+    """For lists: the answer, and the hosts or zones of the current copies."""
+    if safety is None:
+        return ""
+    answer, state = _ANSWERS[safety.survives_host], safety.state
+    badge = Badge(answer if state in (Safety.SAFE, Safety.UNKNOWN) else f"{answer}: {state.value}", _TONES[state])
+    current = (copy for copy in safety.copies if copy.state == CURRENT and not copy.incoming)
+    places = ", ".join(copy.host or zone_label(copy.zone) for copy in current)
+    return (badge, places) if places else badge
+
+
+def safety_fact(safety: DiskSafety | None, *, named: bool = False) -> Cell:
+    """The answer with its reason."""
+    if safety is None:
+        return ""
+    return Badge(_ANSWERS[safety.survives_host], _TONES[safety.state]), f"{safety.name}: " * named + safety.text
+
+
+def safety_notices(safety: DiskSafety | None) -> Iterator[Notice]:
+    """What stops the guest, or has harmed its data."""
+    if safety and safety.state in _ALARMS:
+        yield Notice(_ALARMS[safety.state], "bad", [f"{safety.text.capitalize()}.", safety.damage])
+
+
+def copy_tables(disks: Sequence[DiskSafety]) -> list[Table[tuple[str, Copy]]]:
+    """One table of all their copies, or none if no disk is on the ring. Columns that the visitor gets empty are left out."""
+    rows = [(disk.name, copy) for disk in disks for copy in disk.copies]
+    columns: Mapping[str, Callable[[tuple[str, Copy]], Cell]] = {
+        "Disk": lambda row: row[0],
+        "Zone": lambda row: zone_label(row[1].zone),
+        "Host": lambda row: row[1].host,
+        "Storage": lambda row: row[1].storage,
+        "State": lambda row: _copy_state(row[1]),
+        "Problem": lambda row: row[1].problem,
+    }
+    shown = {heading: cell for heading, cell in columns.items() if any(map(cell, rows))}
+    return [Table(rows, shown, title="Copies on the ring", name="copy-")] if rows else []
+
+
+def _copy_state(copy: Copy) -> Cell:
+    if copy.progress is not None:
+        work = "filling" if copy.incoming else "repairing"
+        return Meter(copy.progress, f"{work}, {percent(copy.progress)}", progress=True)
+    return Badge(f"new, {copy.state}" if copy.incoming else copy.state, _COPY_TONES.get(copy.state, "warn"))

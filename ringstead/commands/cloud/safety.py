@@ -1,0 +1,55 @@
+"""How safe disks are, in `show` and `list` of servers and volumes. A controller of an earlier release says nothing of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from ringstead.commands.output import zone_text
+
+COLUMN: Final = "SURVIVES HOST"
+_ANSWERS: Final = {True: "yes", False: "no", None: "unknown"}
+
+
+def safety_cell(thing: Mapping[str, Any]) -> str:
+    """Such as `no (local)` or `yes (n1, n2, n3 behind 40%)`; of a server, for its worst disk."""
+    safety = thing.get("safety")
+    if not safety:
+        return ""
+    if safety["survives_host"] is None:
+        return "unknown"
+    places = [_place(copy) + f" {_state(copy)}" * (_state(copy) != "current") for copy in safety["copies"]]
+    state = [safety["state"]] * (safety["state"] not in ("safe", "degraded"))
+    return f"{_ANSWERS[safety['survives_host']]} ({': '.join(filter(None, (*state, ', '.join(places))))})"
+
+
+def storage_cell(sr: Mapping[str, Any]) -> str:
+    """For the disks on an SR."""
+    if sr.get("copies", 1) > 1:
+        return f"yes ({sr['copies']} copies)"
+    return "yes" if sr["shared"] else "no (also holds ring copies)" if sr.get("is_store") else "no"
+
+
+def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """The lines of `show`."""
+    if not (safety := thing.get("safety")):
+        return
+    disks = thing.get("disk_safety", [safety])
+    which = f"{safety['name']}: " * (len({disk["text"] for disk in disks}) > 1)
+    yield "survives host", f"{_ANSWERS[safety['survives_host']]} ({which}{safety['text']})"
+    for disk in disks:
+        name = f"{disk['name']}: " * (len(disks) > 1)
+        yield "damage", disk["damage"] and name + disk["damage"]
+        for copy in disk["copies"]:
+            where = ", ".join(filter(None, (copy["zone"] and zone_text(copy["zone"]), copy["storage"])))
+            problem = f": {copy['problem']}" if copy["problem"] else ""
+            yield "copy", f"{name}{_state(copy)} on {_place(copy)}{f' ({where})' * bool(where)}{problem}"
+
+
+def _place(copy: Mapping[str, Any]) -> str:
+    return str(copy["host"] or copy["storage"] or "an unknown host")
+
+
+def _state(copy: Mapping[str, Any]) -> str:
+    state = "filling" if copy["incoming"] and copy["state"] in ("behind", "current") else str(copy["state"])
+    return state if copy["progress"] is None else f"{state} {int(copy['progress'] * 100)}%"

@@ -1,0 +1,85 @@
+"""What `status`, `node may-stop` and the console know about disks on the ring.
+
+Problem: only an active controller judges those disks, and it may run on another node, or nowhere.
+
+Idea: each machine tells what it knows as `News`, and nodes pass that on in their reports. A host can tell from its own
+folder that the cluster has the ring. So a controller that is down makes the disks unknown, instead of absent.
+
+Invariant: the verdict does not speak of all data while a disk lacks a copy, or may lack one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from proxy.monitoring.health.verdict import Level, Verdict
+from ringstead.errors import ClusterDown
+from ringstead.processes.control import ask, control_path
+from ringstead.processes.findings import Finding
+
+if TYPE_CHECKING:  # clusters without hosts never load the scheduler
+    from scheduler.lifecycle.safety.ring import RingHealth
+
+News: TypeAlias = Mapping[str, Any] | None
+"""A `RingHealth` as JSON. Empty: the cluster has the ring, and nothing more is known here. None: no ring is known here."""
+
+ASK_S_MAX: Final = 2.0
+_LEVELS: Final = {"safe": Level.ATTENTION, "stalled": Level.FAILING}
+
+
+def controller_news(socket_dir: Path) -> News:
+    """From this machine's controller, if it is active. Blocks."""
+    try:
+        answer = ask(control_path(socket_dir, "controller"), "request", ASK_S_MAX, type="ShowRingHealth")
+    except ClusterDown:
+        return None
+    news: News = answer.get("answer")
+    return news
+
+
+def host_news(folders: Iterable[Path]) -> News:
+    """From the folders of this machine's hosts."""
+    for folder in folders:
+        from scheduler.libvirt.calls.ring import CONFIG_FILE, FOLDER
+
+        if (folder / FOLDER / CONFIG_FILE).exists():
+            return {}
+    return None
+
+
+def hosts_of_up(data: Path) -> Iterable[Path]:
+    """The folders of the hosts that `ringstead up` runs in this data directory."""
+    return data.glob("hosts/*/compute")
+
+
+def health_of(news: Iterable[News]) -> RingHealth | None:
+    """The best that any machine knows. None if the cluster has no ring."""
+    told = [each for each in news if each is not None]
+    if not told:
+        return None
+    from cattrs import structure
+
+    from scheduler.lifecycle.safety.disks import Safety
+    from scheduler.lifecycle.safety.ring import RingHealth, Trouble
+
+    if best := max(told, key=lambda each: (bool(each), each.get("known"))):
+        return structure(best, RingHealth)
+    text = "the state of the ring disks is unknown: no controller reports them"
+    remedy = "see `ringstead controller status` and `ringstead host list`"
+    return RingHealth(False, troubles=(Trouble(Safety.UNKNOWN, text, remedy),))
+
+
+def ring_findings(health: RingHealth | None) -> list[Finding]:
+    """Their levels are those that objects in the same state have."""
+    troubles = health.troubles if health else ()
+    return [Finding(_LEVELS.get(each.state.value, Level.FEWER_COPIES), each.text, each.remedy) for each in troubles]
+
+
+def of_objects_only(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:
+    """The store's verdict, which must not say "all data" beside these `ring_findings`."""
+    if any(finding.level >= Level.FEWER_COPIES for finding in findings):
+        return replace(verdict, text=verdict.text.replace("all data has", "every object has"))
+    return verdict

@@ -1,0 +1,1 @@
+"""How safe the disks of servers and volumes are: each one, and all disks on the ring together."""

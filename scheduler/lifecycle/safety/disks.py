@@ -1,0 +1,122 @@
+"""Whether a disk survives its host, and how its copies stand. Pure.
+
+Problem: commands, pages, alerts and `node may-stop` must agree about a disk. And an inventory keeps the last word of a
+silent host, so it can call a copy current long after that has stopped being true.
+
+Idea: every view shows the result of `judge`. It believes a copy's state only while a host that answers reports the ring,
+and counts a copy as current only while the copy's own host answers too.
+
+Rejected: calling a copy away because its host is silent. The host's disk service is another process and may still work,
+so guests would be said to wait while they run.
+
+Invariant: only a disk whose copies are all confirmed as current is `safe`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final
+
+from scheduler.drivers.replication import COPIES, CopyState
+
+CURRENT: Final = CopyState.CURRENT.value
+BEHIND: Final = CopyState.BEHIND.value
+AWAY: Final = CopyState.AWAY.value
+FAILED: Final = CopyState.FAILED.value
+UNKNOWN: Final = "unknown"
+
+
+class Safety(StrEnum):
+    """Of a disk, the worst first."""
+
+    STALLED = "stalled"
+    """No majority of its copies is current, so its guest waits."""
+    DAMAGED = "damaged"
+    UNKNOWN = "unknown"
+    LOCAL = "local"
+    DEGRADED = "degraded"
+    SHARED = "shared"
+    SAFE = "safe"
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """One copy of a disk on the ring. `state` is a value of `CopyState`, or UNKNOWN."""
+
+    state: str
+    host: str = ""
+    zone: str = ""
+    storage: str = ""
+    progress: float | None = None
+    problem: str = ""
+    incoming: bool = False
+    """It is being filled to replace another one, and does not count yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class DiskSafety:
+    """The verdict on a disk. `survives_host` is None if that is not known; `text` gives the reason and names no host."""
+
+    state: Safety
+    survives_host: bool | None
+    text: str
+    copies: tuple[Copy, ...] = ()
+    damage: str = ""
+    name: str = ""
+    """Set where it is one of a server's disks."""
+
+    def without_hosts(self) -> DiskSafety:
+        """For members of a project."""
+        if not self.copies:
+            return self
+        copies = tuple(replace(copy, host="", storage="", problem="") for copy in self.copies)
+        return replace(self, copies=copies, damage="")
+
+
+NOT_REPORTED: Final = DiskSafety(Safety.UNKNOWN, None, "no host reports it")
+_LOCAL: Final = DiskSafety(Safety.LOCAL, False, "it is on one host's own storage")
+_SHARED: Final = DiskSafety(Safety.SHARED, True, "it is on shared storage")
+
+
+def judge(copies: Sequence[Copy] | None, *, shared: bool = True, host: str = "", damage: str = "") -> DiskSafety:
+    """`copies` is None outside the ring. `host` has the disk's server; without one, the disk must survive any host."""
+    if copies is None:
+        return _SHARED if shared else _LOCAL
+    states, needed = [copy.state for copy in members(copies)], majority(copies)
+    current, wanted = states.count(CURRENT), max(COPIES, len(states))
+    count = f"{current} of {wanted} copies {'is' if current == 1 else 'are'} current"
+    if current + states.count(UNKNOWN) < needed:
+        return DiskSafety(Safety.STALLED, False, f"{count}, so reads and writes wait", tuple(copies), damage)
+    if current < needed:
+        return DiskSafety(Safety.UNKNOWN, None, "too few hosts answer to tell its state", tuple(copies), damage)
+    if damage:
+        return DiskSafety(Safety.DAMAGED, False, "a scrub found damage that it could not repair", tuple(copies), damage)
+    if current == wanted:
+        return DiskSafety(Safety.SAFE, True, count, tuple(copies))
+    left = current_without(copies, {host}) if host else current - 1
+    return DiskSafety(Safety.DEGRADED, left >= needed, f"only {count}", tuple(copies))
+
+
+def members(copies: Iterable[Copy]) -> list[Copy]:
+    """Those that count."""
+    return [copy for copy in copies if not copy.incoming]
+
+
+def majority(copies: Iterable[Copy]) -> int:
+    """How many must be current for reads and writes."""
+    return len(members(copies)) // 2 + 1
+
+
+def current_without(copies: Iterable[Copy], hosts: Collection[str]) -> int:
+    """How many current copies lie on other hosts than these."""
+    return sum(copy.state == CURRENT and copy.host not in hosts for copy in members(copies))
+
+
+def worst(disks: Iterable[DiskSafety]) -> DiskSafety | None:
+    """The disk that decides whether a server survives its host."""
+    order = list(Safety)
+    return min(
+        disks, key=lambda disk: ((False, None, True).index(disk.survives_host), order.index(disk.state)), default=None
+    )

@@ -1,0 +1,69 @@
+"""How safe disks are, as answers show it. `scheduler.lifecycle.safety` judges them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import ClassVar
+
+from sqlalchemy import Connection, select
+
+from scheduler.lifecycle.safety.disks import NOT_REPORTED, DiskSafety
+from scheduler.lifecycle.safety.pool import PoolDisks
+from scheduler.lifecycle.safety.ring import Loss, RingDisk, RingHealth, loss_of, ring_disks, ring_health
+from scheduler.records.tables import SERVERS, VOLUMES
+from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.service.service import Context, Request
+
+
+class SafetyView:
+    """The verdicts for one answer. Only callers who may see hosts get their names."""
+
+    def __init__(self, context: Context) -> None:
+        links = context.controller.tools.pools.links
+        self._pools = {key: disks for key, link in links.items() if (disks := link.disks())}
+        self._sees_hosts = context.sees("host", "")
+
+    def of_volume(self, volume: VolumeRecord) -> DiskSafety | None:
+        """None until it has a disk."""
+        if not volume.sr_id:
+            return None
+        pool = self._pools.get(volume.pool_id)
+        return self._shown(pool.of_disk(volume.id)) if pool else NOT_REPORTED
+
+    def of_server(self, server: ServerRecord) -> tuple[DiskSafety, ...]:
+        """Of its disks and volumes."""
+        pool = self._pools.get(server.pool_id)
+        return tuple(map(self._shown, pool.of_server(server.id))) if pool else ()
+
+    def _shown(self, safety: DiskSafety) -> DiskSafety:
+        return safety if self._sees_hosts else safety.without_hosts()
+
+
+@dataclass(frozen=True)
+class ShowRingHealth(Request[RingHealth | None]):
+    """Of all disks on the ring; None if no host has reported the ring."""
+
+    action: ClassVar[str] = "storage.health-show"
+
+    async def perform(self, context: Context) -> RingHealth | None:
+        found = await _ring(context)
+        return found and ring_health(*found)
+
+
+async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:
+    """Without the hosts of these names. None without a ring, and for callers who may not see all projects' disks."""
+    found = await _ring(context) if context.is_operator else None
+    return found and loss_of(*found, hosts)
+
+
+async def _ring(context: Context) -> tuple[PoolDisks, list[RingDisk]] | None:
+    for link in list(context.controller.tools.pools.links.values()):
+        if (pool := link.disks()) and pool.ring:
+            return pool, ring_disks(pool, await context.controller.tools.database.read_cached(_names))
+    return None
+
+
+def _names(connection: Connection) -> dict[str, str]:
+    queries = (select(table.c.id, table.c.name) for table in (SERVERS, VOLUMES))
+    return {key: name for query in queries for key, name in connection.execute(query)}
