@@ -17,6 +17,10 @@ class Notes(Protocol):
         """All of them, by key."""
         ...
 
+    async def read_one(self, key: str) -> bytes | None:
+        """None if there is no such note."""
+        ...
+
     async def write(self, key: str, value: bytes | None) -> None:
         """Store one, or remove it."""
         ...
@@ -31,6 +35,10 @@ class MemoryNotes:
     async def read(self) -> Mapping[str, bytes]:
         """See `Notes.read`."""
         return dict(self.values)
+
+    async def read_one(self, key: str) -> bytes | None:
+        """See `Notes.read_one`."""
+        return self.values.get(key)
 
     async def write(self, key: str, value: bytes | None) -> None:
         """See `Notes.write`."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final
+from typing import Final, Protocol, cast
 
 RING: Final = "ring"
 """The name and the type of the storage whose disks have copies."""
@@ -58,3 +59,65 @@ class Replication:
     def current(self) -> tuple[CopyFacts, ...]:
         """The copies that have every flushed write and answer."""
         return tuple(copy for copy in self.copies if copy.state is CopyState.CURRENT)
+
+    @property
+    def answering(self) -> tuple[CopyFacts, ...]:
+        """The copies that are current, or can become so by a repair."""
+        return tuple(copy for copy in self.copies if copy.state in (CopyState.CURRENT, CopyState.BEHIND))
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether enough copies answer for the disk to be used."""
+        return 2 * len(self.answering) > len(self.copies)
+
+    @property
+    def stores(self) -> tuple[str, ...]:
+        """The SRs of its copies, with that of the incoming one."""
+        return tuple(copy.sr for copy in (*self.copies, self.incoming) if copy is not None)
+
+
+@dataclass(frozen=True, slots=True)
+class RingSettings:
+    """What an operator can set. 0 means no limit, or never."""
+
+    repair_bytes_per_s: int = 100 << 20
+    """What each host may copy or scrub in the background."""
+    scrub_every_s: float = 30 * 86400.0
+    replace_after_s: float = 600.0
+    """How long a copy may be away or failed before another store gets one."""
+
+
+class RingVerbs(Protocol):
+    """Of a pool that can keep disks on the ring. Each raises HypervisorError."""
+
+    async def settings(self) -> RingSettings:
+        """As last stored by any controller."""
+        ...
+
+    async def store_settings(self, settings: RingSettings) -> None:
+        """`configure` tells the hosts."""
+        ...
+
+    async def configure(self, settings: RingSettings, closed: Collection[str] = ()) -> list[str]:
+        """Bring all hosts that answer up to date, once three zones have one. Returns a sentence for each that failed.
+
+        The hosts in `closed` get no new copies. Call this only in data format 4: earlier releases must not see the ring.
+        """
+        ...
+
+    async def replace_copy(self, disk_id: str, old: str, new: str) -> None:
+        """Begin to move a copy to another store, in place of any move that has not ended. `new` = `old` cancels it."""
+        ...
+
+    async def scrub(self, disk_id: str) -> None:
+        """Begin to compare a disk's copies."""
+        ...
+
+    async def recover(self, disk_id: str, stores: Sequence[str]) -> None:
+        """Go on from the copy in the first of these stores, and fill the others. Raises WrongState if a majority answers."""
+        ...
+
+
+def ring_verbs(hypervisor: object) -> RingVerbs | None:
+    """None for a driver without them."""
+    return cast("RingVerbs | None", getattr(hypervisor, "ring", None))

@@ -27,6 +27,7 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.drivers.metrics import MetricVerbs
 from scheduler.drivers.notes import MemoryNotes, Notes
+from scheduler.drivers.replication import RingVerbs
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
 from scheduler.libvirt.takeover import Takeover
@@ -40,6 +41,7 @@ from scheduler.libvirt.verbs.fabric import HostFabric
 from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.migration import Migrations
 from scheduler.libvirt.verbs.networking import BridgeNetworking
+from scheduler.libvirt.verbs.ring import Ring
 from scheduler.libvirt.verbs.servers import Limits, Servers
 from scheduler.libvirt.verbs.snapshots import Snapshots
 from scheduler.libvirt.verbs.storage import Storages
@@ -61,6 +63,7 @@ class LibvirtPool:
         self.snapshots = Snapshots(self.hosts, self.volumes)
         self.reverts: RevertVerbs = self.snapshots
         self.storages = Storages(self.hosts)
+        self.ring: RingVerbs = Ring(self.hosts)
         self.fabric = HostFabric(self.hosts)
         self._migrations = Migrations(self.hosts, self.fabric)
         self.servers = Servers(self.hosts, self._migrations, self.fabric)

@@ -77,6 +77,8 @@ class Link:
     problem: str = "not reached yet"
     answers: bool = False
     """Whether its agent answered the last call, even if only with an error."""
+    silent_since_s: float = math.inf
+    """By trio's clock: when this process found that it does not answer."""
     dead: bool = False
     """It was declared dead, and has not answered since."""
     fenced_boot: str = ""
@@ -266,6 +268,7 @@ class Hosts:
             link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
             link.report, link.order = _with_expected(_with_last_disks(report, link.report), link), order
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
+        link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
         link.is_death_checked &= link.dead
         self.changed()
         try:
@@ -283,7 +286,7 @@ class Hosts:
                 self.changed()
             if (report := link.report) is not None:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
-                settings = (report.definitions, report.bridges, report.host.address)
+                settings = (report.definitions, report.bridges, report.host.address, report.ring_address)
                 if (lasting, settings) != link.noted:
                     note = Note(report, link.dead, report.boot if link.dead else link.fenced_boot)
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(note), 1))

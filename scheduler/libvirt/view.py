@@ -27,6 +27,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.drivers.replication import COPIES, RING
 from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
+from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.definitions import Definition, in_use, newest, removed_srs
 from scheduler.libvirt.model import (
     DISKS_MAX,
@@ -42,6 +43,7 @@ from scheduler.libvirt.model import (
     local_sr,
     pci_addresses,
 )
+from scheduler.libvirt.ring_report import merged
 
 _NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
 POOL_UUID = str(uuid.uuid5(_NAMESPACE, "pool"))
@@ -105,8 +107,10 @@ class View:
                 if not sr.problem or self.srs.get(sr.facts.uuid, sr).problem:
                     self.srs[sr.facts.uuid] = sr
         added = in_use(self.definitions)
-        self.stores = {sr for each in self.hosts.values() for sr in stores_of(each.report, added)}
+        self.stores = {sr for each in self.hosts.values() for sr in stores_of(each.report, added)} - removed
         """See `SrFacts.is_store`."""
+        if RING_SR in self.srs:
+            self.srs[RING_SR] = self._ring()
         self.records = [
             Placed(host, replace(report, power=PowerState.HALTED) if each.dead else report)
             for host, each in self.hosts.items()
@@ -127,6 +131,17 @@ class View:
         self.disks = {disk.disk_id: disk for disk in best if disk.owner == owner}
         """By disk id."""
         self._uuids = {(disk.sr, disk.disk_id): disk.uuid for disk in self.copies}
+
+    def _ring(self) -> SrReport:
+        reports = [(each, sr) for each in self.hosts.values() for sr in each.report.srs]
+        stores = {
+            sr.facts.uuid: (each.report.host.zone, self.srs[sr.facts.uuid].facts)
+            for each, sr in reports
+            if sr.facts.uuid in self.stores
+        }
+        live = [sr for each, sr in reports if sr.facts.uuid == RING_SR and not each.problem]
+        silent = [sr for each, sr in reports if sr.facts.uuid == RING_SR and each.problem]
+        return merged(live, silent, stores.values())
 
     def is_live(self, host: str) -> bool:
         """Whether it answered the last call for its report."""

@@ -44,6 +44,7 @@ from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.ring_upkeep.keeper import keep_ring
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
@@ -233,12 +234,13 @@ class Controller:
     def link(self, record: PoolRecord, hypervisor: Hypervisor) -> None:
         """Follow a pool from now on."""
         assert self._nursery is not None
-        self.tools.pools.links[record.id] = PoolLink(record, hypervisor)
+        link = self.tools.pools.links[record.id] = PoolLink(record, hypervisor)
         scope = self._scopes[record.id] = trio.CancelScope()
         self._nursery.start_soon(self._follow, scope, record, hypervisor)
         self._nursery.start_soon(
             keeper.keep, self.tools, record.id, self._settings.look_s, self.network_settings, self._secrets
         )
+        self._nursery.start_soon(keep_ring, self.tools, link, self._settings.look_s)
 
     async def unlink(self, pool_id: str) -> None:
         """Follow it no longer."""

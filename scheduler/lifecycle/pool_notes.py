@@ -11,7 +11,7 @@ from sqlalchemy.exc import DBAPIError
 
 from scheduler.database import Database
 from scheduler.drivers.hypervisor import TryAgain
-from scheduler.records.pool_notes import read_notes, write_note
+from scheduler.records.pool_notes import read_note, read_notes, write_note
 
 T = TypeVar("T")
 
@@ -26,6 +26,10 @@ class DatabaseNotes:
     async def read(self) -> Mapping[str, bytes]:
         """See `Notes.read`."""
         return await self._transact(lambda connection: read_notes(connection, self.pool_id))
+
+    async def read_one(self, key: str) -> bytes | None:
+        """See `Notes.read_one`."""
+        return await self._transact(lambda connection: read_note(connection, self.pool_id, key))
 
     async def write(self, key: str, value: bytes | None) -> None:
         """See `Notes.write`."""

@@ -81,6 +81,10 @@ class PoolLink:
     """Ranks the inventory against other reads: (number of the last fresh read that it includes, its own number)."""
     zones: ZonesById = field(default_factory=dict)
     """Of its hosts and SRs, as last recorded; empty if its hosts report none."""
+    ring_problems: tuple[str, ...] = ()
+    """What has failed in the last round of the ring's upkeep."""
+    ring_obstacles: Mapping[str, str] = field(default_factory=dict)
+    """By `Replication.group`: why a copy that should move cannot."""
     _disks: PoolDisks | None = field(default=None, init=False, repr=False, compare=False)
 
     def disks(self) -> PoolDisks | None:

@@ -8,7 +8,7 @@ in the controller and, on a pool in memory with a clock that a test turns, in a 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -85,6 +85,18 @@ class Chooser(Protocol):
         """Where a volume would go; nothing is claimed. NoValidSr."""
         ...
 
+    def place_copy(
+        self,
+        size_bytes: int,
+        kept: Collection[str],
+        *,
+        excluded: Collection[str] = (),
+        host_id: str | None = None,
+        taken: Mapping[str, int] | None = None,
+    ) -> str:
+        """The store for a copy on the ring that replaces another; nothing is claimed. NoValidSr."""
+        ...
+
     def plan_evacuation(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
         """How to empty these hosts of the servers on them; `servers` has what each server would be asked with today."""
         ...
@@ -120,6 +132,8 @@ class Tools:
     secrets: PoolSecrets | None = None
     """Opens guests' passwords for their config drives."""
     replica_buckets: OpenBucket | None = None
+    has_format_4: Callable[[], bool] = field(default=lambda: True)
+    """Whether no node can go back to release 0.3, which must not see the ring."""
 
 
 @dataclass(frozen=True)

@@ -21,6 +21,11 @@ def read_notes(connection: Connection, pool_id: str) -> dict[str, bytes]:
     return {row.key: row.value for row in rows}
 
 
+def read_note(connection: Connection, pool_id: str, key: str) -> bytes | None:
+    """None if there is no such note."""
+    return connection.scalar(select(POOL_NOTES.c.value).where(POOL_NOTES.c.pool_id == pool_id, POOL_NOTES.c.key == key))
+
+
 def write_note(connection: Connection, pool_id: str, key: str, value: bytes | None) -> None:
     """None removes it."""
     connection.execute(POOL_NOTES.delete().where(POOL_NOTES.c.pool_id == pool_id, POOL_NOTES.c.key == key))

@@ -58,7 +58,9 @@ class RemoveStorage(Request[StorageOutcome]):
         tools = context.controller.tools
         sr, verbs = await _find(context, self.name)
         _, usage = await tools.database.block(tools.claims.usage)
-        if any(each.limit.sr_id == sr.id and each.size_bytes for each in usage):
+        disks = tools.pools.seen(sr.pool_id).disks
+        has_copies = any(disk.replication and sr.id in disk.replication.stores for disk in disks)  # the pool says more
+        if not has_copies and any(each.limit.sr_id == sr.id and each.size_bytes for each in usage):
             raise InUse(f"storage {sr.name} still has volumes or servers' disks; move or delete them first")
         outcome = await _shown(context, await verbs.remove(sr.id))
         await context.controller.request(lambda transaction: store.remove(transaction.connection, SrRecord, sr.id))

@@ -25,6 +25,7 @@ from sqlalchemy import Engine
 from old_imports import renamed_in
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
+from proxy.store.data_format import has_format_4
 from proxy.store.model import KeysUnavailable
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.sealing import Sealer
@@ -282,6 +283,7 @@ def _assemble(
         is_time_agreed=lambda: cluster.time.agreed_us() is not None,
         secrets=secrets,
         replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(key, SEALING_PURPOSE))),
+        has_format_4=partial(has_format_4, cluster),
     )
     settings = controller_settings(config)
     topology = config.topology_file

@@ -25,6 +25,7 @@ from scheduler.libvirt.calls.ring import (
     Configure,
     ConfigureRing,
     ListRingDisks,
+    ReadRingConfig,
     RecoverRingDisk,
     ReplaceCopy,
     RingConfig,
@@ -109,6 +110,11 @@ async def configure_ring(host: Host, call: ConfigureRing, channel: Channel) -> N
         await _tell(host, ring)
 
 
+async def read_ring_config(host: Host, call: ReadRingConfig, channel: Channel) -> RingConfig | None:
+    """See `ReadRingConfig`."""
+    return None if (ring := ring_of(host)) is None else ring.config
+
+
 async def follow_ring(host: Host) -> None:
     """Keep the service configured, and change the host's report with the ring's disks. Runs until cancelled."""
     while (ring := ring_of(host)) is None:
@@ -156,6 +162,7 @@ async def pass_on(host: Host, call: Call[None], channel: Channel) -> None:
 
 HANDLERS: Final[Handlers] = {
     ConfigureRing: configure_ring,
+    ReadRingConfig: read_ring_config,
     ReplaceCopy: pass_on,
     ScrubRingDisk: pass_on,
     RecoverRingDisk: pass_on,

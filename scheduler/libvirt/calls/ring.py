@@ -62,6 +62,13 @@ class ConfigureRing(Call[None]):
 
 
 @dataclass(frozen=True)
+class ReadRingConfig(Call[RingConfig | None]):
+    """From the controller: what the agent was last told. It may list stores of hosts that the controller never saw."""
+
+    changes = False
+
+
+@dataclass(frozen=True)
 class Configure(Call[None]):
     """From the agent. The service stores it, and starts with it next time."""
 

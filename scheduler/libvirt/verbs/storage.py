@@ -15,14 +15,30 @@ from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, Unreachable, WrongState
 from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec
 from scheduler.errors import RequestError
+from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.calls.storage import KeepDefinitions, ProbeStorage, ReadDefinitions
 from scheduler.libvirt.definitions import Definition, in_use, lacking
 from scheduler.libvirt.hosts import Hosts
+from scheduler.libvirt.ring_stores import named_stores
+from scheduler.libvirt.view import View
 from scheduler.libvirt.wire import first_error
 
 SPREAD_EVERY_S: Final = 1.0
+MOVING: Final = "they are moving away, and `ringstead volume ring` shows how far they are"
 
 log = structlog.get_logger("scheduler.libvirt")
+
+
+def _require_no_copies(view: View, sr: str) -> None:
+    """Raises WrongState for a directory that the ring may need."""
+    if sr not in view.srs or view.srs[sr].facts.shared or RING_SR not in view.srs:
+        return
+    name = view.srs[sr].facts.name
+    if sr in named_stores(view):
+        advice = f"`ringstead volume storage set {name} --tag ''` moves them away" if sr in view.stores else MOVING
+        raise WrongState(f"storage {name} still has copies of disks on the ring; {advice}")
+    if sr in view.stores and not any(map(view.is_live, view.reach[RING_SR])):
+        raise WrongState(f"storage {name} may have copies, and no host can list the ring's disks now; try again later")
 
 
 class Storages:
@@ -70,6 +86,7 @@ class Storages:
         async with self._changing:
             view = await self._hosts.refresh_all()
             name = self._added(sr).spec.name
+            _require_no_copies(view, sr)
             ours = (disk for disk in view.copies if disk.sr == sr and disk.owner == view.owner)
             disks = [disk for disk in ours if not cached_image(disk.disk_id)]
             if disks:

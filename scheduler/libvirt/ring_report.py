@@ -1,0 +1,45 @@
+"""The storage `ring`, from what each host reports of it. Pure.
+
+Problem: every host lists the ring's disks, but one that is cut off from its peers knows less than the others. No host
+knows how much room the ring has.
+
+Idea: the latest complete list says which disks exist. Each disk is taken from a host that reaches a majority of its copies.
+The size is that of the data that the stores could hold three times, in three zones.
+
+Invariant: while no host that answers has a complete list, no disk that any host has reported disappears.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from scheduler.drivers.hypervisor import SrFacts
+from scheduler.libvirt.model import Disk, SrReport
+from scheduler.placement.copies import ring_room
+
+
+def is_readable(disk: Disk) -> bool:
+    """Whether the host that reported a disk on the ring reached a majority of its copies."""
+    return disk.replication is not None and disk.replication.has_majority
+
+
+def merged(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterable[tuple[object, SrFacts]]) -> SrReport:
+    """From the reports of hosts that answer and of those that don't, each oldest first. Each store comes with its zone."""
+    complete = [report for report in live if not report.problem]
+    reports = complete or [*silent, *live]
+    latest = next((report for report in reversed(reports) if not report.problem), reports[-1])
+    disks = {disk.disk_id: disk for report in complete[-1:] or reports for disk in report.disks}
+    for report in reversed(complete):
+        for disk in report.disks:
+            chosen = disks.get(disk.disk_id)
+            if chosen is not None and chosen.uuid == disk.uuid and is_readable(disk) and not is_readable(chosen):
+                disks[disk.disk_id] = disk
+    sizes, free = Counter[object](), Counter[object]()
+    for zone, store in stores:
+        sizes[zone] += store.size_bytes
+        free[zone] += max(0, store.size_bytes - store.used_bytes)
+    size_bytes = ring_room(sizes.values())
+    facts = replace(latest.facts, size_bytes=size_bytes, used_bytes=size_bytes - ring_room(free.values()))
+    return replace(latest, facts=facts, disks=tuple(disks.values()))

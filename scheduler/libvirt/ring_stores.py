@@ -1,0 +1,66 @@
+"""Which stores the ring's configuration lists. Pure.
+
+Problem: a disk service cannot reach a copy whose store is not listed. It also cannot say that a disk does not exist while
+stores of two zones are silent. So the list must keep every store with a copy, and drop the empty ones of silent hosts. A
+controller that is new, or whose database was restored, may know nothing of a silent host.
+
+Idea: the list starts from the stores that the hosts were last told. Reports update it and add to it.
+
+Invariant: a store leaves the list only if no disk names it, and either the list of disks is complete or the operator has
+removed the store or its host.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+
+from scheduler.drivers.replication import COPIES
+from scheduler.libvirt.calls.ring import RING_SR, Store
+from scheduler.libvirt.definitions import removed_srs
+from scheduler.libvirt.view import View
+
+
+def named_stores(view: View) -> set[str]:
+    """The stores that have a copy of a disk of any owner, or are getting one."""
+    return {sr for disk in view.copies if disk.replication for sr in disk.replication.stores}
+
+
+def can_begin(view: View) -> bool:
+    """Whether hosts with a disk service answer in three zones."""
+    reports = (seen.report for host, seen in view.hosts.items() if view.is_live(host))
+    return len({report.host.zone for report in reports if report.ring_address} - {None}) >= COPIES
+
+
+def wanted_stores(
+    view: View, told: Iterable[Store], members: Collection[str], closed: Collection[str]
+) -> tuple[Store, ...]:
+    """`told` has the stores of the hosts' configurations. `members` has the names of the cluster's hosts, and `closed` the
+    uuids of those that are disabled or being emptied."""
+    named, removed = named_stores(view), removed_srs(view.definitions)
+    is_complete = any(map(view.is_live, view.reach.get(RING_SR, ())))
+    known = {store.sr: store for store in sorted(told, key=lambda store: (store.host, store.address))}
+    listed = set(known)
+    for host, seen in sorted(view.hosts.items(), key=lambda each: view.is_live(each[0])):
+        facts, address = seen.report.host, seen.report.ring_address
+        for sr in (each.facts.uuid for each in seen.report.srs if not each.facts.shared):
+            # The database's report of a silent host may be older than what the other hosts were told.
+            if address and facts.zone and (view.is_live(host) or sr not in known):
+                known[sr] = Store(sr, host, facts.name, facts.zone, address)
+    answering = {seen.report.host.name: host for host, seen in view.hosts.items() if view.is_live(host)}
+
+    def is_needed(store: Store) -> bool:
+        if store.sr in named:
+            return True
+        if store.sr in removed:
+            return False
+        if view.is_live(store.host):  # a former store stays, so that its service deletes the copies that have moved
+            return store.sr in view.stores or store.sr in listed
+        has_left = store.host_name not in members or store.host_name in answering
+        return store.sr in listed and not is_complete and not has_left
+
+    def accepts(store: Store) -> bool:
+        is_open = view.is_live(store.host) and view.hosts[store.host].report.host.enabled and store.host not in closed
+        return is_open and store.sr in view.stores
+
+    return tuple(replace(store, accepts=accepts(store)) for _, store in sorted(known.items()) if is_needed(store))

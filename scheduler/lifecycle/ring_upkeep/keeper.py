@@ -1,0 +1,121 @@
+"""The loop that configures the ring and starts replacements. `replacements` decides; every controller may run this.
+
+What it cannot do is left in the pool's link, where `status`, `volume ring` and drains find it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import structlog
+import trio
+from sqlalchemy.exc import SQLAlchemyError
+
+from scheduler.drivers.hypervisor import HypervisorError, PoolInventory
+from scheduler.drivers.replication import RING_SR, CopyState, RingVerbs, ring_verbs
+from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.ring_upkeep.replacements import (
+    Absences,
+    Group,
+    Step,
+    after_look,
+    groups_of,
+    leaving_stores,
+    plan_replacements,
+)
+from scheduler.lifecycle.tools import Tools
+from scheduler.records import store
+from scheduler.records.types import HostRecord
+
+RETRY_S: Final = 60.0
+"""After a replacement was refused. Meanwhile other disks get their turn."""
+AVOID_S: Final = 3600.0
+"""How long a disk avoids a store in which its incoming copy has failed."""
+
+log = structlog.get_logger("scheduler.ring")
+
+
+async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
+    """For as long as the pool has this link. It returns at once for a pool that cannot have the ring."""
+    if (verbs := ring_verbs(link.hypervisor)) is None:
+        return
+    keeper = _Keeper(tools, link, verbs)
+    while tools.pools.links.get(link.record.id) is link:
+        try:
+            problems = await keeper.run_once()
+        except (HypervisorError, SQLAlchemyError) as error:
+            problems = [f"the controller cannot look after the ring: {error}".splitlines()[0]]
+        except Exception as error:  # a defect here must not end the work on servers
+            log.exception("looking after the ring failed unforeseen")
+            problems = [f"the controller cannot look after the ring: {error!r}"]
+        for problem in sorted(set(problems) - set(link.ring_problems)):
+            log.warning("the ring's upkeep has failed", reason=problem)
+        link.ring_problems = tuple(problems)
+        await trio.sleep(every_s)
+
+
+def _is_listed(inventory: PoolInventory) -> bool:
+    """Whether a host that answers can list the ring's disks. Otherwise the states of their copies are old."""
+    live = {host.uuid for host in inventory.hosts if host.live}
+    return any(sr.uuid == RING_SR and sr.hosts & live for sr in inventory.srs)
+
+
+class _Keeper:
+    def __init__(self, tools: Tools, link: PoolLink, verbs: RingVerbs) -> None:
+        self._tools, self._link, self._verbs = tools, link, verbs
+        self._absences: Absences = {}
+        self._looked_s = trio.current_time()
+        self._refused: dict[str, tuple[float, str]] = {}
+        """By group: until when it waits, and why."""
+        self._given_up: dict[tuple[str, str], float] = {}
+        """By group and store: until when."""
+
+    async def run_once(self) -> list[str]:
+        """Returns what has failed."""
+        tools, link = self._tools, self._link
+        if link.inventory is None or link.problem or not link.inventory.hosts:
+            return []
+        if not tools.has_format_4() and not any(sr.uuid == RING_SR for sr in link.inventory.srs):
+            return []
+        settings = await self._verbs.settings()
+        hosts = await tools.database.transact(lambda c: store.all_of(c, HostRecord, pool_id=link.record.id))
+        problems = await self._verbs.configure(settings, {h.id for h in hosts if h.maintenance or not h.enabled})
+        if _is_listed(link.inventory):
+            await self._replace(link.inventory, {h.id for h in hosts if h.maintenance}, settings.replace_after_s)
+        return [*problems, *(reason for _, reason in self._refused.values())]
+
+    async def _replace(self, inventory: PoolInventory, emptied_hosts: Collection[str], after_s: float) -> None:
+        now_s, groups = trio.current_time(), groups_of(inventory)
+        self._absences, self._looked_s = after_look(self._absences, groups, now_s - self._looked_s), now_s
+        self._refused = {key: each for key, each in self._refused.items() if each[0] > now_s}
+        self._given_up = {key: until_s for key, until_s in self._given_up.items() if until_s > now_s}
+        ready = [group for group in groups if group.id not in self._refused]
+        leaving = leaving_stores(inventory, emptied_hosts)
+        plan = await self._tools.database.block(
+            lambda: plan_replacements(ready, self._absences, leaving, after_s, self._choose)
+        )
+        for step in plan.steps:
+            await self._begin(step)
+        self._link.ring_obstacles = plan.obstacles | {key: reason for key, (_, reason) in self._refused.items()}
+        if plan.steps:
+            await self._tools.pools.look(self._link.record.id)
+
+    def _choose(self, group: Group, kept: Collection[str], avoided: Collection[str], taken: Mapping[str, int]) -> str:
+        excluded = {*avoided, *(sr for key, sr in self._given_up if key == group.id)}
+        return self._tools.chooser.place_copy(
+            group.size_bytes, kept, excluded=excluded, host_id=group.host_id or None, taken=taken
+        )
+
+    async def _begin(self, step: Step) -> None:
+        group, incoming = step.group, step.group.replication.incoming
+        try:
+            await self._verbs.replace_copy(group.disk_id, step.old, step.new)
+        except HypervisorError as error:
+            reason = f"a copy of disk {group.name} cannot be replaced: {error}"
+            self._refused[group.id] = trio.current_time() + RETRY_S, reason
+            return
+        if incoming is not None and incoming.state is CopyState.FAILED:
+            self._given_up[group.id, incoming.sr] = trio.current_time() + AVOID_S
+        what = "a copy stays after all" if step.old == step.new else "a copy is being replaced"
+        log.info(what, disk=group.name, old=step.old, new=step.new)

@@ -1,0 +1,189 @@
+"""Which copies of disks on the ring are replaced next. Pure.
+
+Problem: a copy that stays away leaves its disk one failure from a stop. But hosts reboot, and each replacement copies a
+whole disk.
+
+Idea: a copy is replaced when it has been seen away or failed for long enough, or when its store is being emptied. The time
+is the sum of the short intervals between looks. So a clock that jumps changes nothing, and a restart only delays. A
+replacement that has begun is recorded with the disk, and the controller keeps nothing of it.
+
+Rejected: a task for each replacement. It could run late, or again from a restored database.
+
+Invariants:
+- A current copy begins to move only while all copies are current. Otherwise it could take the store that a lost one needs.
+- Moves of current copies never delay the replacement of a lost one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+
+from scheduler.drivers.hypervisor import DiskFacts, PoolInventory
+from scheduler.drivers.replication import CopyFacts, CopyState, Replication
+from scheduler.errors import NoValidSr
+
+MOVES_MAX: Final = 3
+"""At once. More would share the same rate of repair, and each would end later."""
+INCOMING_S_MAX: Final = 120.0
+"""How long an incoming copy may be away or failed before it is given up."""
+INTERVAL_S_MAX: Final = 30.0
+"""A longer time between two looks counts only as this much: nobody has seen what the copies did meanwhile."""
+_ABSENT: Final = (CopyState.AWAY, CopyState.FAILED)
+
+Absences: TypeAlias = Mapping[tuple[str, str], float]
+"""Seconds, by group and store."""
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """A disk and the snapshots that share its copies. `host_id` is the home of its server."""
+
+    disk_id: str
+    name: str
+    size_bytes: int
+    replication: Replication
+    host_id: str = ""
+
+    @property
+    def id(self) -> str:
+        """See `Replication.group`."""
+        return self.replication.group
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """See `RingVerbs.replace_copy`."""
+
+    group: Group
+    old: str
+    new: str
+
+
+@dataclass
+class Plan:
+    """What to do now, and by group why a copy that should move cannot."""
+
+    steps: list[Step] = field(default_factory=list)
+    obstacles: dict[str, str] = field(default_factory=dict)
+
+
+Choose: TypeAlias = Callable[[Group, Collection[str], Collection[str], Mapping[str, int]], str]
+"""A store for a group, given the stores that it keeps, those to avoid, and the bytes just promised. Raises NoValidSr."""
+
+
+def groups_of(inventory: PoolInventory) -> list[Group]:
+    """This cluster's disks on the ring."""
+    homes = {each.disk: vm.home for vm in inventory.vms if not vm.snapshot_id for each in vm.disks}
+    members: dict[str, list[tuple[DiskFacts, Replication]]] = {}
+    for disk in inventory.disks:
+        if disk.disk_id and disk.replication is not None:
+            members.setdefault(disk.replication.group, []).append((disk, disk.replication))
+    groups = []
+    for found in members.values():
+        first, replication = min(found, key=lambda each: (each[0].frozen, each[0].disk_id))
+        size_bytes = sum(disk.used_bytes if disk.frozen else disk.size_bytes for disk, _ in found)
+        groups.append(Group(first.disk_id, first.name, size_bytes, replication, homes.get(first.uuid, "")))
+    return groups
+
+
+def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> set[str]:
+    """The directories of hosts that are being emptied, and those that their host no longer uses as stores."""
+    live = {host.uuid for host in inventory.hosts if host.live}
+    local = (sr for sr in inventory.srs if not sr.shared)
+    return {sr.uuid for sr in local if sr.hosts.intersection(emptied_hosts) or (sr.hosts & live and not sr.is_store)}
+
+
+def after_look(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
+    """How long each copy has been away or failed since it was last current. One that fails again and again adds up."""
+    found = {}
+    for group in groups:
+        for copy in filter(None, (*group.replication.copies, group.replication.incoming)):
+            key = group.id, copy.sr
+            if copy.state in _ABSENT:
+                found[key] = before[key] + min(elapsed_s, INTERVAL_S_MAX) if key in before else 0.0
+            elif copy.state is CopyState.BEHIND and key in before:
+                found[key] = before[key]
+    return found
+
+
+def plan_replacements(
+    groups: Iterable[Group], absences: Absences, leaving: Collection[str], after_s: float, choose: Choose
+) -> Plan:
+    """With `after_s` 0, no copy is replaced for being away."""
+    plan, taken = Plan(), Counter[str]()
+    running = Counter[bool]()
+    """By whether the outgoing copy is current."""
+    wanting = []
+    for group in groups:
+        old = _next_to_go(group, absences, leaving, after_s)
+        outgoing = next((copy for copy in group.replication.copies if copy.sr == group.replication.outgoing), None)
+        if len(group.replication.current) < 2:
+            if (old or outgoing) and not group.replication.has_majority:
+                plan.obstacles[group.id] = "too few of its copies answer"
+        elif outgoing is not None and _goes_on(group, outgoing, old, absences, leaving):
+            running[outgoing.state is CopyState.CURRENT] += 1
+        elif old or outgoing:
+            wanting.append((group, old, outgoing))
+
+    def urgency(each: tuple[Group, CopyFacts | None, CopyFacts | None]) -> tuple[int, float, int, str]:
+        group, old, _ = each
+        absent_s = absences.get((group.id, old.sr), 0.0) if old else 0.0
+        return len(group.replication.current), -absent_s, group.size_bytes, group.id
+
+    for group, old, outgoing in sorted(wanting, key=urgency):
+        new, obstacle = _store_for(group, old, absences, taken, choose) if old else ("", "")
+        if obstacle:
+            plan.obstacles[group.id] = obstacle
+        is_spare = old is not None and old.state is CopyState.CURRENT
+        if old is not None and new and (running.total() if is_spare else running[False]) < MOVES_MAX:
+            plan.steps.append(Step(group, old.sr, new))
+            running[is_spare] += 1
+            taken[new] += group.size_bytes
+        elif outgoing is not None and not _goes_on(group, outgoing, None, absences, leaving):
+            plan.steps.append(Step(group, outgoing.sr, outgoing.sr))
+    return plan
+
+
+def _next_to_go(group: Group, absences: Absences, leaving: Collection[str], after_s: float) -> CopyFacts | None:
+    def is_lost(copy: CopyFacts) -> bool:
+        return copy.state in _ABSENT and 0 < after_s <= absences.get((group.id, copy.sr), 0.0)
+
+    going = (copy for copy in group.replication.copies if is_lost(copy) or copy.sr in leaving)
+    return min(going, key=lambda copy: copy.state is CopyState.CURRENT, default=None)
+
+
+def _has_failed(group: Group, incoming: CopyFacts, absences: Absences) -> bool:
+    return absences.get((group.id, incoming.sr), 0.0) >= INCOMING_S_MAX
+
+
+def _goes_on(
+    group: Group, outgoing: CopyFacts, old: CopyFacts | None, absences: Absences, leaving: Collection[str]
+) -> bool:
+    """Whether a replacement that has begun can end, is still wanted, and is not in the way of that of `old`."""
+    incoming = group.replication.incoming
+    if incoming is None or incoming.sr in leaving or _has_failed(group, incoming, absences):
+        return False
+    if outgoing.state is not CopyState.CURRENT:
+        return True
+    return outgoing.sr in leaving and (old is None or old.state is CopyState.CURRENT)
+
+
+def _store_for(
+    group: Group, old: CopyFacts, absences: Absences, taken: Mapping[str, int], choose: Choose
+) -> tuple[str, str]:
+    """The new store, or else the obstacle. Neither while a repair has to end first."""
+    copies, incoming = group.replication.copies, group.replication.incoming
+    kept = [copy for copy in copies if copy is not old]
+    if any(copy.state in _ABSENT for copy in kept):
+        return "", "another of its copies is away or has failed"
+    avoided = {copy.sr for copy in copies}
+    if incoming is not None and _has_failed(group, incoming, absences):
+        avoided.add(incoming.sr)
+    try:
+        new = choose(group, [copy.sr for copy in kept], avoided, taken)
+    except NoValidSr as error:
+        return "", str(error)
+    return new if all(copy.state is CopyState.CURRENT for copy in kept) else "", ""

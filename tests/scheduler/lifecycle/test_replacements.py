@@ -1,0 +1,89 @@
+"""Which copies of disks on the ring are replaced, and when. The name of a store begins with its zone."""
+
+from scheduler.drivers.replication import CopyFacts, CopyState, Replication
+from scheduler.errors import NoValidSr
+from scheduler.lifecycle.ring_upkeep.replacements import (
+    INCOMING_S_MAX,
+    INTERVAL_S_MAX,
+    MOVES_MAX,
+    Group,
+    after_look,
+    plan_replacements,
+)
+
+STATES = {"?": CopyState.AWAY, "!": CopyState.FAILED, "~": CopyState.BEHIND}
+
+
+def copy(text):
+    return CopyFacts(text.rstrip("?!~"), STATES.get(text[-1], CopyState.CURRENT))
+
+
+def group(copies, incoming="", outgoing="", name="web"):
+    replication = Replication(name, tuple(map(copy, copies.split())), copy(incoming) if incoming else None, outgoing)
+    return Group(name, name, 1, replication)
+
+
+def plan(*groups, absent_s=600.0, leaving=(), stores=("4", "5"), after_s=600.0):
+    def choose(group, kept, avoided, taken):
+        for sr in stores:
+            if sr not in avoided and sr[0] not in {each[0] for each in kept}:
+                return sr
+        raise NoValidSr("no store", {})
+
+    absences = dict.fromkeys(after_look({}, groups, 0.0), absent_s)
+    return plan_replacements(groups, absences, leaving, after_s, choose)
+
+
+def steps(*groups, **more):
+    return [(step.old, step.new) for step in plan(*groups, **more).steps]
+
+
+def test_a_copy_is_replaced_once_it_has_been_away_or_failed_long_enough():
+    """Not before, not while it is being repaired, and not if the operator has said never."""
+    assert steps(group("1 2 3?")) == steps(group("1 2 3!")) == [("3", "4")]
+    assert steps(group("1 2 3?"), absent_s=599) == steps(group("1 2 3~")) == steps(group("1 2 3?"), after_s=0) == []
+    assert steps(group("1 2 3?"), stores=["3b"]) == [("3", "3b")], "its host was reinstalled"
+    assert plan(group("1 2 3?"), stores=["2b"]).obstacles == {"web": "no store"}
+
+
+def test_only_time_that_was_watched_counts():
+    """A pause of the controller counts little. Failures add up until the copy is current again."""
+    seen = {}
+    for copies, elapsed_s in (("3?", 1e9), ("3?", 1e9), ("3~", 5), ("3!", 2)):
+        seen = after_look(seen, [group(f"1 2 {copies}")], elapsed_s)
+    assert seen == {("web", "3"): INTERVAL_S_MAX + 2}
+    assert after_look(seen, [group("1 2 3")], 2) == {}
+
+
+def test_nothing_is_replaced_without_two_current_copies():
+    """Only a disk without a majority has an obstacle; the other one waits for its repair."""
+    assert steps(group("1 2? 3?")) == steps(group("1 2~ 3?")) == []
+    assert plan(group("1 2? 3?")).obstacles == {"web": "too few of its copies answer"}
+    assert plan(group("1 2~ 3?")).obstacles == {}
+
+
+def test_a_current_copy_moves_only_while_all_are_current():
+    """A lost copy goes first, also in the place of a move that has begun."""
+    assert steps(group("1 2 3"), leaving=["1"]) == [("1", "4")]
+    assert steps(group("1 2 3~"), leaving=["1"]) == steps(group("1 2 3?"), leaving=["1"], absent_s=1) == []
+    assert steps(group("1 2 3?"), leaving=["1"]) == [("3", "4")]
+    assert steps(group("1 2 3?", "4~", "1"), leaving=["1"]) == [("3", "4")]
+    assert steps(group("1 2 3?", "1b~", "1"), leaving=["1"], stores=["1b"]) == []
+
+
+def test_a_few_move_at_once_and_lost_copies_do_not_wait_for_the_others():
+    """Moves that cannot go on take no turn."""
+    draining = [group("1 2 3", name=f"d{number}") for number in range(9)]
+    lost = [group("2 3 6?", name=f"l{number}") for number in range(9)]
+    begun = [group("1 2 3", "4~", "1", f"b{number}") for number in range(MOVES_MAX)]
+    stuck = [group("2 3? 6?", "4~", "6", f"s{number}") for number in range(MOVES_MAX)]
+    assert steps(*draining, leaving=["1"]) == [("1", "4")] * MOVES_MAX
+    assert steps(*draining, *begun, leaving=["1"]) == []
+    assert steps(*draining, *begun, *stuck, *lost, leaving=["1"]) == [("6", "4")] * MOVES_MAX
+
+
+def test_a_replacement_is_given_up_when_its_target_fails_or_it_is_not_needed():
+    """Another store takes over if there is one. Otherwise it is cancelled."""
+    assert steps(group("1 2 3?", "4~", "3")) == steps(group("1 2 3?", "4?", "3"), absent_s=INCOMING_S_MAX - 1) == []
+    assert steps(group("1 2 3?", "4?", "3")) == [("3", "5")]
+    assert steps(group("1 2 3?", "4!", "3"), stores=["4"]) == steps(group("1 2 3", "4~", "3")) == [("3", "3")]
