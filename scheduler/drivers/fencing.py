@@ -32,7 +32,10 @@ class FencingVerbs(Protocol):
         ...
 
     async def take_over(self, server_id: str, host: str) -> VmFacts:
-        """Give a fenced host's server to `host`, halted. Raises Refused if a disk is not shared, NextHost, WrongState."""
+        """Give a fenced host's server to `host`, halted. With all its disks on the ring, its host need only be silent.
+
+        Raises Refused if a disk is not shared, NextHost, WrongState.
+        """
         ...
 
 

@@ -5,14 +5,19 @@ Problem: a VM's record is on its host, and only that host releases its disks. A 
 Idea: the controller has the host's last report. Another host takes the shared disks from the dead one, and writes the record
 again with a higher epoch. Whatever a crash or a returning host leaves between those steps, `tidy` finds in the reports.
 
+A disk on the ring refuses its last holder's writes. So a server with all its disks there is also taken from a host that
+is only silent. That host does not count as dead by this, and its guest may run on without disks until it is forgotten.
+
 Invariants:
-- A disk is taken only from a host that was declared dead, or that has just reported that it does not have the server.
+- A disk is taken only from a host that was declared dead, or that has just reported that it does not have the server. A
+  disk on the ring is also taken from a silent host, but only on request, and only from the server's last known home.
 - A returning host deletes no shared disk that another host holds, and local disks only for a server that was deleted.
 - The notes guard no data. Without them a stale record still loses by its epoch, and its disks name another holder.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -35,11 +40,12 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.libvirt.calls.moves import EndMove, Readdress
+from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.calls.servers import DestroyVm, Detach
 from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.hosts import Hosts, Link
 from scheduler.libvirt.missed import Missed
-from scheduler.libvirt.model import Disk
+from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.probe import PROBE_S, machine_answers
 from scheduler.libvirt.verbs.servers import RELEASE_S
 from scheduler.libvirt.view import Placed, View
@@ -48,6 +54,8 @@ TIDY_S: Final = 1.0
 NOTES_EVERY_S: Final = 10.0
 """While a host is silent: how often the notes of other controllers are read."""
 WITNESSES_MAX: Final = 3
+DETACH_AFTER_S: Final = 30.0
+"""How long a host must be silent before a volume is taken from a guest that may still use it. An agent restarts sooner."""
 _UP: Final = (PowerState.RUNNING, PowerState.PAUSED)
 
 Repair = Callable[[], Awaitable[object]]
@@ -68,6 +76,23 @@ def is_orphan(view: View, placed: Placed) -> bool:
         return True
     has_left = move is not None and move.source == placed.host and move.prepared and placed.report.power not in _UP
     return move is not None and has_left and not move.copied and view.is_dead(move.target)
+
+
+def is_on_ring(view: View, server_id: str) -> bool:
+    """Whether a server is built, and has disks on the ring and nowhere else.
+
+    A silent host's last report may lack a volume that was attached just then, so the disks' own records count too.
+    """
+    vms = [each.vm for each in view.records if each.vm.server_id == server_id]
+    srs = {slot.sr for vm in vms for slot in vm.media} | {disk.sr for disk in view.copies if disk.user == server_id}
+    return srs == {RING_SR} and not any(vm.unfinished or (vm.move and vm.move.copied) for vm in vms)
+
+
+def _require_majorities(view: View, vm: Vm) -> None:
+    """Taking only some of its disks would stop a guest that may still run, and start none. Raises WrongState."""
+    for disk in view.copies:
+        if disk.user == vm.server_id and disk.replication is not None and not disk.replication.has_majority:
+            raise WrongState(f"too few copies of disk {disk.name} answer; bring one of their hosts back")
 
 
 def _require_no_guests(view: View, host: str) -> None:
@@ -129,13 +154,28 @@ class Takeover:
         async with self._lock:
             await self._catch_up()
             placed = await hosts.vm(server_id)
-            if is_orphan(hosts.view, placed):
+            if placed.vm.move is not None and placed.host in self._silent_hosts(server_id):
+                placed = await self._end_arrival(placed)
+            if is_orphan(hosts.view, placed) or placed.host in self._silent_hosts(server_id):
                 await self._take_over(placed, host)
                 placed = await hosts.vm(server_id)
             elif not hosts.view.is_live(placed.host) or (placed.host != host and placed.report.power in _UP):
                 name = hosts.agent(placed.host).name
                 raise WrongState(f"server {placed.vm.name} is on host {name}, which is not fenced (any more)")
             return hosts.view.vm_facts(placed)
+
+    def _silent_hosts(self, server_id: str) -> set[str]:
+        """The hosts that are not fenced, and that a server can be taken from all the same."""
+        silent = (link for link in self._hosts.links.values() if link.silent_since_s < math.inf and not link.dead)
+        found = {link.report.host.uuid for link in silent if link.report}
+        return found if found and is_on_ring(self._hosts.view, server_id) else set()
+
+    async def _end_arrival(self, placed: Placed) -> Placed:
+        """Call off a move from a silent host. The target decides, so the server may turn out to be there already."""
+        hosts, vm = self._hosts, placed.vm
+        if vm.move is not None and vm.move.source == placed.host and hosts.view.is_live(vm.move.target):
+            await hosts.call(vm.move.target, EndMove(vm.server_id, vm.move.move_id, commit=False))
+        return await hosts.vm(vm.server_id)
 
     async def _take_over(self, placed: Placed, host: str) -> None:
         hosts, view, vm = self._hosts, self._hosts.view, placed.vm
@@ -147,12 +187,19 @@ class Takeover:
         ends = {placed.host} if vm.move is None else {vm.move.source, vm.move.target}
         # A source whose guest has left starts none while it waits for its dead target.
         waiting = (each.host for each in hosts.view.records if each.vm.uuid == vm.uuid and is_orphan(hosts.view, each))
-        from_hosts = {placed.host, *waiting, *hosts_without(hosts.view, vm.server_id)}
-        if unsure := (ends & view.hosts.keys()) - from_hosts:
+        from_hosts = {*waiting, *hosts_without(hosts.view, vm.server_id)}
+        # Any other silent host that holds a disk may have a newer record of the VM, which no report has shown.
+        silent = ends & self._silent_hosts(vm.server_id)
+        if placed.host not in from_hosts | silent:
+            raise TryAgain(f"host {hosts.agent(placed.host).name} has just answered")
+        if unsure := (ends & view.hosts.keys()) - from_hosts - silent:
             raise TryAgain(f"server {vm.name} was moving, and host {hosts.agent(min(unsure)).name} may still run it")
+        if silent:
+            _require_majorities(hosts.view, vm)
         # The other end of a move may have a record of the next epoch that no report has shown.
         epoch = vm.epoch + (1 if vm.move is None else 2)
-        await hosts.call(host, TakeOver(replace(vm, epoch=epoch, move=None), tuple(from_hosts), placed.report.nvram))
+        moved = replace(vm, epoch=epoch, move=None)
+        await hosts.call(host, TakeOver(moved, tuple(from_hosts), placed.report.nvram, tuple(silent)))
         for end in (ends & view.hosts.keys()) - {host}:
             await hosts.note_missed(hosts.link(end), vm.uuid, Missed(vm.server_id, epoch - 1))
 
@@ -173,29 +220,41 @@ class Takeover:
         return None
 
     async def before_destroy(self, server_id: str) -> None:
-        """Let the server be deleted without its dead hosts. They delete their local disks when they return."""
+        """Let the server be deleted without its dead hosts, or without silent ones if it is on the ring.
+
+        They delete their local disks when they return.
+        """
         hosts = self._hosts
-        if not any(link.dead for link in hosts.links.values()):
+        if not any(link.dead for link in hosts.links.values()) and not self._silent_hosts(server_id):
             return
         async with self._lock:
             await self._catch_up()
-            view = hosts.view
+            view, silent = hosts.view, self._silent_hosts(server_id)
+            dead = tuple(filter(view.is_dead, view.hosts))
+            absent = {*dead, *silent}
             for each in view.records:
-                if (each.vm.server_id, each.vm.owner) == (server_id, hosts.owner) and view.is_dead(each.host):
+                if (each.vm.server_id, each.vm.owner) == (server_id, hosts.owner) and each.host in absent:
                     await hosts.note_missed(hosts.link(each.host), each.vm.uuid, Missed(server_id, deleted=True))
-            held = [disk for disk in view.copies if disk.user == server_id and self._is_held_by_dead(disk)]
-            for sr in sorted({disk.sr for disk in held}):
-                await hosts.call(hosts.host_of_sr(sr), TakeDisks(server_id, tuple({disk.holder for disk in held})))
+            held = (d for d in view.copies if (d.user, d.owner) == (server_id, hosts.owner) and d.holder in absent)
+            for sr in sorted({disk.sr for disk in held if view.srs[disk.sr].facts.shared}):
+                await hosts.call(hosts.host_of_sr(sr), TakeDisks(server_id, dead, silent_hosts=tuple(silent)))
+
+    def _is_out_of_reach(self, placed: Placed) -> bool:
+        """Whether a volume may be taken out of a VM without its host."""
+        link = self._hosts.link(placed.host)
+        is_long = trio.current_time() >= link.silent_since_s + DETACH_AFTER_S
+        return link.dead or (is_long and not placed.vm.move and is_on_ring(self._hosts.view, placed.vm.server_id))
 
     async def detach(self, server_id: str, disk_id: str) -> bool:
-        """Take a shared volume out of a dead host's server. False for a server whose host is not dead."""
+        """Take a shared volume out of a dead host's server, or a silent one's on the ring. False for any other server."""
         hosts = self._hosts
-        if (placed := hosts.view.vms.get(server_id)) is None or not hosts.view.is_dead(placed.host):
+        if (placed := hosts.view.vms.get(server_id)) is None or not self._is_out_of_reach(placed):
             return False
         async with self._lock:
             await hosts.check_deaths()
             link, disk = hosts.link(placed.host), await hosts.find_disk(disk_id)
-            if not link.dead:
+            now = hosts.view.vms.get(server_id)
+            if now is None or now.host != placed.host or not self._is_out_of_reach(now):
                 return False
             if disk is None or disk.attached_to != server_id:
                 return True
@@ -285,7 +344,8 @@ class Takeover:
                 return partial(hosts.call, placed.host, EndMove(vm.server_id, vm.move.move_id, commit=False))
         elif current is not None and current.vm.uuid == vm.uuid and current.vm.epoch > vm.epoch:
             # The source of a move lets go by itself, and deletes its old copies then.
-            if view.is_dead(placed.host) or (is_live and vm.move is None):
+            is_told_later = view.is_dead(placed.host) or placed.host in self._silent_hosts(vm.server_id)
+            if is_told_later or (is_live and vm.move is None):
                 return partial(hosts.note_missed, hosts.link(placed.host), vm.uuid, Missed(vm.server_id, vm.epoch))
         elif is_live and is_orphan(view, placed):
             return partial(self._take_over, placed, placed.host)
@@ -305,9 +365,15 @@ class Takeover:
             view.is_live(home.host)
             and home.host in view.reach[disk.sr]
             and disk.holder in hosts_without(view, disk.user)
+            and not self._may_hide(disk.holder, disk.user)
         ):
             return partial(hosts.call, home.host, TakeDisks(disk.user, (disk.holder,), as_home=True))
         return None
+
+    def _may_hide(self, host: str, server_id: str) -> bool:
+        """Whether a host that has returned may still run a guest that the view no longer shows."""
+        link = self._hosts.link(host)
+        return not link.dead and any(missed.server_id == server_id for missed in link.missed.values())
 
     async def _make_up(self, link: Link, vm_uuid: str, missed: Missed) -> None:
         """Do on a host what it has missed."""

@@ -442,6 +442,8 @@ class HostsData(TaskData):
 
     hosts: tuple[str, ...]
     any_zone: bool = False
+    silent: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    """Those that did not answer when the operator asked. Their servers on the ring restart elsewhere without a fence."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

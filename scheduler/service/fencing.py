@@ -211,7 +211,7 @@ class EvacuateServer(InProject[ServerWork]):
             server = operations.idle_server(desk, self.name, self.project, rescued_too=True)
             if not server.host_id or pools.host(server.host_id).live:
                 raise RequestError(f"the host of server {server.name} answers; migrate the server instead")
-            require_fenced(pools, server.host_id)
+            require_fenced(pools, server.host_id, [server.id])
             if recovery := recovery_of(desk.connection, pools, server):
                 raise WrongState(f"server {server.name} cannot restart elsewhere: {recovery.text}")
             to_hosts = (store.named(desk.connection, HostRecord, self.host).id,) if self.host else ()

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import ClassVar, Final
 
 from sqlalchemy import Connection, select
@@ -15,7 +16,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
-from scheduler.lifecycle.actions.move import require_fenced
+from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
 from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
@@ -281,16 +282,25 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
             raise Busy("it is being emptied already")
         for host in hosts:
             store.change(transaction.connection, HostRecord, host.id, maintenance=True)
-        data = HostsData(hosts=tuple(host.id for host in hosts), any_zone=any_zone)
+        data = HostsData(hosts=tuple(host.id for host in hosts), any_zone=any_zone, silent=tuple(silent))
         return transaction.submit("drain", subject, CLOUD_PROJECT, **data).id
 
     await context.controller.refresher.look(fresh=True)
-    if not any_zone:  # the rest of a zone is emptied all the same
+    pools, silent = context.controller.tools.pools, list[str]()
+    for host in hosts:
         with suppress(Gone, Unreachable):
-            require_fenced(context.controller.tools.pools, hosts[0].id)
+            if needs_fence(pools, host.id):
+                servers = await context.controller.read(partial(_server_ids, host.id))
+                if not any_zone:  # the rest of a zone is emptied all the same
+                    require_fenced(pools, host.id, servers)
+                silent += [host.id] if servers_on_ring(pools, host.id) else []
     task_id = await context.controller.request(work)
     await context.controller.refresher.settle()
     return Drain(task_id, tuple(host.name for host in hosts))
+
+
+def _server_ids(host_id: str, connection: Connection) -> list[str]:
+    return [server.id for server in store.all_of(connection, ServerRecord, host_id=host_id)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from scheduler.libvirt.agent.report import read_domains
 from scheduler.libvirt.agent.ring import ring_slots
 from scheduler.libvirt.agent.storage.base import evict
 from scheduler.libvirt.agent.vms import FOLDER_MODE
+from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.probe import machine_answers
@@ -42,14 +43,25 @@ async def take_disks(host: Host, call: TakeDisks, channel: Channel) -> None:
     """See `TakeDisks`."""
     async with host.locks[call.server_id]:
         vm = host.vms.find(call.server_id)
-        if not call.as_home or (vm is not None and vm.move is None):
-            await _take_disks(host, call.server_id, call.from_hosts)
+        if call.as_home:
+            if vm is None or vm.move is not None:
+                return
+            await _cut_if_shut_out(host, vm, call.from_hosts)
+        await _take_disks(host, call.server_id, call.from_hosts, call.silent_hosts)
 
 
-async def _take_disks(host: Host, server_id: str, from_hosts: tuple[str, ...]) -> None:
+async def _cut_if_shut_out(host: Host, vm: Vm, holders: tuple[str, ...]) -> None:
+    """A guest that has lost a disk on the ring must not get it back: another one may have written to it meanwhile."""
+    for slot in ring_slots(vm):
+        if (disk := await host.storage(RING_SR).find(slot.disk_id)) is not None and disk.holder in holders:
+            await cut(host, vm)
+            break
+
+
+async def _take_disks(host: Host, server_id: str, from_hosts: tuple[str, ...], silent_hosts: tuple[str, ...]) -> None:
     def taken(disk: Disk) -> Disk:
-        is_wanted = disk.holder in from_hosts and disk.user == server_id
-        return replace(disk, holder=host.uuid) if is_wanted else disk
+        is_wanted = disk.holder in from_hosts or (disk.holder in silent_hosts and disk.sr == RING_SR)
+        return replace(disk, holder=host.uuid) if is_wanted and disk.user == server_id else disk
 
     for report in await host.watch.reports(each for each in host.storages.values() if each.shared):
         for disk in report.disks:
@@ -71,8 +83,8 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
             await host.storage(slot.sr).find(slot.disk_id)  # take none unless all answer
-        await _fence_ring_disks(host, vm, call.from_hosts)
-        await _take_disks(host, vm.server_id, call.from_hosts)
+        await _fence_ring_disks(host, vm, call.from_hosts + call.silent_hosts)
+        await _take_disks(host, vm.server_id, call.from_hosts, call.silent_hosts)
         vm = await _with_held_disks(host, vm)
         for slot in vm.slots:
             await evict(host.storage(slot.sr), await host.disk(slot.sr, slot.disk_id))

@@ -1,4 +1,7 @@
-"""Calls for when another host has failed. `from_hosts` are hosts that are off, or are known not to run the server."""
+"""Calls for when another host has failed. `from_hosts` are hosts that are off, or are known not to run the server.
+
+`silent_hosts` may still run it. Only disks on the ring are taken from them, since only those shut their last holder out.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +28,7 @@ class TakeDisks(Call[None]):
     from_hosts: tuple[str, ...]
     as_home: bool = False
     """Only if this host still has the VM, and is not moving it."""
+    silent_hosts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -34,6 +38,7 @@ class TakeOver(Call[None]):
     vm: Vm
     from_hosts: tuple[str, ...]
     nvram: bytes = field(default=b"", repr=False)
+    silent_hosts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

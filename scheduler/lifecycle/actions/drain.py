@@ -4,7 +4,8 @@ Problem: emptying a zone takes hours. Servers come and go meanwhile, moves fail,
 
 Idea: nothing but the goal is kept: which hosts are to be empty. Each round looks at what is claimed there now, lets the
 planner say which servers can move at once, makes each move a task of its own, and waits for these. It ends when nothing
-is left but what cannot move, and says why for each.
+is left but what cannot move, and says why for each. Copies of disks on the ring are moved by `ring_upkeep`. The task waits
+for that, and names those that have nowhere to go; these do not make it fail.
 
 A hard affinity group moves as one: where its members go is claimed for all of them at once, before the first is asked to
 move, since no member may be claimed elsewhere alone. Then each has a task of its own, which finds its target claimed. All
@@ -17,20 +18,25 @@ move as planned failed is asked once more, to wherever there is room; then it is
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
 from sqlalchemy import Connection, func, select
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError
+from scheduler.drivers.replication import ring_verbs
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.actions.move import fence_advice, needs_fence, servers_on_ring
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import move_request_of
+from scheduler.lifecycle.ring_upkeep.replacements import groups_of
 from scheduler.lifecycle.task_data import DrainProgress, HostsData, MoveData, MovesProgress
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement import reasons
@@ -56,11 +62,12 @@ async def plan_drain(job: Job) -> Outcome:
     for pool_id in {job.tools.pools.pool_of_host(host) for host in hosts}:
         await job.tools.pools.look(pool_id, fresh=True)  # whether a host lives decides how its servers leave it
     requests = await requests_on(job.tools, set(hosts), any_zone=any_zone)
-    left = {server: request for server, request in requests.items() if server not in stranded}
+    unfenced = await _unfenced(job)
+    left = {server: request for server, request in requests.items() if server not in stranded.keys() | unfenced}
     moved = data.moved + len(data.children) - (len(failed) - len(data.failed))
     kept = DrainProgress(stranded=stranded, children=(), moved=moved, failed=tuple(failed), looks=data.looks + 1)
     if not left:
-        return await _end(job, requests, kept)
+        return await _end(job, requests, kept, unfenced)
     plan = await job.tools.database.block(lambda: job.tools.chooser.plan_evacuation(hosts, left))
     groups, broken, stuck = await _claim_groups(job, plan, kept.looks)
     children = await job.tools.database.transact(lambda c: _submit(job, c, plan, failed, groups))
@@ -73,16 +80,43 @@ async def plan_drain(job: Job) -> Outcome:
         stuck=tuple(stuck),
     )
     if not children and all(server in kept.stranded for server in left):
-        return await _end(job, requests, kept)
+        return await _end(job, requests, kept, unfenced)
     job.progress(moved / max(1, moved + len(left)))
     return Outcome(data=kept)
 
 
-async def _end(job: Job, requests: Mapping[str, ServerRequest], kept: DrainProgress) -> Outcome:
+async def _unfenced(job: Job) -> dict[str, str]:
+    """Why servers on silent hosts stay, by server, in a pool with the ring.
+
+    A host that falls silent during a drain keeps all of them: the operator has asked for migrations, not for restarts.
+    """
+    pools, data, found = job.tools.pools, job.data(HostsData), dict[str, str]()
+    for host in data.hosts:
+        if needs_fence(pools, host) and (on_ring := servers_on_ring(pools, host)):
+            name = pools.host(host).name
+            again = f"host {name} has fallen silent; `ringstead host evacuate {name}` restarts it elsewhere"
+            for server in await job.tools.database.transact(partial(_servers_on, host)):
+                if server.id not in on_ring:
+                    found[server.id] = f"not all its disks are on the ring, and {fence_advice(name)}"
+                elif host not in data.silent:
+                    found[server.id] = again
+    return found
+
+
+def _servers_on(host_id: str, connection: Connection) -> list[ServerRecord]:
+    return store.all_of(connection, ServerRecord, host_id=host_id)
+
+
+async def _end(
+    job: Job, requests: Mapping[str, ServerRequest], kept: DrainProgress, unfenced: Mapping[str, str]
+) -> Outcome:
+    kept = replace(kept, stranded={**kept.stranded, **unfenced})
+
     def recoveries(connection: Connection) -> dict[str, str]:
         servers = filter(None, (store.find(connection, ServerRecord, key) for key in kept.stranded))
         found = ((server, recovery_of(connection, job.tools.pools, server)) for server in servers)
-        return {server.id: f"server {server.name}: {recovery.text}" for server, recovery in found if recovery}
+        texts = ((server, recovery.text if recovery else unfenced.get(server.id)) for server, recovery in found)
+        return {server.id: f"server {server.name}: {text}" for server, text in texts if text}
 
     offers = await job.tools.database.transact(recoveries)
     kept = replace(kept, stranded={**kept.stranded, **offers})
@@ -90,7 +124,29 @@ async def _end(job: Job, requests: Mapping[str, ServerRequest], kept: DrainProgr
     if reasons:
         count = "1 server" if len(reasons) == 1 else f"{len(reasons)} servers"
         return Outcome(Event.IMPOSSIBLE, f"{count} cannot move; {'; '.join(reasons)}"[:1000], kept)
-    return Outcome(Event.ARRIVED, data=kept)
+    notices = _copy_notices(job)
+    if notices is None:
+        return Outcome(data=kept)
+    return Outcome(Event.ARRIVED, data=replace(kept, notices=(*job.task.data.notices, *notices)) if notices else kept)
+
+
+def _copy_notices(job: Job) -> list[str] | None:
+    """What stays on the hosts, and why. None while the ring's upkeep is still moving copies off those that answer."""
+    pools, notices = job.tools.pools, list[str]()
+    for host in map(pools.host, job.data(HostsData).hosts):
+        link = pools.links[pools.pool_of_host(host.uuid)]
+        if host.uuid in job.data(HostsData).silent and needs_fence(pools, host.uuid):
+            notices.append(f"host {host.name} is not fenced; its old guests may run on without disks until it returns")
+        if not host.live or link.inventory is None or ring_verbs(link.hypervisor) is None:
+            continue
+        own = {sr.uuid for sr in link.inventory.srs if not sr.shared and host.uuid in sr.hosts}
+        groups = [group.id for group in groups_of(link.inventory) if own.intersection(group.replication.stores)]
+        if not link.ring_obstacles.keys() >= set(groups):
+            return None
+        for reason, count in sorted(Counter(link.ring_obstacles[group] for group in groups).items()):
+            what = "1 disk on the ring keeps its copy" if count == 1 else f"{count} disks on the ring keep their copies"
+            notices.append(f"{what} on host {host.name}: {reason}")
+    return notices
 
 
 async def requests_on(tools: Tools, hosts: set[str], *, any_zone: bool) -> dict[str, ServerRequest]:

@@ -259,14 +259,32 @@ async def abort_move(job: Job) -> Outcome:
     return Outcome()
 
 
-def require_fenced(pools: Pools, host_id: str) -> None:
-    """Raises WrongState for a silent host that may still run its servers."""
+def needs_fence(pools: Pools, host_id: str) -> bool:
+    """Whether a host is silent and may still run its servers."""
     host = pools.host(host_id)
-    if fencing_verbs(pools.hypervisor(pools.pool_of_host(host_id))) and not host.live and not host.fenced:
-        raise WrongState(
-            f"host {host.name} does not answer, but its servers may still run; `ringstead host fence {host.name}` "
-            "cuts its power and restarts them elsewhere"
-        )
+    return bool(fencing_verbs(pools.hypervisor(pools.pool_of_host(host_id)))) and not host.live and not host.fenced
+
+
+def servers_on_ring(pools: Pools, host_id: str) -> set[str]:
+    """The servers in a host's pool that have all their disks on the ring. They can leave a silent host without a fence."""
+    inventory = pools.seen(pools.pool_of_host(host_id))
+    on_ring = {disk.uuid for disk in inventory.disks if disk.replication is not None}
+    vms = (vm for vm in inventory.vms if vm.server_id and not vm.snapshot_id and not vm.unfinished)
+    return {vm.server_id for vm in vms if vm.disks and all(each.disk in on_ring for each in vm.disks)}
+
+
+def fence_advice(name: str) -> str:
+    """Why servers stay on a silent host, and what to do."""
+    return (
+        f"host {name} does not answer, but its servers may still run; `ringstead host fence {name}` "
+        "cuts its power and restarts them elsewhere"
+    )
+
+
+def require_fenced(pools: Pools, host_id: str, server_ids: Iterable[str] = ()) -> None:
+    """Raises WrongState for a silent host that may still run its servers, unless one of these is on the ring."""
+    if needs_fence(pools, host_id) and servers_on_ring(pools, host_id).isdisjoint(server_ids):
+        raise WrongState(fence_advice(pools.host(host_id).name))
 
 
 async def declare_dead(job: Job) -> Outcome:
@@ -277,7 +295,7 @@ async def declare_dead(job: Job) -> Outcome:
         await pools.hypervisor(data.from_pool).declare_dead(data.from_host)
     else:  # only fencing declares such a host dead; the takeover is refused if it has returned
         await pools.look(data.from_pool, fresh=True)
-        require_fenced(pools, data.from_host)
+        require_fenced(pools, data.from_host, [job.task.subject])
     return Outcome()
 
 

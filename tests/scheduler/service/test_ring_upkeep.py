@@ -1,0 +1,180 @@
+"""The controller's care of the ring, on a pool in memory and a mock clock."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from scheduler.drivers.hypervisor import NextSr, PowerState
+from scheduler.drivers.replication import CopyFacts, CopyState, RingSettings
+from scheduler.lifecycle.controller import Controller
+from scheduler.records.types import TaskState
+from scheduler.service import hosts
+from scheduler.service.errors import ServiceError
+from scheduler.service.fencing import EvacuateServer
+from scheduler.testing.hypervisor_memory import MemoryHypervisor
+from tests.scheduler.spanning import SpanningCloud, ring_world
+
+FILL_S = 10.0
+
+
+class RingPool(MemoryHypervisor):
+    """A driver whose replacements take FILL_S, and that needs fencing. `closed` is None until it is configured."""
+
+    def __init__(self, pool, nursery):
+        super().__init__(pool)
+        self.ring = self.fencing = self
+        self.nursery, self.stored, self.closed, self.refusal, self.calls = nursery, RingSettings(), None, "", []
+
+    async def settings(self):
+        return self.stored
+
+    async def store_settings(self, settings):
+        self.stored = settings
+
+    async def configure(self, settings, closed=()):
+        self.closed = set(closed)
+        return []
+
+    def _change(self, disk_id, **changes):
+        disk = self._pool.disk_of(disk_id)
+        self._pool.disks[disk.uuid] = replace(disk, replication=replace(disk.replication, **changes))
+
+    async def replace_copy(self, disk_id, old, new):
+        async def fill():
+            await trio.sleep(FILL_S)
+            kept = [copy for copy in self._pool.disk_of(disk_id).replication.copies if copy.sr != old]
+            self._change(disk_id, copies=(*kept, CopyFacts(new, CopyState.CURRENT)), incoming=None, outgoing="")
+
+        if self.refusal:
+            raise NextSr(self.refusal)
+        self._change(disk_id, incoming=CopyFacts(new, CopyState.BEHIND), outgoing=old)
+        self.nursery.start_soon(fill)
+
+    async def scrub(self, disk_id):
+        self.calls.append(("scrub", disk_id))
+
+    async def recover(self, disk_id, stores):
+        self.calls.append(("recover", disk_id, *stores))
+
+    async def take_over(self, server_id, host):
+        vm = await self.find_server(server_id)
+        self._pool.vms[vm.uuid] = replace(vm, power=PowerState.HALTED, host="")
+        return self._pool.vms[vm.uuid]
+
+
+@asynccontextmanager
+async def ring_cloud(
+    host_count: int, is_upgraded=lambda: True, may=lambda *question: True
+) -> AsyncIterator[tuple[SpanningCloud, RingPool]]:
+    """Each host has a zone of its own."""
+    world = ring_world(range(1, host_count + 1))
+    tools, chooser = world.tools()
+    tools.pools.links.clear()
+    async with trio.open_nursery() as nursery:
+        driver = RingPool(world.pools["hosts"], nursery)
+        controller = Controller("one", replace(tools, has_format_4=is_upgraded), chooser, lambda _: driver)
+        await nursery.start(controller.run)
+        await controller.refresher.look()
+        yield SpanningCloud(None, controller, world.service(controller, may), world.shelf, world), driver
+        nursery.cancel_scope.cancel()
+
+
+async def hosts_of(cloud: SpanningCloud, volume: str) -> set[str]:
+    """Those that have a copy of it."""
+    return {sr.removesuffix("-local") for sr in cloud.pool.disk_of((await cloud.volume(volume)).record.id).stores}
+
+
+def running_on(cloud: SpanningCloud) -> dict[str, str]:
+    """By server."""
+    return {vm.name: vm.host for vm in cloud.pool.vms.values()}
+
+
+async def test_the_ring_is_configured_only_in_format_4(autojump_clock) -> None:
+    """Hosts that are disabled or being emptied are closed to new copies."""
+    formats = [3]
+    async with ring_cloud(3, lambda: 4 in formats) as (cloud, driver):
+        await cloud.ask(hosts.DisableHost("h1"))
+        await cloud.do(hosts.EvacuateHost("h2"))
+        await trio.sleep(5)
+        assert driver.closed == {"h1", "h2"}, "a ring that exists stays configured"
+        del cloud.pool.srs[next(sr.uuid for sr in cloud.pool.srs.values() if sr.shared)]
+        await cloud.look()
+        driver.closed = None
+        await trio.sleep(5)
+        assert driver.closed is None
+        formats.append(4)
+        await trio.sleep(5)
+        assert driver.closed == {"h1", "h2"}
+
+
+async def test_a_copy_that_stays_away_is_replaced_and_a_refusal_is_shown(autojump_clock) -> None:
+    """After the time that is set, and again a minute after the refusal."""
+    async with ring_cloud(4) as (cloud, driver):
+        await cloud.new_volume("data", storage="ring")
+        before, link = await hosts_of(cloud, "data"), cloud.controller.tools.pools.links["hosts"]
+        driver.stored, driver.refusal = RingSettings(replace_after_s=60), "no quorum"
+        cloud.pool.kill_host(min(before))
+        await trio.sleep(55)
+        assert link.ring_problems == ()
+        await trio.sleep(15)
+        assert link.ring_problems == ("a copy of disk data cannot be replaced: no quorum",)
+        driver.refusal = ""
+        await trio.sleep(70)
+        assert (await hosts_of(cloud, "data"), link.ring_problems) == (cloud.pool.hosts.keys() - {min(before)}, ())
+
+
+@pytest.mark.parametrize("host_count", [3, 4])
+async def test_a_drain_waits_for_the_copies_that_can_move(autojump_clock, host_count: int) -> None:
+    """With three hosts it succeeds too, and says that they stay."""
+    async with ring_cloud(host_count) as (cloud, _):
+        await cloud.new_volume("data", storage="ring")
+        host = min(await hosts_of(cloud, "data"))
+        notices = (await cloud.do(hosts.EvacuateHost(host))).data.notices
+        assert (host in await hosts_of(cloud, "data"), len(notices)) == (host_count == 3, host_count == 3)
+        assert all(f"1 disk on the ring keeps its copy on host {host}: no other host" in each for each in notices)
+
+
+async def create_on_first_host(cloud: SpanningCloud, **storage: str) -> None:
+    """Servers that may run in any zone."""
+    for name in ("h2", "h3"):
+        cloud.pool.hosts[name] = replace(cloud.pool.hosts[name], memory_free_bytes=0)
+        await cloud.ask(hosts.DisableHost(name))
+    for name, kind in storage.items():
+        await cloud.create(name, storage=kind, zone="")
+    for name in ("h2", "h3"):
+        await cloud.ask(hosts.EnableHost(name))
+
+
+async def test_only_servers_on_the_ring_leave_a_silent_host(autojump_clock) -> None:
+    """The host is not fenced by that, and the task says what it has left and why."""
+    async with ring_cloud(3) as (cloud, _):
+        await create_on_first_host(cloud, web="ring", mail="ring", db="local")
+        cloud.pool.kill_host("h1")
+        await cloud.look()
+        with pytest.raises(ServiceError, match="may still run"):
+            await cloud.ask(EvacuateServer("db", "demo"))
+        await cloud.do(EvacuateServer("mail", "demo", "h3"))
+        task = await cloud.attempt(hosts.EvacuateHost("h1"))
+        assert (task.state, task.data["moved"]) == (TaskState.FAILED, 1)
+        assert "server db: not all its disks are on the ring, and host h1 does not answer" in task.error
+        assert running_on(cloud) in ({"web": each, "mail": "h3", "db": "h1"} for each in ("h2", "h3"))
+        assert (await cloud.ask(hosts.ListHosts()))[0].state == "silent"
+        with pytest.raises(ServiceError, match="may still run"):
+            await cloud.ask(hosts.EvacuateHost("h1"))
+
+
+async def test_a_host_that_falls_silent_during_a_drain_keeps_its_servers(autojump_clock) -> None:
+    """The operator has asked for live migrations. Asking again restarts them."""
+    async with ring_cloud(3) as (cloud, _):
+        await create_on_first_host(cloud, web="ring")
+        drain = await cloud.ask(hosts.EvacuateHost("h1"))
+        cloud.pool.kill_host("h1")
+        task = await cloud.controller.await_task(drain.task_id, 3600)
+        assert ("host h1 has fallen silent" in task.error, running_on(cloud)) == (True, {"web": "h1"})
+        [notice] = (await cloud.do(hosts.EvacuateHost("h1"))).data.notices
+        assert (notice.startswith("host h1 is not fenced"), running_on(cloud)["web"] != "h1") == (True, True)
