@@ -185,6 +185,11 @@ class RingChooser:
         with self._lock:
             return tuple(self._booking.inventory.srs)
 
+    def claimed_copies(self) -> Mapping[str, tuple[str, ...]]:
+        """The stores that are claimed for each disk on the ring, by disk id."""
+        with self._lock:
+            return dict(self._booking.inventory.copies)
+
     def _reload(self) -> None:
         """Read all claims anew."""
         self._loaded_at = -math.inf

@@ -46,6 +46,7 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.ring_upkeep.keeper import keep_ring
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.lifecycle.storage_choice import ring_problem
 from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
 from scheduler.lifecycle.volume_limits import keep_limits
@@ -263,10 +264,12 @@ class Controller:
 
     async def request(self, work: Callable[[TransactionContext], T]) -> T:
         """Carry out a request in one transaction, and wake the executor."""
-        zones = self.tools.pools.zones()
+        zones, problem = self.tools.pools.zones(), ring_problem(self.tools.pools)
 
         def carry_out(connection: Connection) -> T:
-            return work(TransactionContext(connection, self.tools.now_s(), self.tools.new_id, zones))
+            return work(
+                TransactionContext(connection, self.tools.now_s(), self.tools.new_id, zones, ring_problem=problem)
+            )
 
         answer = await self.tools.database.transact(carry_out)
         self.executor.wake()

@@ -25,7 +25,6 @@ from scheduler.lifecycle.operations import (
     TransactionContext,
     WrongStateForThis,
     check_name,
-    check_storage,
     check_zone,
     ready_image,
 )
@@ -82,7 +81,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         forbidden_traits=tuple(sorted({*flavor.forbidden_traits, *wanted.forbidden_traits})),
         required_tags=flavor.required_tags,
         boot_volume=boot.name if boot else "",
-        storage=check_storage(wanted.storage),
+        storage=desk.checked_storage(wanted.storage),
         data_disk_bytes=tuple(each.disk_bytes for each in data_images(image)) if image else (),
     )
     if both := {*options.required_traits} & {*options.forbidden_traits}:
@@ -118,7 +117,8 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
 def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | None:
     if not wanted.boot_volume:
         return None
-    if wanted.image or wanted.template or wanted.disk_bytes or wanted.storage:
+    is_new = any(device.boot and not device.volume for device in wanted.block_devices)
+    if wanted.image or wanted.template or wanted.disk_bytes or (wanted.storage and not is_new):
         raise RequestError("a server that boots from a volume takes no image, template, disk size or kind of storage")
     return references.owned(connection, VolumeRecord, wanted.boot_volume, wanted.project)
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.lifecycle.storage_choice import AUTOMATIC, read_default, write_default
 from scheduler.records import store
 from scheduler.records.types import FlavorRecord, PoolRecord, ServerRecord
 
@@ -22,11 +23,12 @@ DEFAULT_FLAVORS: Final = (
 
 
 def add_to_new_cloud(connection: Connection) -> None:
-    """Add them unless the cloud has a pool or a flavor."""
+    """Add them, and let the ring become the default storage, unless the cloud has a pool or a flavor."""
     store.lock_name(connection, "default flavors")
     if not store.count_of(connection, PoolRecord) and not store.count_of(connection, FlavorRecord):
         for flavor in DEFAULT_FLAVORS:
             store.add(connection, flavor)
+        write_default(connection, read_default(connection) or AUTOMATIC)
 
 
 def give_way(connection: Connection, name: str) -> None:

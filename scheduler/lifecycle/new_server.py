@@ -59,7 +59,7 @@ class NewServer:
     forbidden_traits: Sequence[str] = ()
     stopped: bool = False
     storage: str = ""
-    """`local` or `shared`: its disk lies on that kind only. Empty: on shared storage, if there is room."""
+    """`local`, `shared` or `ring`: its disks and new volumes lie on that kind only. Empty: the cluster's default."""
     id: str = ""
     """The id that it is to have, by which a request that is repeated is known again; empty for a new one."""
     first_boot: FirstBoot = field(default_factory=FirstBoot)

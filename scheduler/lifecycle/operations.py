@@ -99,6 +99,19 @@ class TransactionContext:
     obeys_locks: bool = False
     by_admin: bool = False
     secrets: PoolSecrets | None = None
+    ring_problem: str = ""
+    """Why no disk can ask for the ring; empty if one can."""
+
+    def require_ring(self) -> None:
+        """WrongStateForThis without the ring. Earlier releases would misread a record or task that names it."""
+        if self.ring_problem:
+            raise WrongStateForThis(self.ring_problem)
+
+    def checked_storage(self, text: str) -> str:
+        """A kind of storage that this cloud can have, or empty. RequestError, WrongStateForThis."""
+        if text == RING:
+            self.require_ring()
+        return check_storage(text)
 
     def submit(self, kind: str, subject: str, project: str, **data: Any) -> TaskRecord:
         """A new task. Pass `**` a value of its class in `scheduler.lifecycle.task_data`."""

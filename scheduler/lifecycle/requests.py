@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from types import MappingProxyType
 from typing import Final
 
 from ring.messages import short
@@ -53,8 +54,12 @@ def request_of(
     *,
     excluded: Iterable[str] = (),
     hosts: Iterable[str] = (),
+    copied: Mapping[str, str] = MappingProxyType({}),
 ) -> ServerRequest:
-    """A server that is to be built; on one of `hosts` where any are named."""
+    """A server that is to be built; on one of `hosts` where any are named.
+
+    A new volume without a type gets the server's kind of storage. `copied` has, by id, what else applies to copies.
+    """
     storage = server.options.storage
     own = Disk(server.disk_id, server.disk_bytes, image_id=server.image_id or None, storage=storage)
     sizes = enumerate(server.options.data_disk_bytes, 1)
@@ -62,7 +67,11 @@ def request_of(
     there = [
         Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=volume.sr_id)
         if volume.sr_id
-        else replace(volume_request_of(volume).disk, near=Nearness.HOST)
+        else replace(
+            volume_request_of(volume).disk,
+            near=Nearness.HOST,
+            storage=("" if volume.type else storage) or copied.get(volume.id, ""),
+        )
         for volume in volumes
     ]
     return _request(

@@ -109,6 +109,10 @@ class Chooser(Protocol):
         """All SRs."""
         ...
 
+    def claimed_copies(self) -> Mapping[str, tuple[str, ...]]:
+        """The stores that are claimed for each disk on the ring, by disk id."""
+        ...
+
     def note_failure(self, host_id: str) -> None:
         """A build failed there: weigh it down for a while."""
         ...

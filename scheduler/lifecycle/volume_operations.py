@@ -29,7 +29,6 @@ from scheduler.lifecycle.operations import (
     TransactionContext,
     WrongStateForThis,
     check_name,
-    check_storage,
     check_zone,
     idle_server,
 )
@@ -113,8 +112,8 @@ def create_volume(
     saved: BackupNotesRecord | None = None,
     with_others: bool = False,
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """A volume; `near` names a server whose host must reach it, `storage` is `local`, `shared` or empty, `id_` the id
-    that it is to have. `copied` names the volume that it is to be a copy of, in whose pool the copy will be;
+    """A volume; `near` names a server whose host must reach it, `storage` is `local`, `shared`, `ring` or empty, `id_`
+    the id that it is to have. `copied` names the volume that it is to be a copy of, in whose pool the copy will be;
     `snapshot` is the id of a snapshot to copy instead, and `saved` is a backup to restore. A name in `notes` replaces
     `name`. `with_others` prefers the zone of the project's oldest volume, if nothing else says where it goes."""
     check_name("project", project)
@@ -169,7 +168,7 @@ def create_volume(
     volume = replace(volume, **notes.fields_for(desk, volume)) if notes else volume
     check_name("volume", volume.name)
     store.add(desk.connection, volume)
-    data = VolumeCreateData(near_host=host, storage=check_storage(storage))
+    data = VolumeCreateData(near_host=host, storage=desk.checked_storage(storage))
     if original is not None:
         scratch = desk.new_id() if parent and copied and parent.server_id else ""
         data = replace(data, copy_of=original.id, copy_pool=original.pool_id, scratch=scratch)

@@ -289,7 +289,7 @@ class ServerOptions(JsonFields):
     boot_volume: str = field(default="", metadata=OMIT_DEFAULT)
     """The name that the volume which it boots from had when the server was created."""
     storage: str = field(default="", metadata=OMIT_DEFAULT)
-    """`local` or `shared` if its own disks must be on that kind of storage."""
+    """`local`, `shared` or `ring` if its own disks must be on that kind of storage."""
     data_disk_bytes: tuple[int, ...] = field(default=(), metadata=OMIT_DEFAULT)
     """The sizes of the further disks of its image."""
 

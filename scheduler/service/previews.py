@@ -83,7 +83,7 @@ class PreviewVolume(InProject[Preview]):
             volume = VolumeRecord(
                 desk.new_id(), self.name, self.project, VolumeState.CREATING, size_bytes, 0, self.type, zone
             )
-            return volume_request_of(volume, host, storage=operations.check_storage(self.storage))
+            return volume_request_of(volume, host, storage=desk.checked_storage(self.storage))
 
         chooser, request = context.controller.chooser, await context.request(read)
         sees_storage = context.sees("storage", "")

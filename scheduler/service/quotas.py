@@ -6,10 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import ClassVar, Final
 
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import RequestError
 from scheduler.lifecycle.executor import ExecutorStatistics
 from scheduler.lifecycle.held_operations import held_count
 from scheduler.lifecycle.operations import check_name, open_task_count
+from scheduler.lifecycle.storage_choice import read_default
 from scheduler.lifecycle.task_guard import mark_refusals
 from scheduler.placement.claim import ProjectUsage, Quota, Role
 from scheduler.records import store
@@ -87,6 +89,8 @@ class Statistics:
     """By name, why each pool that is down cannot be used."""
     mark_refusals: Mapping[str, str] = field(default_factory=dict)
     """By name, why a pool did not permit the last mark of a task."""
+    suggests_ring: bool = False
+    """The ring could be the default storage, and the operator has not decided."""
 
 
 @dataclass(frozen=True)
@@ -102,6 +106,7 @@ class ShowStatistics(Request[Statistics]):
         problems = {pool.name: links[pool.id].problem if pool.id in links else _NOT_CONNECTED for pool in pools}
         problems = {name: problem for name, problem in problems.items() if problem}
         claims = await controller.tools.database.block(lambda: list(controller.tools.claims.all()))
+        has_ring = any(sr.sr_id == RING_SR for sr in controller.chooser.srs())
         return Statistics(
             controller.executor.statistics(),
             servers=sum(1 for claim in claims if claim.project and claim.host is not None and claim.role is Role.HELD),
@@ -111,4 +116,5 @@ class ShowStatistics(Request[Statistics]):
             held_tasks=await controller.read(held_count),
             pool_problems=problems,
             mark_refusals=mark_refusals(controller.tools.pools),
+            suggests_ring=has_ring and not await controller.read(read_default),
         )

@@ -5,14 +5,57 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar, Final
 
+from scheduler.drivers.replication import RING
 from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec, StorageVerbs, storage_verbs
 from scheduler.errors import RequestError
-from scheduler.lifecycle.operations import InUse, check_name
+from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.lifecycle.storage_choice import DEFAULTS, is_ring_default, read_default, write_default
+from scheduler.placement.request import OFF_RING
 from scheduler.records import store
 from scheduler.records.types import SrRecord
 from scheduler.service.service import Context, Request
 
 TAGS_MAX: Final = 64
+
+
+@dataclass(frozen=True, slots=True)
+class DefaultStorage:
+    """`choice` is one of `storage_choice.DEFAULTS`; `is_ring` says what it means now."""
+
+    choice: str
+    is_ring: bool
+
+
+@dataclass(frozen=True)
+class ShowDefaultStorage(Request[DefaultStorage]):
+    """Where new disks go that name no storage."""
+
+    action: ClassVar[str] = "storage.default-show"
+
+    async def perform(self, context: Context) -> DefaultStorage:
+        choice = await context.controller.read(read_default) or OFF_RING
+        return DefaultStorage(choice, is_ring_default(choice, context.controller.chooser.srs()))
+
+
+@dataclass(frozen=True)
+class SetDefaultStorage(Request[DefaultStorage]):
+    """Existing disks stay where they are."""
+
+    action: ClassVar[str] = "storage.default-set"
+    storage: str
+
+    async def perform(self, context: Context) -> DefaultStorage:
+        if self.storage not in DEFAULTS:
+            raise RequestError(f"the default storage is one of {', '.join(DEFAULTS)}")
+
+        def write(transaction: TransactionContext) -> None:
+            if self.storage == RING:
+                transaction.require_ring()
+            write_default(transaction.connection, self.storage)
+
+        await context.request(write)
+        await context.controller.refresher.settle()
+        return await ShowDefaultStorage().perform(context)
 
 
 @dataclass(frozen=True)

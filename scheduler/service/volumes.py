@@ -110,7 +110,7 @@ class CreateVolume(InProject[VolumeWork]):
     image        whose content it has
     source       the volume that it is a copy of
     near         a server whose host must reach it
-    storage      `local`, `shared`, or empty for either
+    storage      `local`, `shared`, `ring`, or empty for the cluster's default
     snapshot     the id of the snapshot that it is a copy of
     backup       the volume's backup that it is restored from
     with_others  without `zone` and `near`, it goes to the zone of the project's oldest volume if that has room

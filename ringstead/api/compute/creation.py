@@ -161,11 +161,12 @@ def first_boot(body: Fields) -> FirstBoot:
 
 def _with_hints(whole: Fields, wanted: NewServer) -> NewServer:
     name = "os:scheduler_hints" if "os:scheduler_hints" in whole else "OS-SCH-HNT:scheduler_hints"
-    hints = whole.part(name, required=False).only("group", "same_host", "different_host")
+    hints = whole.part(name, required=False).only("group", "same_host", "different_host", "storage")
     same, different = (
         (hints.text(key),) if isinstance(hints.values.get(key), str) else hints.texts(key)
         for key in ("same_host", "different_host")
     )
+    wanted = replace(wanted, storage=hints.text("storage", ""))
     return replace(wanted, group=hints.text("group", ""), same_host_as=same, different_host_from=different)
 
 

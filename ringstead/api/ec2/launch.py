@@ -18,6 +18,7 @@ from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import ec2_id, repeatable_id, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.ec2.volumes import PLAIN_TYPE, wanted_snapshot, wanted_type
+from scheduler.drivers.replication import RING
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
@@ -103,8 +104,9 @@ async def _with_disks(call: Call, given: Fields, wanted: NewServer) -> NewServer
         ebs = entry.only("DeviceName", "Ebs").part("Ebs")
         size_bytes = ebs.integer("VolumeSize", 0, minimum=1) * GIB
         if entry.text("DeviceName") in _ROOT_DEVICES:
-            ebs.only("VolumeSize", DeleteOnTermination="true", Encrypted="false", VolumeType=PLAIN_TYPE)
-            wanted = replace(wanted, disk_bytes=size_bytes)
+            ebs.only("VolumeSize", "VolumeType", DeleteOnTermination="true", Encrypted="false")
+            on_ring = ebs.choice("VolumeType", (PLAIN_TYPE, RING), PLAIN_TYPE) == RING
+            wanted = replace(wanted, disk_bytes=size_bytes, storage=RING if on_ring else "")
         else:
             ebs.only("VolumeSize", "SnapshotId", "VolumeType", "DeleteOnTermination", Encrypted="false")
             device = BlockDevice(

@@ -55,6 +55,7 @@ READING_WITH_ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "quota": ("project",),
     "reconcile": (),
     "user openrc": ("name", "project", "clouds_yaml", "url"),
+    "volume storage default": (),
 }
 """Commands that both show and change. Any parameter but these makes them a change."""
 

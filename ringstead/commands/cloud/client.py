@@ -291,11 +291,11 @@ def disk_size(size_bytes: int | None) -> int:
 
 
 def storage_option(function: F) -> F:
-    """`--storage local|shared`."""
+    """`--storage local|shared|ring`."""
     return click.option(
         "--storage",
         type=click.Choice(["local", "shared", "ring"]),
-        help="On a host's own storage, or on storage that several hosts reach.  [shared, if there is room]",
+        help="On one host, on a NAS or SAN, or as three copies on the ring.  [see `volume storage default`]",
     )(function)
 
 

@@ -146,6 +146,21 @@ def remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     _say(Controller(data, config).call(RemoveStorage(name)), "removed from", as_json)
 
 
+@click.command()
+@click.argument("storage", required=False, type=click.Choice(["ring", "shared-or-local", "automatic"]))
+@cloud_command
+def default(storage: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+    """Show or set where new disks go that name no storage.
+
+    `automatic` means the ring unless the cluster has shared storage. Existing disks stay where they are.
+    """
+    from scheduler.service.storage import SetDefaultStorage, ShowDefaultStorage
+
+    found = Controller(data, config).call(SetDefaultStorage(storage) if storage else ShowDefaultStorage())
+    where = "on the ring" if found.is_ring else "on shared storage if there is room, and otherwise on local storage"
+    say(asdict(found), f"default storage: {found.choice}; new disks go {where}", as_json=as_json)
+
+
 def _say(outcome: StorageOutcome, done: str, as_json: bool) -> None:
     text = f"storage {outcome.name}: {done} {', '.join(outcome.hosts) or 'no host yet'}"
     if outcome.absent_hosts:
@@ -153,4 +168,4 @@ def _say(outcome: StorageOutcome, done: str, as_json: bool) -> None:
     say(asdict(outcome), text, as_json=as_json)
 
 
-COMMANDS: Final = (add, set_, remove)
+COMMANDS: Final = (add, set_, remove, default)

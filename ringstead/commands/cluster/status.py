@@ -378,6 +378,8 @@ def _print(found: ClusterStatus) -> None:
         say(f"ring disks {found.ring_disks.text}", "yellow" * bool(found.ring_disks.troubles))
     for pool, reason in found.controller.get("mark_refusals", {}).items():
         say(_marks_line(pool, reason), "yellow")
+    if found.controller.get("suggests_ring"):
+        console.print("new disks  are not on the ring by default; `ringstead volume storage default ring` changes that")
 
 
 def _policy_lines(found: ClusterStatus) -> list[tuple[str, str]]:

@@ -314,6 +314,7 @@ def statistics(found: Statistics) -> Answer:
         "held": found.held_tasks,
         "pool_problems": dict(found.pool_problems),
         "mark_refusals": dict(found.mark_refusals),
+        **({"suggests_ring": True} if found.suggests_ring else {}),
     }
 
 

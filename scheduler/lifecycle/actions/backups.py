@@ -21,6 +21,7 @@ from scheduler.backups.repository import Repository, Written, block_map
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks, exported
 from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import (
+    DiskFacts,
     DiskSpec,
     Gone,
     Hypervisor,
@@ -31,11 +32,13 @@ from scheduler.drivers.hypervisor import (
     Refused,
     TryAgain,
 )
+from scheduler.drivers.replication import RING_SR
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import boot_test, description
 from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.storage_choice import saved_type
 from scheduler.lifecycle.task_data import BackupData, BackupProgress, NewBackupData, PruneData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
@@ -141,9 +144,10 @@ def _disks_of(
     facts = {disk.disk_id: disk for disk in inventory.disks}
     if ids[0] not in facts:
         raise Gone(f"pool {inventory.name} does not have the disk of {source.name}")
-    types = {volume.id: volume.type for volume in volumes}
+    named = {volume.id: volume.type for volume in volumes}
+    types = {key: saved_type(named.get(key, ""), facts[key].sr) for key in ids}
     return [
-        BackupDisk(key, names.get(key, f"disk{index}"), facts[key].size_bytes, facts[key].uuid, types.get(key, ""))
+        BackupDisk(key, names.get(key, f"disk{index}"), facts[key].size_bytes, facts[key].uuid, types[key])
         for index, key in enumerate(ids)
     ], notes
 
@@ -358,7 +362,8 @@ async def restore_for_test(job: Job) -> Outcome:
 async def _restore_disks(job: Job, manifest: Manifest) -> None:
     """One at a time, each to the storage that has most room."""
     for index, disk in enumerate(manifest.record.disks):
-        room, sr_id = max(((room, sr_id) for sr_id, room in (await room_by_sr(job)).items()), default=(0, ""))
+        rooms = ((room, sr_id) for sr_id, room in (await room_by_sr(job)).items() if sr_id != RING_SR)
+        room, sr_id = max(rooms, default=(0, ""))
         if room < disk.size_bytes:
             raise NextSr(f"no storage has {disk.size_bytes:,} bytes free for a test restore of disk {disk.name}")
         hypervisor = job.tools.pools.hypervisor(job.tools.pools.pool_of_sr(sr_id))
@@ -387,6 +392,13 @@ async def room_by_sr(job: Job) -> dict[str, int]:
     """The bytes that nobody has claimed, of each SR that takes disks."""
     _, srs = await job.tools.database.block(job.tools.claims.usage)
     return {each.limit.sr_id: each.limit.size_bytes - each.size_bytes for each in srs if each.limit.is_open}
+
+
+def take_room_beside(room: dict[str, int], disk: DiskFacts) -> bool:
+    """Subtract a second copy of the disk from `room_by_sr`; False if it does not fit. Stores that are away do not count."""
+    sr_ids = [sr_id for sr_id in disk.copies if sr_id in room] or [disk.sr]
+    room.update({sr_id: room.get(sr_id, 0) - disk.size_bytes for sr_id in sr_ids})
+    return all(room[sr_id] >= 0 for sr_id in sr_ids)
 
 
 async def assert_content(hypervisor: Hypervisor, disk_id: str, expected: BlockMap) -> None:

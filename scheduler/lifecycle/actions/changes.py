@@ -20,7 +20,7 @@ from sqlalchemy import Connection
 
 from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import ChangeVerbs, change_verbs
-from scheduler.drivers.hypervisor import Gone, Hypervisor, HypervisorError, PowerAction, VmFacts
+from scheduler.drivers.hypervisor import DiskFacts, Gone, Hypervisor, HypervisorError, PowerAction, VmFacts
 from scheduler.first_boot import servers as first_boot
 from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle import from_image
@@ -61,11 +61,11 @@ class _Subject:
     def change(self, **fields: Any) -> Change:
         return lambda connection: store.change(connection, ServerRecord, self.server.id, **fields)
 
-    async def sr(self) -> str:
-        """Where its root disk is."""
+    async def root(self) -> DiskFacts:
+        """Its root disk. Its other own disks lie beside it."""
         for disk in (await self.job.tools.pools.look(self.server.pool_id, fresh=True)).disks:
             if disk.disk_id == self.server.disk_id:
-                return disk.sr
+                return disk
         raise Gone(f"server {self.server.name} has no root disk; `ringstead reconcile` says why")
 
     async def vm(self) -> VmFacts:
@@ -84,7 +84,9 @@ class _Subject:
         if guest is None:
             await self.remove(Companion.CONFIG_DRIVE)
         else:
-            await self.verbs.write_disk(self.server.id, first_boot.drive_spec(self.server, guest, await self.sr()))
+            root = await self.root()
+            spec = first_boot.drive_spec(self.server, guest, root.sr)
+            await self.verbs.write_disk(self.server.id, replace(spec, copies=root.copies))
 
     async def remove(self, *companions: Companion) -> None:
         for companion in companions:
@@ -132,12 +134,12 @@ async def discard_prepared(job: Job) -> Outcome:
 async def prepare_root(job: Job) -> Outcome:
     """Make the next root disk, and the CD if the image is an ISO."""
     subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
-    server, sr = subject.server, await subject.sr()
+    server, old = subject.server, await subject.root()
     await subject.verbs.check_hardware(from_image.hardware(job.data(RebuildData).firmware, image), server.id)
-    root = from_image.root_disk(job.tools.images, server, image, sr)
+    root = replace(from_image.root_disk(job.tools.images, server, image, old.sr), copies=old.copies)
     await subject.verbs.make_disk(server.id, replace(root, disk_id=subject.disk(Companion.NEXT_ROOT)), job.progress)
-    if cd := from_image.cd(job.tools.images, server, image, sr):
-        await subject.verbs.make_disk(server.id, cd, job.progress)
+    if cd := from_image.cd(job.tools.images, server, image, old.sr):
+        await subject.verbs.make_disk(server.id, replace(cd, copies=old.copies), job.progress)
     return Outcome()
 
 
@@ -196,9 +198,10 @@ async def configure_restored(job: Job) -> Outcome:
 async def prepare_rescue(job: Job) -> Outcome:
     """Make the disk or CD that it boots from."""
     subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
-    server, sr, images = subject.server, await subject.sr(), job.tools.images
-    disk = from_image.disk_from(images, image, subject.disk(Companion.RESCUE), f"{server.name} rescue", sr)
-    await subject.verbs.make_disk(server.id, from_image.cd(images, server, image, sr) or disk, job.progress)
+    server, root, images = subject.server, await subject.root(), job.tools.images
+    disk = from_image.disk_from(images, image, subject.disk(Companion.RESCUE), f"{server.name} rescue", root.sr)
+    disk = replace(from_image.cd(images, server, image, root.sr) or disk, copies=root.copies)
+    await subject.verbs.make_disk(server.id, disk, job.progress)
     if not await subject.has_drive():
         return Outcome()
     # The record tells `leave_rescue` that the server had a drive of its own.

@@ -41,9 +41,10 @@ async def refresh_drive(job: Job, server: ServerRecord) -> None:
     hypervisor, drive_id = job.tools.pools.hypervisor(server.pool_id), Companion.CONFIG_DRIVE.of(server.disk_id)
     inventory = await job.tools.pools.look(server.pool_id, fresh=True)
     vm = next((vm for vm in inventory.vms if vm.server_id == server.id and not vm.snapshot_id), None)
-    lies = {disk.disk_id: disk.sr for disk in inventory.disks}
+    lies = {disk.disk_id: disk for disk in inventory.disks}
     if vm is None or vm.power is not PowerState.HALTED or not can_change(hypervisor):
         return
-    sr = lies.get(drive_id) or lies.get(Companion.NEXT_ROOT.of(drive_id))  # the second after a write that was cut off
-    if sr and (guest := await present_guest(job, server, vm)):
-        await change_verbs(hypervisor).write_disk(server.id, drive_spec(server, guest, sr))
+    old = lies.get(drive_id) or lies.get(Companion.NEXT_ROOT.of(drive_id))  # the second after a write that was cut off
+    if old and (guest := await present_guest(job, server, vm)):
+        spec = replace(drive_spec(server, guest, old.sr), copies=old.copies)
+        await change_verbs(hypervisor).write_disk(server.id, spec)

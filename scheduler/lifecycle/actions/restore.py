@@ -9,7 +9,6 @@ As a new server: its build has restored the root disk. If a volume cannot be res
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -27,7 +26,7 @@ from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, Hypervisor, NextSr, PowerAction, Refused
 from scheduler.errors import RequestError
-from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
+from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr, take_room_beside
 from scheduler.lifecycle.actions.changes import configure_restored
 from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again
 from scheduler.lifecycle.backups.description import config_drive_id
@@ -53,7 +52,7 @@ async def fill_disks(job: Job) -> Outcome:
     with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in job.data(RestoreData).targets.values()
     if with_root and can_change(hypervisor):
         await _check_firmware(hypervisor, job.task.subject, manifest.server["boot"])
-    room, specs = Counter(await room_by_sr(job)), {}
+    room, specs = await room_by_sr(job), {}
     for disk_id, index in job.data(RestoreData).targets.items():
         disk, old = manifest.record.disks[index], present.get(disk_id)
         if old is None:
@@ -61,9 +60,8 @@ async def fill_disks(job: Job) -> Outcome:
         if old.size_bytes < disk.size_bytes:
             raise RequestError(f"disk {disk.name} of the backup has {disk.size_bytes:,} bytes; grow {old.name} first")
         image = repository_of(job.tools, manifest.record).image(manifest, index)
-        specs[index] = DiskSpec(scratch_id(job.task, index), old.name, old.size_bytes, old.sr, image)
-        room[old.sr] -= 0 if specs[index].disk_id in present else old.size_bytes
-        if room[old.sr] < 0:
+        specs[index] = DiskSpec(scratch_id(job.task, index), old.name, old.size_bytes, old.sr, image, copies=old.copies)
+        if specs[index].disk_id not in present and not take_room_beside(room, old):
             raise NextSr(f"the storage of {old.name} has no room for a second copy; restore to a new server or volume")
     for position, (index, spec) in enumerate(specs.items()):
         await hypervisor.create_disk(spec, part_of(job.progress, position, len(specs)))

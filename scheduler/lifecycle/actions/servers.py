@@ -46,6 +46,7 @@ from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.offloading import claim_host, release_host
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import request_of
+from scheduler.lifecycle.storage_choice import storage_of_copy
 from scheduler.lifecycle.task_data import (
     BuildData,
     CaptureData,
@@ -114,7 +115,10 @@ async def claim_server(job: Job) -> Outcome:
             if not offering:
                 raise NoValidHost("the hosts that it is bound to lack its networks or its template", {})
         excluded = job.task.data.excluded
-        request = request_of(server, volumes, group, excluded=excluded, hosts=offering)
+        copied = {}
+        if copies := [volume for volume in volumes if volume.source_snapshot_id]:
+            copied = await job.tools.database.look_up(lambda c: {each.id: storage_of_copy(c, each) for each in copies})
+        request = request_of(server, volumes, group, excluded=excluded, hosts=offering, copied=copied)
         await job.tools.database.block(lambda: job.tools.chooser.book(request, job.claim_key, guard=job.fenced))
         held, _ = await job.holds(server.id)
     if held is None or held.host is None:

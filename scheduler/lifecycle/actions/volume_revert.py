@@ -12,7 +12,7 @@ from typing import Final
 
 from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Gone, NextSr, WrongState
-from scheduler.lifecycle.actions.backups import room_by_sr
+from scheduler.lifecycle.actions.backups import room_by_sr, take_room_beside
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.task_data import VolumeRevertData
@@ -29,8 +29,8 @@ async def copy_snapshot(job: Job) -> Outcome:
         raise Gone(f"the pool does not have the disk of volume {volume.name}; make a new volume from the snapshot")
     if any(disk.disk_id == volume.id for vm in inventory.vms for disk in vm.disks):
         raise WrongState(f"volume {volume.name} is in a VM; detach it first")
-    spec = DiskSpec(scratch_id(job.task, 0), old.name, old.size_bytes, old.sr, copy_of=data.snapshot)
-    if spec.disk_id not in present and (await room_by_sr(job)).get(old.sr, 0) < old.size_bytes:
+    spec = DiskSpec(scratch_id(job.task, 0), old.name, old.size_bytes, old.sr, copy_of=data.snapshot, copies=old.copies)
+    if spec.disk_id not in present and not take_room_beside(await room_by_sr(job), old):
         raise NextSr(f"the storage of {volume.name} has no room for a second copy; make a new volume from the snapshot")
     await job.tools.pools.hypervisor(data.pool).create_disk(spec, job.progress)
     return Outcome()

@@ -14,12 +14,16 @@ from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.requests import volume_request_of
+from scheduler.lifecycle.storage_choice import storage_of_copy, storage_of_restored
 from scheduler.lifecycle.task_data import AttachData, ExtendData, NewSnapshotData, VolumeCreateData, VolumeDeleteData
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.lifecycle.volume_limits import apply_limits
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement import reasons
 from scheduler.records import store
+from scheduler.records.backups import BackupRecord
 from scheduler.records.types import (
+    HostRecord,
     ImageRecord,
     ImageState,
     ServerRecord,
@@ -47,9 +51,10 @@ async def claim_volume(job: Job) -> Outcome:
         near, excluded = data.near_host, set(data.excluded)
         if data.copy_of:  # a pool copies within itself
             excluded |= job.tools.pools.srs_outside(data.copy_pool)
+        storage = data.storage or await job.tools.database.transact(lambda c: _earlier_storage(c, volume, data))
 
         def book(zone: str) -> None:
-            request = volume_request_of(replace(volume, zone=zone), near, excluded, data.storage)
+            request = volume_request_of(replace(volume, zone=zone), near, excluded, storage)
             job.tools.chooser.book_volume(request, job.claim_key, guard=job.fenced)
 
         try:
@@ -68,6 +73,16 @@ async def claim_volume(job: Job) -> Outcome:
         store.change(connection, VolumeRecord, volume.id, sr_id=sr, pool_id=pool)
 
     return Outcome(data=TaskData(host=sr, pool=pool), changes=[note])
+
+
+def _earlier_storage(connection: Connection, volume: VolumeRecord, data: VolumeCreateData) -> str:
+    """Of the disk that a new volume is copied or restored from, if that decides."""
+    backup = store.find(connection, BackupRecord, data.backup) if data.backup else None
+    if backup is None:
+        return storage_of_copy(connection, volume)
+    host = store.find(connection, HostRecord, data.near_host) if data.near_host else None
+    zone = RecordedZones(connection).of_host(host.pool_id, host.id) if host else volume.zone
+    return "" if volume.type else storage_of_restored(connection, backup.disks[data.disk_index], zone)
 
 
 async def create_volume(job: Job) -> Outcome:

@@ -44,7 +44,7 @@ from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.task_data import ScratchData
 from scheduler.lifecycle.tools import Job
 from scheduler.placement.claim import Claim
-from scheduler.placement.request import Disk, Flavor, ServerRequest
+from scheduler.placement.request import OFF_RING, Disk, Flavor, ServerRequest
 
 BOOT_S_MAX: Final = 600.0
 """For a guest that is expected to give a sign. Without a network, many wait two minutes for one."""
@@ -129,7 +129,8 @@ async def _book(job: Job, manifest: Manifest) -> Claim:
         for host in link.inventory.hosts
     )
     flavor = Flavor(fields["flavor"], memory_claim_mib(fields["memory_mib"], fields["vcpus"]), fields["vcpus"])
-    disks = tuple(Disk(scratch_id(job.task, i), disk.size_bytes) for i, disk in enumerate(manifest.record.disks))
+    sizes = enumerate(disk.size_bytes for disk in manifest.record.disks)
+    disks = tuple(Disk(scratch_id(job.task, index), size_bytes, storage=OFF_RING) for index, size_bytes in sizes)
     request = ServerRequest(server_id, "", flavor, disks=disks, host_ids=hosts)
     key = f"{job.claim_key}.{job.tools.new_id()}"
     await job.tools.database.block(lambda: job.tools.chooser.book(request, key, guard=job.fenced))

@@ -22,10 +22,12 @@ from scheduler.disk_ids import Companion, is_companion
 from scheduler.drivers.boot_settings import firmware_of as firmware_of
 from scheduler.drivers.hypervisor import Gone, PoolInventory, VmFacts
 from scheduler.drivers.network_plan import autoconfigured
+from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
 from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone
+from scheduler.lifecycle.storage_choice import has_ring_in
 from scheduler.lifecycle.task_data import BuildData
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken
@@ -139,6 +141,9 @@ def add_server(
     left_out = [card for card in cards if not (card.has_port or wanted.pool_networks)]
     cards = [card for card in cards if card not in left_out]
     plain = [(card.network, card.mac if replaces else "") for card in cards if not card.has_port]
+    options, zone = ServerOptions.of(saved["options"]), check_zone(desk, wanted.zone)
+    if backup.disks[0].volume_type == RING or options.storage == RING:
+        options = replace(options, storage=RING if has_ring_in(connection, zone) else "")
     server = ServerRecord(
         wanted.id or desk.new_id(),
         check_name("server", wanted.name),
@@ -147,9 +152,9 @@ def add_server(
         disk_bytes=backup.disks[0].size_bytes,
         disk_id=desk.new_id(),
         created_s=desk.now_s,
-        zone=check_zone(desk, wanted.zone),
+        zone=zone,
         network=plain[0][0] if plain else "",
-        options=ServerOptions.of(saved["options"]),
+        options=options,
         restart=Restart(saved["restart"]),
         **saved["fields"],
     )

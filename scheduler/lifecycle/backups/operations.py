@@ -21,6 +21,7 @@ from scheduler.backups.repository import BackupStore, Repository
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
+from scheduler.lifecycle.storage_choice import saved_type
 from scheduler.lifecycle.task_data import NewBackupData, PruneData, ScratchData, Uses, VerifyData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
@@ -117,7 +118,8 @@ def create_backup(
     if snapshot is not None:
         assert isinstance(source, VolumeRecord)
         assert snapshot.volume_id == source.id
-        disk = BackupDisk(source.id, source.name, snapshot.size_bytes, snapshot.disk_uuid, source.type)
+        volume_type = saved_type(source.type, source.sr_id)
+        disk = BackupDisk(source.id, source.name, snapshot.size_bytes, snapshot.disk_uuid, volume_type)
         backup = replace(backup, created_s=snapshot.created_s, contents=(asdict(disk),))
         task_kind, data = "snapshot-backup", replace(data, snapshot=snapshot.id, pool=snapshot.pool_id)
     store.add(desk.connection, backup)

@@ -29,7 +29,7 @@ from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.lifecycle.observed.adoption import Ambiguous
 from scheduler.lifecycle.observed.changes import STATES
-from scheduler.placement.claim import Claim, Role
+from scheduler.placement.claim import Claim, DiskShare, Role
 from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
 
 
@@ -305,11 +305,22 @@ def _moved(server: ServerRecord, claim: Claim, inventory: PoolInventory, vm: VmF
         return f"server {server.name} runs on {vm.host} in {inventory.name} and claims {claim.host.host_id}"
     if not vm.host and all(host.uuid != claim.host.host_id for host in inventory.hosts):
         return f"server {server.name} is in pool {inventory.name}, and its claim is on a host of another one"
-    lies = {disk.disk_id: disk.sr for disk in inventory.disks if disk.disk_id}
+    lies = {disk.disk_id: disk for disk in inventory.disks if disk.disk_id}
     for share in claim.disks:
-        if share.disk_id in lies and lies[share.disk_id] != share.sr_id:
-            return f"disk {share.disk_id} of server {server.name} is on {lies[share.disk_id]}, not on {share.sr_id}"
+        if (disk := lies.get(share.disk_id)) and not _covers(share, disk):
+            return (
+                f"disk {share.disk_id} of server {server.name} is on {_place(disk)}, not on {', '.join(share.sr_ids)}"
+            )
     return None
+
+
+def _covers(share: DiskShare, disk: DiskFacts) -> bool:
+    """Whether the disk is where it is claimed, with each of its copies."""
+    return share.sr_id == disk.sr and disk.stores in ((), share.copies)
+
+
+def _place(disk: DiskFacts) -> str:
+    return ", ".join(disk.stores) or disk.sr
 
 
 def _is_on_dead_host(inventory: PoolInventory, vm: VmFacts) -> bool:
@@ -348,9 +359,9 @@ def _volumes(picture: Picture) -> Iterable[Difference]:
             continue
         pool_id, disk = disks[volume.id]
         claim = held.get(volume.id)
-        if claim is None or all(share.sr_id != disk.sr for share in claim.disks):
+        if claim is None or not any(_covers(share, disk) for share in claim.disks):
             kind = Kind.VOLUME_WITHOUT_CLAIM if claim is None else Kind.MOVED
-            text = f"volume {volume.name} is on {disk.sr}, but claims {_srs(claim)}"
+            text = f"volume {volume.name} is on {_place(disk)}, but claims {_srs(claim)}"
             yield Difference(kind, volume.id, pool_id, text, Remedy.CLAIM_THERE)
         elif (vm := attached.get(volume.id)) is not None and vm.server_id != volume.server_id:
             text = f"volume {volume.name} is recorded in {volume.server_id or 'no server'} and is in {vm.server_id}"
@@ -361,7 +372,7 @@ def _volumes(picture: Picture) -> Iterable[Difference]:
 
 
 def _srs(claim: Claim | None) -> str:
-    return "nothing" if claim is None else ", ".join(share.sr_id for share in claim.disks) or "nothing"
+    return "nothing" if claim is None else ", ".join(sr for share in claim.disks for sr in share.sr_ids) or "nothing"
 
 
 # ------------------------------------------------------------------------------------------------------- disks and claims

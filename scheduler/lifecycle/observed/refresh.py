@@ -25,6 +25,7 @@ from scheduler.claims.claim import Claims
 from scheduler.database import Database
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import InventoryError, SchedulerError
 from scheduler.lifecycle.pools import (
     SYSTEM_SR_TYPES,
@@ -36,6 +37,7 @@ from scheduler.lifecycle.pools import (
     topology_devices,
 )
 from scheduler.lifecycle.requests import memory_claim_mib
+from scheduler.lifecycle.storage_choice import add_ring_type, is_ring_default, read_default
 from scheduler.lifecycle.zones import record_zones
 from scheduler.placement.claim import HostLimit, HostUsage, SrLimit, SrUsage
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
@@ -98,13 +100,14 @@ class Refresher:
                 _follow_nodes(connection, link, hosts, srs)
             return hosts, srs
 
-        host_records, sr_records, types, limited, aggregates, counts, awake = await self.database.transact(
+        host_records, sr_records, types, limited, aggregates, counts, awake, default = await self.database.transact(
             lambda c: (
                 *record(c),
                 *_volume_types(c),
                 store.all_of(c, AggregateRecord),
                 _server_counts(c),
                 store.all_of(c, ServerRecord, offloaded=True, state=ServerState.ACTIVE),
+                read_default(c),
             )
         )
         usage = await self.database.block_briefly(self.claims.usage)
@@ -130,6 +133,8 @@ class Refresher:
                 offered = offered_types(sr.sr_id, sr.volume_types, types)
                 unenforced = offered & limited if limit_verbs(link.hypervisor) is None else frozenset()
                 srs.append(replace(sr, volume_types=offered - unenforced, unenforced_types=unenforced))
+        if is_ring_default(default, srs):
+            srs = [replace(sr, is_default=True) if sr.sr_id == RING_SR else sr for sr in srs]
         await self.database.block(lambda: self._set_limits(hosts, srs, *usage))
         self.follower.follow(hosts, srs)
         await self._enter_topology(host_records, sr_records)
@@ -242,6 +247,8 @@ def _register(connection: Connection, links: list[PoolLink]) -> tuple[dict[str, 
                 node = home.address or home.name if home is not None else sr.uuid
                 srs[sr.uuid] = SrRecord(sr.uuid, link.record.id, _free(hosts, srs), sr.name, node)
                 store.add(connection, srs[sr.uuid])
+                if sr.uuid == RING_SR:
+                    add_ring_type(connection)
     return hosts, srs
 
 

@@ -14,8 +14,10 @@ import structlog
 import trio
 from sqlalchemy import Connection, select
 
+from scheduler.claims.check import with_copies
 from scheduler.drivers.capabilities import scratch_server_id
 from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.observed.adoption import adoptions
 from scheduler.lifecycle.observed.changes import STATES, home
@@ -254,6 +256,9 @@ async def _claim_place(tools: Tools, picture: Picture, subject: str) -> None:
         wanted = replace(wanted, disks=disks)
     if wanted is None:
         return
+    copies = {disk.disk_id: disk.copies for disk in wanted.disks}
+    if held is not None and len(claims) == 1 and with_copies(held, copies) != held:
+        (held,) = (await tools.database.block(lambda: tools.claims.set_copies(subject, copies))).claims
     if wanted == held:
         await _note_place(tools, picture, wanted)
         return
@@ -264,7 +269,10 @@ async def _claim_place(tools: Tools, picture: Picture, subject: str) -> None:
         return
     if any(claim.role is Role.TARGET for claim in claims):
         await tools.database.block(lambda: tools.claims.abort_move([subject]))
-    target = Claim(wanted.owner, wanted.project, wanted.host, wanted.disks, wanted.membership, Role.TARGET)
+    # A disk that has stayed on the ring must not need its room in three stores a second time.
+    staying = {disk.disk_id for disk in held.disks if disk.sr_id == RING_SR}
+    moved = tuple(disk for disk in wanted.disks if disk.sr_id != RING_SR or disk.disk_id not in staying)
+    target = Claim(wanted.owner, wanted.project, wanted.host, moved, wanted.membership, Role.TARGET)
     await tools.database.block(lambda: tools.claims.commit(Batch(key, (target,))))
     await tools.database.block(lambda: tools.claims.finish_move([subject]))
     await _note_place(tools, picture, wanted)
@@ -276,7 +284,7 @@ async def _claim_of(tools: Tools, picture: Picture, subject: str, held: Claim | 
     if volume is not None:
         if subject not in lies:
             return None
-        disk = DiskShare(subject, lies[subject].sr, volume.size_bytes)
+        disk = DiskShare(subject, lies[subject].sr, volume.size_bytes, lies[subject].stores)
         return Claim(subject, volume.project, None, (disk,))
     server = picture.servers.get(subject)
     places = vms_of_servers(picture).get(subject, [])
@@ -292,9 +300,9 @@ async def _claim_of(tools: Tools, picture: Picture, subject: str, held: Claim | 
         group = await tools.database.transact(lambda c: store.find(c, GroupRecord, server.group_id))
     member = None if group is None else Membership(group.id, Policy(group.policy), server.member_index)
     root = None if server.boots_from_volume else lies.get(server.disk_id)
-    disks = () if root is None else (DiskShare(server.disk_id, root.sr, server.disk_bytes),)
+    disks = () if root is None else (DiskShare(server.disk_id, root.sr, server.disk_bytes, root.stores),)
     further = [each for each in (held.disks if held else ()) if each.disk_id != server.disk_id and each.disk_id in lies]
-    moved = [replace(each, sr_id=lies[each.disk_id].sr) for each in further]
+    moved = [replace(each, sr_id=lies[each.disk_id].sr, copies=lies[each.disk_id].stores) for each in further]
     share = HostShare(host, memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus)
     if held.is_empty if held else server.is_offloaded:  # a move keeps a claim's size
         share = HostShare(host, 0, 0)

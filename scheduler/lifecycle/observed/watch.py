@@ -11,6 +11,8 @@ order (`actions.servers.await_turn`).
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 import structlog
@@ -18,7 +20,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.device_places import places_in
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, PoolInventory
-from scheduler.errors import SchedulerError
+from scheduler.errors import ClaimStateError, Conflict, SchedulerError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.observed.adoption import Ambiguous, DiskAdoption, adoptions
 from scheduler.lifecycle.observed.changes import (
@@ -83,6 +85,16 @@ class Watcher:
         await self._follow(records, known.pools)
         await self._follow_volumes(records, known.pools)
         await self._follow_offloaded(records)
+        await self._follow_copies(known.pools)
+
+    async def _follow_copies(self, pools: Mapping[str, PoolInventory]) -> None:
+        """Claim the stores in which the copies of disks on the ring are, and an incoming one's."""
+        claimed = self._tools.chooser.claimed_copies()
+        for disk in (disk for inventory in pools.values() for disk in inventory.disks) if claimed else ():
+            if disk.stores and not disk.unfinished and claimed.get(disk.disk_id, disk.stores) != disk.stores:
+                owner, copies = disk.server_id or disk.disk_id, {disk.disk_id: disk.stores}
+                with suppress(ClaimStateError, Conflict):  # it is being moved or deleted; the next look tries again
+                    await self._tools.database.block(partial(self._tools.claims.set_copies, owner, copies))
 
     async def _follow_offloaded(self, records: Records) -> None:
         """Claim for offloaded servers that others have started. A failure is logged once, and the reconciler shows it."""

@@ -83,7 +83,7 @@ def node(filled_cluster):
         ("ser", ["serve", "server"]),
         ("node a", ["add-compute", "add-disk", "apply"]),
         ("user create bob --ro", ["--role"]),
-        ("server create web --wait --storage ", ["local", "shared"]),
+        ("server create web --wait --storage ", ["local", "shared", "ring"]),
         ("server create web --storage = l", ["local"]),
         ("server create web --no-w", ["--no-wait"]),
         ("status --data ", ["dir,"]),

@@ -29,7 +29,12 @@ routes = Routes()
 
 _BLANK: Final = "Other install media"
 _NO_IMAGES: Final = "There are no images yet, so this server gets an empty disk. Upload one under Images."
-STORAGES: Final = {"": "Any", "local": "Local to the host", "shared": "Shared"}
+STORAGES: Final = {
+    "": "The cluster's default",
+    "ring": "Ring: three copies in three zones",
+    "local": "Local to the host",
+    "shared": "Shared",
+}
 
 
 async def first_boot_fields(visit: Visit, *, preselect: bool = False) -> list[Field]:
