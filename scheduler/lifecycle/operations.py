@@ -113,6 +113,14 @@ class TransactionContext:
             self.require_ring()
         return check_storage(text)
 
+    def checked_conversion(self, text: str) -> str:
+        """The kind of storage that disks are converted to, or empty. RequestError, WrongStateForThis."""
+        if text not in ("", RING, LOCAL):
+            raise RequestError(f"disks are converted to {RING} or {LOCAL}, not to {short(text)!r}")
+        if text and self.ring_problem:
+            raise WrongStateForThis(f"disks are converted only to and from the ring, but {self.ring_problem}")
+        return text
+
     def submit(self, kind: str, subject: str, project: str, **data: Any) -> TaskRecord:
         """A new task. Pass `**` a value of its class in `scheduler.lifecycle.task_data`."""
         data |= TaskData(user=self.user, request=self.request_id) if self.user else {}

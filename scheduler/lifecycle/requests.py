@@ -6,16 +6,17 @@ Pure. A server's own disk and the volumes attached to it are one request, so tha
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Final
 
 from ring.messages import short
 from scheduler.disk_ids import data_disk_id
+from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.placement.claim import Claim
-from scheduler.placement.request import Disk, Flavor, Membership, Nearness, Policy, ServerRequest, VolumeRequest
+from scheduler.placement.request import LOCAL, Disk, Flavor, Membership, Nearness, Policy, ServerRequest, VolumeRequest
 from scheduler.placement.resources import Zone
 from scheduler.records.types import GroupRecord, ServerRecord, VolumeRecord
 
@@ -138,6 +139,22 @@ def move_request_of(
     if held.is_empty and not whole:
         return replace(request, flavor=Flavor(server.flavor, 0, 0, is_empty=True))
     return request
+
+
+def converted(request: ServerRequest, storage: str, disk_ids: Collection[str]) -> ServerRequest:
+    """The same move, in which these disks come to that kind of storage."""
+    disks = (
+        replace(disk, storage=storage, converts=True, volume_type=type_on(storage, disk.volume_type or "") or None)
+        if disk.disk_id in disk_ids
+        else disk
+        for disk in request.disks
+    )
+    return replace(request, disks=tuple(disks))
+
+
+def type_on(storage: str, volume_type: str) -> str:
+    """A volume's type after its conversion to that kind of storage: the type `ring` does not leave the ring."""
+    return "" if (storage, volume_type) == (LOCAL, RING) else volume_type
 
 
 def volume_request_of(

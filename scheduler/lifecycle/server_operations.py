@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from ring.messages import short
@@ -100,16 +101,24 @@ def delete_server(desk: TransactionContext, name: str, project: str) -> tuple[Se
 
 
 def migrate_server(
-    desk: TransactionContext, name: str, project: str, to_hosts: Sequence[str], to_zone: str
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    to_hosts: Sequence[str],
+    to_zone: str,
+    storage: str = "",
+    only_volume: str = "",
 ) -> tuple[ServerRecord, TaskRecord]:
-    """To one of these hosts (ids), into this zone, or anywhere else than it is."""
+    """To one of these hosts (ids), into this zone, or anywhere else than it is. `storage` converts its disks."""
     server = idle_server(desk, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     if server.host_id in to_hosts and len(to_hosts) == 1:
-        raise RequestError(f"server {server.name} is on that host already")
+        hint = "; its disks are converted while it moves to another one" if storage else ""
+        raise RequestError(f"server {server.name} is on that host already{hint}")
     zone = check_zone(desk, to_zone)
     _check_moves_alone(desk, server)
     runs = server.state is ServerState.ACTIVE
     data = MoveData(to_hosts=tuple(to_hosts), to_zone=zone, from_host=server.host_id, live=runs)
+    data = replace(data, to_storage=desk.checked_conversion(storage), only_volume=only_volume)
     return server, desk.submit("migrate", server.id, server.project, **data)
 
 

@@ -129,6 +129,10 @@ class MoveData(TaskData):
     """The state in which the server has arrived."""
     live: bool | None = None
     """Whether the server ran when the move was asked for. Drains and earlier releases do not say."""
+    to_storage: str = field(default="", metadata=OMIT_DEFAULT)
+    """`ring` or `local`: its disks are converted on the way."""
+    only_volume: str = field(default="", metadata=OMIT_DEFAULT)
+    """The id of the one volume that `to_storage` is for."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -327,6 +331,7 @@ class VolumeMoveData(ScratchData):
     near_host: str
     volume_type: str = field(metadata={"key": "type"})
     type_id: str
+    to_storage: str = field(default="", metadata=OMIT_DEFAULT)
     to_attach: bool = False
     """An `attach` waits for this move."""
     sr: str = ""

@@ -12,6 +12,7 @@ from sqlalchemy import select
 
 from scheduler import references
 from scheduler.drivers.limits import check_disk_bytes
+from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
@@ -32,6 +33,8 @@ from scheduler.lifecycle.operations import (
     check_zone,
     idle_server,
 )
+from scheduler.lifecycle.requests import type_on
+from scheduler.lifecycle.server_operations import migrate_server
 from scheduler.lifecycle.task_data import (
     AttachData,
     DetachData,
@@ -327,19 +330,32 @@ def move_volume(
     sr: str,
     near: str,
     volume_type: str | None,
+    storage: str = "",
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """A detached one without snapshots, to an SR that meets all that is named. `volume_type` None: it keeps its type."""
+    """A detached one without snapshots, to an SR that meets all that is named. `volume_type` None: it keeps its type.
+
+    An attached one can only be converted to another kind of `storage`. Its server's migration does that.
+    """
     connection = desk.connection
-    if not (zone or pool or sr or near) and volume_type is None:
-        raise RequestError("say where the volume goes: a zone, a pool, an SR, near a server, or a type")
+    if not (zone or pool or sr or near or storage) and volume_type is None:
+        raise RequestError(
+            "say where the volume goes: a zone, a pool, an SR, near a server, a type, or a kind of storage"
+        )
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
+    if desk.checked_conversion(storage) and volume.server_id and not (pool or sr or near) and volume_type is None:
+        if (volume.sr_id == RING_SR) == (storage == RING):
+            raise RequestError(
+                f"volume {volume.name} is {'on the ring already' if storage == RING else 'not on the ring'}"
+            )
+        return volume, migrate_server(desk, volume.server_id, project, (), zone, storage, volume.id)[1]
     if volume.server_id:
         raise InUse(f"volume {volume.name} is attached and moves with its server: migrate that, or detach the volume")
     if store.count_of(connection, SnapshotRecord, volume_id=volume.id):
         raise InUse(f"volume {volume.name} has snapshots, which cannot move with it; delete them first")
-    kind = volume.type if volume_type is None else volume_type
+    kind = type_on(storage, volume.type) if volume_type is None else volume_type
     data = VolumeMoveData(
-        to_zone=check_zone(desk, zone),
+        to_zone=check_zone(desk, zone) or (volume.zone if storage and not (pool or sr or near) else ""),
+        to_storage=storage,
         to_pool=store.named(connection, PoolRecord, pool).id if pool else "",
         to_sr=store.named(connection, SrRecord, sr).id if sr else "",
         near_host=idle_server(desk, near, project).host_id if near else "",

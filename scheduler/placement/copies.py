@@ -119,13 +119,6 @@ def place_copy(
     return inventory.srs[_best(inventory, fitting, chosen, host_id, beside, taken)].sr_id
 
 
-def ring_room(free_by_zone: Collection[int]) -> int:
-    """The bytes of disks that fit on the ring in all, if its zones have these bytes free."""
-    free = sorted((max(0, each) for each in free_by_zone), reverse=True)
-    # The largest zones hold one copy of everything at most; the others share the remaining copies.
-    return min(sum(free[full:]) // (COPIES - full) for full in range(COPIES))
-
-
 def _check_ring(inventory: Inventory, disk: Disk, host_id: str | None) -> None:
     ring = inventory.ring
     if ring is None:

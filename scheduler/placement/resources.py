@@ -17,11 +17,13 @@ Invariants: sizes are not negative; a host's device is of kind `host`, an SR's o
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TypeAlias
 
 from ring.messages import short
 from ring.topology import Device, tier_name
+from scheduler.drivers.replication import COPIES
 from scheduler.errors import InventoryError
 
 Zone: TypeAlias = tuple[int, int]
@@ -41,6 +43,13 @@ SR_BYTES_MAX = 1 << 60
 def zone_name(zone: Zone) -> str:
     """`r1z2` for (1, 2)."""
     return tier_name(zone)
+
+
+def ring_room(free_by_zone: Collection[int]) -> int:
+    """The bytes of disks that fit on the ring in all, if its zones have these bytes free."""
+    free = sorted((max(0, each) for each in free_by_zone), reverse=True)
+    # The largest zones hold one copy of everything at most; the others share the remaining copies.
+    return min(sum(free[full:]) // (COPIES - full) for full in range(COPIES))
 
 
 @dataclass(frozen=True, slots=True)

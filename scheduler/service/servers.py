@@ -405,11 +405,15 @@ class SwitchServer(InProject[ServerWork]):
 
 @dataclass(frozen=True)
 class MigrateServer(InProject[ServerWork]):
-    """To a host, into a zone, or anywhere else than it is."""
+    """To a host, into a zone, or anywhere else than it is.
+
+    `storage` is `ring` or `local`. It converts the server's own disks, and its volumes that are local or on the ring.
+    """
 
     action: ClassVar[str] = "server.migrate"
     host: str = ""
     zone: str = ""
+    storage: str = ""
 
     async def perform(self, context: Context) -> ServerWork:
         if self.host:
@@ -417,7 +421,9 @@ class MigrateServer(InProject[ServerWork]):
 
         def work(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
             hosts = [store.named(transaction.connection, HostRecord, self.host).id] if self.host else []
-            return server_operations.migrate_server(transaction, self.name, self.project, hosts, self.zone)
+            return server_operations.migrate_server(
+                transaction, self.name, self.project, hosts, self.zone, self.storage
+            )
 
         answer = await begin_work(context, work)
         name = answer.server.record.name

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar, Final, TypeVar
@@ -10,11 +11,11 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.limits import check_disk_limits
-from scheduler.drivers.replication import COPIES, RING
+from scheduler.drivers.replication import COPIES, RING, RING_SR
 from scheduler.errors import RequestError
 from scheduler.lifecycle.labels import check_description
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.placement.resources import zone_name
+from scheduler.placement.resources import Zone, ring_room, zone_name
 from scheduler.records import store
 from scheduler.records.types import SrRecord, VolumeRecord
 from scheduler.records.volume_limits import TypeLimitsRecord
@@ -201,6 +202,12 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
     async def perform(self, context: Context) -> tuple[StorageDetails, ...]:
         tools = context.controller.tools
         claimed = {each.limit.sr_id: each.size_bytes for each in (await tools.database.block(tools.claims.usage))[1]}
+        srs = tools.chooser.srs()
+        free = {sr.sr_id: max(0, sr.limit_bytes - claimed.get(sr.sr_id, 0)) for sr in srs}
+        by_zone: Counter[Zone] = Counter()
+        for sr in srs:
+            by_zone[sr.zone] += free[sr.sr_id] if sr.is_store else 0
+        free[RING_SR] = ring_room(by_zone.values())
         seen = {sr.uuid: sr for pool in context.inventories() for sr in pool.srs}
         found = (
             StorageDetails(
@@ -210,14 +217,14 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
                 ",".join(map(zone_name, sr.zones)),
                 sr.shared,
                 sr.size_bytes,
-                max(0, sr.limit_bytes - claimed.get(sr.sr_id, 0)),
+                free[sr.sr_id],
                 tuple(sorted(sr.volume_types)),
                 tuple(sorted(sr.host_ids)),
                 facts.problems if (facts := seen.get(sr.sr_id)) else (),
                 copies=COPIES if facts and facts.type == RING else 1,
                 is_store=bool(facts and facts.is_store),
             )
-            for sr in tools.chooser.srs()
+            for sr in srs
             if sr.pool_id in tools.pools.links
         )
         return context.visible("storage", sorted(found, key=lambda each: (each.pool, each.name)))

@@ -351,7 +351,10 @@ class ExtendVolume(InProject[VolumeWork]):
 
 @dataclass(frozen=True)
 class MoveVolume(InProject[VolumeWork]):
-    """A detached one, to storage that meets all that is named, in any pool. `type` is its new type; None keeps it."""
+    """A detached one, to storage that meets all that is named, in any pool. `type` is its new type; None keeps it.
+
+    `storage` is `ring` or `local`. That also converts an attached one, by a migration of its server, which `zone` is for.
+    """
 
     action: ClassVar[str] = "volume.move"
     zone: str = ""
@@ -359,11 +362,12 @@ class MoveVolume(InProject[VolumeWork]):
     sr: str = ""
     near: str = ""
     type: str | None = None
+    storage: str = ""
 
     async def perform(self, context: Context) -> VolumeWork:
         if self.pool or self.sr:
             context.require("storage", self.sr or self.pool)
-        where = {"zone": self.zone, "pool": self.pool, "sr": self.sr, "near": self.near}
+        where = {"zone": self.zone, "pool": self.pool, "sr": self.sr, "near": self.near, "storage": self.storage}
         answer = await _begin(
             context, lambda d: volume_operations.move_volume(d, self.name, self.project, volume_type=self.type, **where)
         )

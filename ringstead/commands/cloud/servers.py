@@ -342,6 +342,7 @@ def set_(
 @click.argument("name")
 @click.option("--host", metavar="HOST", help="To this host.")
 @click.option("--zone", metavar="ZONE", help="To this zone.")
+@click.option("--storage", type=click.Choice(["ring", "local"]), help="Convert its disks on the way.")
 @owner_option
 @wait_option
 @cloud_command
@@ -349,6 +350,7 @@ def migrate(
     name: str,
     host: str | None,
     zone: str | None,
+    storage: str | None,
     project: str,
     data: Path,
     config: Path | None,
@@ -359,7 +361,7 @@ def migrate(
     from scheduler.service.servers import MigrateServer
 
     controller = Controller(data, config)
-    answer = controller.send(MigrateServer(name, project, **given(host=host, zone=zone)))
+    answer = controller.send(MigrateServer(name, project, **given(host=host, zone=zone, storage=storage)))
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 

@@ -35,11 +35,19 @@ from ringstead.settings.sizes import short_size_text, size_text
 @click.option("--sr", metavar="SR", help="Onto this storage repository.")
 @click.option("--near", metavar="SERVER", help="Move it to storage that this server's host can reach.")
 @click.option("--type", metavar="TYPE", help="Give it this type; an empty one means any storage.")
+@click.option(
+    "--storage",
+    type=click.Choice(["ring", "local"]),
+    help="Convert it. If it is attached, its server migrates to another host for that.",
+)
 @owner_option
 @wait_option
 @cloud_command
 def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
-    """Move a detached volume to other storage, also in another pool."""
+    """Move a volume to other storage, also in another pool.
+
+    An attached volume can only be converted, with --storage.
+    """
     from scheduler.service.volumes import MoveVolume
 
     controller = Controller(data, config)

@@ -10,7 +10,7 @@ asked where the server is before one of the two is let go.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -29,6 +29,8 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.drivers.replication import RING_SR
+from scheduler.errors import NoValidHost
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import enforce_after_move, match_cards, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
@@ -37,10 +39,12 @@ from scheduler.lifecycle.networking.hosts import hosts_in, require_one
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.pools import networks_between as networks_between
-from scheduler.lifecycle.requests import move_request_of, parse_zone
+from scheduler.lifecycle.requests import converted, move_request_of, parse_zone, type_on
 from scheduler.lifecycle.task_data import MoveData
 from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.placement import reasons
 from scheduler.placement.claim import Role
+from scheduler.placement.request import ServerRequest
 from scheduler.placement.resources import Zone
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, VolumeRecord
@@ -84,9 +88,17 @@ async def claim_target(job: Job) -> Outcome:
             here=job.tools.pools.zone_of_host(held.host.host_id),
             any_zone=data.any_zone,
         )
-        await job.tools.database.block(
-            lambda: job.tools.chooser.book(request, job.claim_key, Role.TARGET, guard=job.fenced)
-        )
+        if data.to_storage:
+            request = converted(request, data.to_storage, _disks_to_convert(job, request))
+        try:
+            await job.tools.database.block(
+                lambda: job.tools.chooser.book(request, job.claim_key, Role.TARGET, guard=job.fenced)
+            )
+        except NoValidHost as error:
+            if not data.to_storage or request.zone is None or reasons.SR_SPACE in error.counts:
+                raise
+            hint = "a conversion moves the server to another host, so name another zone with --zone"
+            raise NoValidHost(f"{error}; {hint}", error.counts) from None
         _, target = await job.holds(server.id)
     if target is None or target.host is None:
         return Outcome(Event.AGAIN, "the claim was released by somebody else")
@@ -99,6 +111,14 @@ async def claim_target(job: Job) -> Outcome:
             from_pool=pools.pool_of_host(held.host.host_id),
         )
     )
+
+
+def _disks_to_convert(job: Job, request: ServerRequest) -> list[str]:
+    """The named volume; or else the server's own disks, and its volumes that are local or on the ring."""
+    if only := job.data(MoveData).only_volume:
+        return [only]
+    shared = {sr.sr_id for sr in job.tools.chooser.srs() if sr.shared} - {RING_SR}
+    return [disk.disk_id for disk in request.disks if not disk.volume or disk.sr_id not in shared]
 
 
 def _is_growing(connection: Connection, volumes: Iterable[VolumeRecord]) -> bool:
@@ -153,11 +173,23 @@ async def move_server(job: Job) -> Outcome:
         ticket = await job.tools.pools.hypervisor(data.pool).prepare_receive(data.host)
     if pool_id != data.pool:
         networks = job.tools.pools.networks_between(pool_id, data.pool)
-    migration = Migration(data.host, moving, networks, ticket)
+    migration = Migration(data.host, moving, networks, ticket, await _copies_of(job, server, volumes, moving))
     ejects = server.iso and ticket is not None and not inventory.traits.moves_cds
     notices = await _leave_iso(job, server, pool_id) if ejects else ()
     notices += await job.tools.pools.hypervisor(pool_id).migrate(server.id, migration, job.progress)
     return Outcome(data=replace(MoveData(power=vm.power), notices=notices))
+
+
+async def _copies_of(
+    job: Job, server: ServerRecord, volumes: Iterable[VolumeRecord], moving: Mapping[str, str]
+) -> dict[str, tuple[str, ...]]:
+    """The claimed stores of the disks that come to the ring. One without a claim lies beside the root disk."""
+    if not (arriving := [disk_id for disk_id, sr_id in moving.items() if sr_id == RING_SR]):
+        return {}
+    owners = (server.id, *(volume.id for volume in volumes))
+    claims = [claim for owner in owners for claim in await job.holds(owner) if claim is not None]
+    copies = {share.disk_id: share.copies for claim in claims for share in claim.disks}
+    return {disk_id: copies.get(disk_id, copies.get(server.disk_id, ())) for disk_id in arriving}
 
 
 async def _leave_iso(job: Job, server: ServerRecord, pool_id: str) -> tuple[str, ...]:
@@ -217,6 +249,8 @@ async def settle_move(job: Job) -> Outcome:
         changes["zone"] = data.to_zone
     if data.power is not None:
         changes["state"] = STATES[data.power]
+    if data.to_storage and not data.only_volume:
+        changes["options"] = replace(server.options, storage=data.to_storage)
 
     def note(connection: Connection) -> None:
         store.change(connection, ServerRecord, server.id, **changes)
@@ -224,6 +258,9 @@ async def settle_move(job: Job) -> Outcome:
             store.change(connection, SnapshotRecord, snapshot.id, pool_id=data.pool)
         for volume_id, sr_id in places.items():
             store.change(connection, VolumeRecord, volume_id, sr_id=sr_id, pool_id=data.pool)
+        for volume in volumes:
+            if data.only_volume in ("", volume.id) and type_on(data.to_storage, volume.type) != volume.type:
+                store.change(connection, VolumeRecord, volume.id, type="", type_id="")
 
     return Outcome(data=warning, changes=[note])
 

@@ -18,15 +18,18 @@ from scheduler.backups.repository import digest_of
 from scheduler.backups.vhd import ZEROS, Blocks, VhdImage, exported
 from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Refused, WrongState
+from scheduler.drivers.replication import RING, RING_SR
 from scheduler.errors import NoValidSr
 from scheduler.lifecycle.actions.backups import assert_content, room_by_sr
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.requests import volume_request_of
 from scheduler.lifecycle.task_data import VolumeMoveData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.zones import RecordedZones, preferred_zone
-from scheduler.placement.claim import Batch, Claim, DiskShare, Role
+from scheduler.placement.claim import Batch, Claim, Role
+from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Sr, zone_name
 from scheduler.records import store
 from scheduler.records.types import VolumeRecord
@@ -40,6 +43,7 @@ def _suits(job: Job, sr: Sr) -> bool:
         and data.to_zone in ("", *map(zone_name, sr.zones))
         and data.near_host in ("", *sr.host_ids)
         and data.volume_type in ("", *sr.volume_types)
+        and data.to_storage in ("", RING if sr.sr_id == RING_SR else SHARED if sr.shared else LOCAL)
     )
 
 
@@ -59,31 +63,42 @@ def _arrived(job: Job, volume: VolumeRecord, sr_id: str, event: Event = Event.OK
 
 
 async def claim_volume_target(job: Job) -> Outcome:
-    """Of the SRs that suit: one in the same pool, a shared one, the emptiest. ARRIVED if its own SR suits."""
+    """ARRIVED if its own SR suits. It comes to the ring if nothing else suits, or from another pool by the default."""
     volume, data = await read_volume(job), job.data(VolumeMoveData)
     held, target = await job.holds(volume.id)
     if held is None:
         raise Refused(f"volume {volume.name} has no claim to move; `ringstead reconcile` says why")
     if target is None:
-        share, room = held.disks[0], await room_by_sr(job)
+        share = held.disks[0]
         suitable = [sr for sr in job.tools.chooser.srs() if _suits(job, sr)]
         if any(sr.sr_id == share.sr_id for sr in suitable):
             return _arrived(job, volume, share.sr_id, Event.ARRIVED)
-        fitting = [sr for sr in suitable if room.get(sr.sr_id, 0) >= share.size_bytes]
-        if not fitting:
-            kind = f" of type {data.volume_type}" if data.volume_type else ""
-            unable = [sr for sr in job.tools.chooser.srs() if data.volume_type in sr.unenforced_types]
-            if not suitable and any(_suits(job, replace(sr, volume_types=sr.unenforced_types)) for sr in unable):
-                raise NoValidSr(f"the pool there cannot enforce the limits of type {data.volume_type}", {})
-            raise NoValidSr(f"no SR{kind} there has room for it; see `ringstead volume storage`", {})
-        best = max(fitting, key=lambda sr: (sr.pool_id == volume.pool_id, sr.shared, room[sr.sr_id]))
-        target = Claim(
-            volume.id, volume.project, disks=(DiskShare(volume.id, best.sr_id, share.size_bytes),), role=Role.TARGET
-        )
+        ring = next((sr for sr in suitable if sr.sr_id == RING_SR), None)
+        if ring and (suitable == [ring] or (ring.is_default and ring.pool_id != volume.pool_id)):
+            bare = replace(volume, size_bytes=share.size_bytes, zone="", type="")  # `_suits` has checked zone and type
+            request = volume_request_of(bare, data.near_host, storage=RING)
+            share = replace(share, sr_id=RING_SR, copies=job.tools.chooser.place_volume(request).copies)
+        else:
+            best = await _best_sr(job, volume, [sr for sr in suitable if sr is not ring], share.size_bytes)
+            share = replace(share, sr_id=best.sr_id, copies=())
+        target = Claim(volume.id, volume.project, disks=(share,), role=Role.TARGET)
         batch = Batch(job.claim_key, (target,))
         await job.tools.database.block(lambda: job.tools.claims.commit(batch, guard=job.fenced))
     sr_id = target.disks[0].sr_id
     return Outcome(data=replace(data, sr=sr_id, pool=job.tools.pools.pool_of_sr(sr_id)))
+
+
+async def _best_sr(job: Job, volume: VolumeRecord, suitable: list[Sr], size_bytes: int) -> Sr:
+    """One in the same pool, a shared one, the emptiest. NoValidSr."""
+    data, room = job.data(VolumeMoveData), await room_by_sr(job)
+    fitting = [sr for sr in suitable if room.get(sr.sr_id, 0) >= size_bytes]
+    if not fitting:
+        kind = f" of type {data.volume_type}" if data.volume_type else ""
+        unable = [sr for sr in job.tools.chooser.srs() if data.volume_type in sr.unenforced_types]
+        if not suitable and any(_suits(job, replace(sr, volume_types=sr.unenforced_types)) for sr in unable):
+            raise NoValidSr(f"the pool there cannot enforce the limits of type {data.volume_type}", {})
+        raise NoValidSr(f"no SR{kind} there has room for it; see `ringstead volume storage`", {})
+    return max(fitting, key=lambda sr: (sr.pool_id == volume.pool_id, sr.shared, room[sr.sr_id]))
 
 
 async def copy_volume(job: Job) -> Outcome:
@@ -103,6 +118,8 @@ async def copy_volume(job: Job) -> Outcome:
                 yield index, block
 
     spec = DiskSpec(scratch_id(job.task, 0), volume.name, size_bytes, data.sr, VhdImage(size_bytes, indexes, blocks))
+    _, claim = await job.holds(volume.id)
+    spec = replace(spec, copies=claim.disks[0].copies if claim else ())
     await target.delete_disk(spec.disk_id)
     await target.create_disk(spec, job.progress)
     await assert_content(target, spec.disk_id, digests)

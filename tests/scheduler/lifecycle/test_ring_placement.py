@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 
 import pytest
 
-from scheduler.drivers.replication import RING_SR
+from scheduler.drivers.hypervisor import Refused
+from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
+from scheduler.lifecycle.default_flavors import add_to_new_cloud
+from scheduler.lifecycle.new_server import BlockDevice
+from scheduler.lifecycle.storage_choice import read_default
+from scheduler.records.types import TaskRecord
 from scheduler.service import servers, volumes
 from scheduler.service.errors import ServiceError
-from tests.scheduler.lifecycle.world import GIB
+from scheduler.service.quotas import ShowStatistics
+from scheduler.service.storage import SetDefaultStorage
+from scheduler.testing.hypervisor_memory import no_fault
+from tests.scheduler.lifecycle.world import GIB, memory_engine
 from tests.scheduler.spanning import SpanningCloud, ring_world, spanning_cloud
 
 ALL = ("h1-local", "h2-local", "h3-local")
@@ -66,3 +75,132 @@ async def test_a_disk_that_one_zone_has_no_room_for_is_refused(cloud: SpanningCl
     with pytest.raises(ServiceError, match="needs 2048 MiB free in each of 3 zones, and has that in 2; ask for less"):
         await cloud.do(volumes.CreateVolume("data", "demo", 2 * GIB, storage="ring"))
     assert [each.record.name for each in await cloud.ask(volumes.ListVolumes())] == ["big"]
+
+
+async def test_the_ring_is_refused_with_the_reason_until_hosts_report_it(autojump_clock) -> None:
+    """Nothing is recorded, because an earlier release may still read the database."""
+    async with spanning_cloud() as cloud:
+        for host, reason in (("h1", "in 3 zones, and this cluster has them in 1"), ("h2", "in 2"), ("h3", "finish")):
+            cloud.pool.srs[f"{host}-local"] = replace(cloud.pool.srs[f"{host}-local"], is_store=True)
+            await cloud.look()
+            for request in (volumes.CreateVolume("data", "demo", GIB, storage="ring"), SetDefaultStorage("ring")):
+                with pytest.raises(ServiceError, match=reason):
+                    await cloud.ask(request)
+            with pytest.raises(ServiceError, match=reason):
+                await cloud.create("web", storage="ring")
+        assert cloud.world.records(TaskRecord) == []
+
+
+async def test_an_earlier_cloud_keeps_its_default_until_the_operator_changes_it(cloud: SpanningCloud) -> None:
+    """Status suggests the ring only until the operator has chosen, and `shared` never means the ring."""
+    await cloud.controller.add_default_flavors()
+    await cloud.look()
+    await cloud.create("old")
+    assert (await cloud.ask(ShowStatistics())).suggests_ring
+    assert (await cloud.ask(SetDefaultStorage("ring"))).is_ring
+    assert not (await cloud.ask(ShowStatistics())).suggests_ring
+    await cloud.create("new")
+    await cloud.new_volume("data")
+    await cloud.do(servers.MigrateServer("old", "demo", "h2"))
+    assert places(cloud) == {"old root": ("h2-local",), "new root": ALL, "data": ALL}
+    with pytest.raises(ServiceError, match="no SR can take"):
+        await cloud.new_volume("nas", storage="shared")
+
+
+async def test_a_new_cloud_uses_the_ring_unless_it_has_shared_storage(cloud: SpanningCloud) -> None:
+    """A full ring is no reason to put a disk on one host."""
+    with memory_engine().begin() as connection:
+        add_to_new_cloud(connection)
+        choice = read_default(connection)
+    await cloud.ask(SetDefaultStorage(choice))
+    await cloud.new_volume("first")
+    await cloud.do(volumes.CreateVolume("filler", "demo", 39 * GIB, storage="local", zone="z3"))
+    with pytest.raises(ServiceError, match="the ring needs 1024 MiB free in each of 3 zones"):
+        await cloud.create("web")
+    cloud.pool.add_sr("nas", 40 * GIB, frozenset(cloud.pool.hosts), shared=True)
+    await cloud.look()
+    await cloud.create("web")
+    assert places(cloud) == {"first": ALL, "filler": ("h3-local",), "web root": ("nas",)}
+
+
+async def test_a_copy_of_a_volume_stays_on_or_off_the_ring(cloud: SpanningCloud) -> None:
+    """The default does not apply to clones, nor to a server's volumes from snapshots."""
+    await cloud.new_volume("safe", storage="ring")
+    await cloud.new_volume("fast", zone="z1")
+    await cloud.do(volumes.SnapshotVolume("safe", "demo", "then"))
+    snapshot = (await cloud.volume("safe")).snapshots[0].id
+    await cloud.new_volume("clone", source="safe")
+    await cloud.create("web", block_devices=[BlockDevice(snapshot=snapshot)])
+    await cloud.ask(SetDefaultStorage("ring"))
+    await cloud.new_volume("other", source="fast", zone="z1")
+    found = places(cloud)
+    assert [found[name] for name in ("clone", "web-0", "web root", "other")] == [ALL, ALL, ("h1-local",), ("h1-local",)]
+
+
+async def test_a_server_stays_near_its_copies_and_claims_follow_them(autojump_clock) -> None:
+    """Its disks share three stores; an incoming copy is claimed until the replacement has ended."""
+    async with spanning_cloud(ring_world((1, 2, 3, 4, 5, 6))) as cloud:
+        await cloud.create("web", storage="ring", zone="z5", block_devices=[BlockDevice(size_bytes=GIB)])
+        stores = places(cloud)["web root"]
+        assert "h5-local" in stores
+        assert places(cloud)["web-0"] == stores
+        await cloud.do(servers.MigrateServer("web", "demo", "h6"))
+        assert places(cloud)["web root"] == stores
+        await cloud.do(servers.MigrateServer("web", "demo"))
+        assert f"{(await cloud.server('web')).host}-local" in stores
+
+        root = cloud.pool.disk_of((await cloud.server("web")).record.disk_id)
+        old, *kept = root.replication.copies
+        new = CopyFacts(cloud.controller.chooser.place_copy(GIB, stores[1:], excluded=[old.sr]), CopyState.BEHIND)
+        for change, old_gib in (({"incoming": new, "outgoing": old.sr}, 2), ({"copies": (new, *kept)}, 1)):
+            cloud.pool.disks[root.uuid] = replace(root, replication=replace(root.replication, **change))
+            assert len(await cloud.differences()) == 1
+            await cloud.look()
+            await cloud.controller.watcher.look()
+            assert claimed_gib(cloud) == {**dict.fromkeys(stores, 2), old.sr: old_gib, new.sr: 1}
+            assert await cloud.differences() == []
+
+
+async def test_a_migration_converts_a_server_with_its_volumes(cloud: SpanningCloud) -> None:
+    """Both ways. The type `ring` ends when its volume leaves the ring."""
+    await cloud.create("web", block_devices=[BlockDevice(size_bytes=GIB), BlockDevice(size_bytes=GIB, type="ring")])
+    await cloud.do(servers.MigrateServer("web", "demo", "h2", storage="ring"))
+    assert set(places(cloud).values()) == {ALL}
+    assert claimed_gib(cloud) == dict.fromkeys(ALL, 3)
+    await cloud.do(servers.MigrateServer("web", "demo", "h3", storage="local"))
+    assert set(places(cloud).values()) == {("h3-local",)}
+    assert claimed_gib(cloud) == {"h3-local": 3}
+    assert (await cloud.volume("web-1")).record.type == ""
+    assert await cloud.differences() == []
+
+
+async def test_an_attached_volume_is_converted_alone(cloud: SpanningCloud) -> None:
+    """Its server migrates for that, so one that is bound to a zone of one host needs another zone."""
+    await cloud.create("web", block_devices=[BlockDevice(size_bytes=GIB)])
+    with pytest.raises(ServiceError, match="name another zone with --zone"):
+        await cloud.ask(volumes.MoveVolume("web-0", "demo", storage="ring"))
+    await cloud.do(volumes.MoveVolume("web-0", "demo", "z2", storage="ring"))
+    assert places(cloud) == {"web root": ("h2-local",), "web-0": ALL}
+    assert (await cloud.volume("web-0")).record.sr_id == RING_SR
+    with pytest.raises(ServiceError, match="on the ring already"):
+        await cloud.ask(volumes.MoveVolume("web-0", "demo", storage="ring"))
+    assert await cloud.differences() == []
+
+
+@pytest.mark.parametrize("fails", ["migrate", "create_disk"])
+async def test_a_conversion_that_fails_releases_its_stores(autojump_clock, fails: str) -> None:
+    """The disks stay where they were."""
+    armed = []
+
+    async def step(verb: str, name: str, subject: str) -> None:
+        await no_fault(verb, name, subject)
+        if verb in armed:
+            raise Refused("it breaks")
+
+    async with spanning_cloud(ring_world(step=step)) as cloud:
+        await cloud.create("web")
+        await cloud.new_volume("data", zone="z1")
+        armed.append(fails)
+        move = servers.MigrateServer("web", "demo", "h2") if fails == "migrate" else volumes.MoveVolume("data", "demo")
+        assert "it breaks" in (await cloud.attempt(replace(move, storage="ring"))).error
+        assert claimed_gib(cloud) == {"h1-local": 2}

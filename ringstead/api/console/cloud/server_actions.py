@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from ringstead.api.console.cloud import things
-from ringstead.api.console.cloud.new_server import first_boot, first_boot_fields
+from ringstead.api.console.cloud.new_server import CONVERSIONS, first_boot, first_boot_fields
 from ringstead.api.console.cloud.things import select, target
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Done, Field, Form, url
@@ -119,12 +119,13 @@ async def _migrate_form(visit: Visit) -> Form:
             one.id: f"{one.name} ({zone_label(one.zone)})" for one in await visit.ask(ListHosts()) if one.state == "up"
         }
         fields.append(select("host", "Host", {"": "The best other one"} | hosts))
+    fields.append(select("storage", "Storage", CONVERSIONS))
     return Form(fields, "A running server keeps running while it moves.")
 
 
 @routes.action("/servers/migrate", "Migrate", cloud("server.migrate"), form=_migrate_form, bulk=True)
 async def migrate(visit: Visit) -> Done:
-    operation = servers.MigrateServer(*target(visit), visit.text("host", ""), visit.text("zone", ""))
+    operation = servers.MigrateServer(*target(visit), *(visit.text(name, "") for name in ("host", "zone", "storage")))
     return await _begin(visit, "Migrate", operation)
 
 

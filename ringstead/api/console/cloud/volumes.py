@@ -7,7 +7,7 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.backups import backups_of
-from ringstead.api.console.cloud.new_server import STORAGES
+from ringstead.api.console.cloud.new_server import CONVERSIONS, STORAGES
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.placement import placement
 from ringstead.api.console.cloud.safety import HEADING, copy_tables, safety_cell, safety_fact, safety_notices
@@ -234,12 +234,12 @@ async def _sr_choices(visit: Visit) -> things.Choices:
 
 async def _move_form(visit: Visit) -> Form:
     srs = [select("sr", "Storage repository", {"": "Any"} | await _sr_choices(visit))] if visit.admin else []
-    return Form([*await _place_fields(visit, "As it is"), *srs])
+    return Form([*await _place_fields(visit, "As it is"), *srs, select("storage", "Storage", CONVERSIONS)])
 
 
 @routes.action("/volumes/move", "Move", cloud("volume.move"), form=_move_form, bulk=True)
 async def move(visit: Visit) -> Done:
-    place = {name: visit.text(name, "") for name in ("zone", "near", "sr")}
+    place = {name: visit.text(name, "") for name in ("zone", "near", "sr", "storage")}
     return await _begin(visit, "Move", volumes.MoveVolume(*target(visit), type=visit.text("type", "") or None, **place))
 
 
