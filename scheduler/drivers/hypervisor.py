@@ -30,7 +30,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Literal, Protocol, TypeAlias
+from typing import Final, Literal, Protocol, TypeAlias
 
 import trio
 
@@ -91,6 +91,10 @@ class Superseded(HypervisorError):
 
 
 # ------------------------------------------------------------------------------------------------------ what a pool holds
+
+
+SYSTEM_SR_TYPES: Final = frozenset({"iso", "udev"})
+"""SRs of these types hold media, not disks."""
 
 
 class PowerState(Enum):

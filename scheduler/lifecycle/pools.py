@@ -26,6 +26,7 @@ from ring.topology import Device
 from scheduler.disk_ids import cached_image, is_companion
 from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.capabilities import is_temporary
+from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES as SYSTEM_SR_TYPES
 from scheduler.drivers.hypervisor import (
     DiskFacts,
     Gone,
@@ -53,8 +54,6 @@ MIB: Final = 1 << 20
 UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 VM_OVERHEAD_MIB: Final = 8
 """The minimum overhead that is added to the memory of a foreign VM."""
-SYSTEM_SR_TYPES: Final = frozenset({"iso", "udev"})
-"""SRs of these types hold media, not disks."""
 THIN_SR_TYPES: Final = frozenset({"ext", "nfs", "smb", "file", "linstor", "zfs", "xfs", "cephfs", "btrfs", "gfs2"})
 """For drivers that do not set `SrFacts.thin`."""
 

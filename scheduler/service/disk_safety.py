@@ -29,7 +29,7 @@ class SafetyView:
         if not volume.sr_id:
             return None
         pool = self._pools.get(volume.pool_id)
-        return self._shown(pool.of_disk(volume.id)) if pool else NOT_REPORTED
+        return self._shown(pool.of_volume(volume.id, volume.sr_id)) if pool else NOT_REPORTED
 
     def of_server(self, server: ServerRecord) -> tuple[DiskSafety, ...]:
         """Of its disks and volumes."""

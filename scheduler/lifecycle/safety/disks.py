@@ -15,7 +15,7 @@ Invariant: only a disk whose copies are all confirmed as current is `safe`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
@@ -71,8 +71,8 @@ class DiskSafety:
         """For members of a project."""
         if not self.copies:
             return self
-        copies = tuple(replace(copy, host="", storage="", problem="") for copy in self.copies)
-        return replace(self, copies=copies, damage="")
+        copies = tuple([Copy(c.state, zone=c.zone, progress=c.progress, incoming=c.incoming) for c in self.copies])
+        return DiskSafety(self.state, self.survives_host, self.text, copies, name=self.name)
 
 
 NOT_REPORTED: Final = DiskSafety(Safety.UNKNOWN, None, "no host reports it")

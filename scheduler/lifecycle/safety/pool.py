@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
+from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES, AttachedDisk, DiskFacts, PoolInventory, VmFacts
 from scheduler.drivers.replication import RING, CopyFacts
 from scheduler.lifecycle.safety.disks import AWAY, CURRENT, NOT_REPORTED, UNKNOWN, Copy, DiskSafety, judge
 from scheduler.placement.resources import zone_name
@@ -23,27 +23,31 @@ class PoolDisks:
         """No host that answers reports the ring, so what the inventory says of copies is old."""
         self._srs = {sr.uuid: sr for sr in inventory.srs}
         self._disks = {disk.disk_id: disk for disk in inventory.disks if disk.disk_id}
+        self._foreign = {disk.uuid: disk for disk in inventory.disks if not disk.disk_id}
         self._vms = {vm.server_id: vm for vm in inventory.vms if vm.server_id and not vm.snapshot_id}
         self._users = {each.disk_id: vm for vm in self._vms.values() for each in vm.disks if each.disk_id}
         self._judged: dict[str, DiskSafety] = {}
+        self._alike: dict[object, DiskSafety] = {}
+        """Most disks share their placement and state with many others."""
         self._of_servers: dict[str, tuple[DiskSafety, ...]] = {}
 
     def of_disk(self, disk_id: str) -> DiskSafety:
-        """A volume's disk has the volume's id."""
+        """By its disk id."""
         if disk_id not in self._judged:
             disk = self._disks.get(disk_id)
             self._judged[disk_id] = NOT_REPORTED if disk is None else self._judge(disk)
         return self._judged[disk_id]
 
+    def of_volume(self, volume_id: str, sr_id: str) -> DiskSafety:
+        """Off the ring its storage decides, so a volume that is newer than the inventory is judged too."""
+        sr = self._srs.get(sr_id)
+        return self.of_disk(volume_id) if sr is None or sr.type == RING else judge(None, shared=sr.shared)
+
     def of_server(self, server_id: str) -> tuple[DiskSafety, ...]:
-        """Its disks and volumes, with their names. Empty while the pool has no VM of it."""
+        """All disks in its VM, with their names. Empty while the pool has no VM of it."""
         if server_id not in self._of_servers:
             attached = self._vms[server_id].disks if server_id in self._vms else ()
-            self._of_servers[server_id] = tuple(
-                replace(self.of_disk(key), name=self._disks[key].name if key in self._disks else each.device)
-                for each in attached
-                if (key := each.disk_id)
-            )
+            self._of_servers[server_id] = tuple(filter(None, map(self._of_attached, attached)))
         return self._of_servers[server_id]
 
     def on_ring(self) -> Iterator[tuple[DiskFacts, VmFacts | None]]:
@@ -54,16 +58,29 @@ class PoolDisks:
                 groups.add(disk.replication.group)
                 yield disk, self._users.get(disk.disk_id)
 
+    def _of_attached(self, attached: AttachedDisk) -> DiskSafety | None:
+        """A disk that somebody else has attached counts too, and a CD from a pool's library does not."""
+        if disk := self._disks.get(attached.disk_id):
+            return replace(self.of_disk(disk.disk_id), name=disk.name)
+        if disk := self._foreign.get(attached.disk):
+            is_cd = disk.sr not in self._srs or self._srs[disk.sr].type in SYSTEM_SR_TYPES
+            return None if is_cd else replace(self._judge(disk), name=disk.name)
+        return replace(NOT_REPORTED, name=attached.device) if attached.disk_id else None
+
     def _judge(self, disk: DiskFacts) -> DiskSafety:
         sr, replication = self._srs.get(disk.sr), disk.replication
         if replication is None:
             return NOT_REPORTED if sr is None or sr.type == RING else judge(None, shared=sr.shared)
-        copies = [self._copy(copy) for copy in replication.copies]
-        if replication.incoming:
-            copies.append(replace(self._copy(replication.incoming), incoming=True))
         vm = self._users.get(disk.disk_id)
         host = self.hosts.get(vm.host or vm.home) if vm else None
-        return judge(copies, host=host.name if host else "", damage=replication.damage)
+        name, incoming = host.name if host else "", replication.incoming
+        states = [(copy.sr, copy.state.value, copy.progress, copy.problem) for copy in replication.copies]
+        key = (name, replication.damage, incoming, *states)
+        if key not in self._alike:
+            copies = [self._copy(copy) for copy in replication.copies]
+            copies += [replace(self._copy(incoming), incoming=True)] if incoming else []
+            self._alike[key] = judge(copies, host=name, damage=replication.damage)
+        return self._alike[key]
 
     def _copy(self, facts: CopyFacts) -> Copy:
         sr = self._srs.get(facts.sr)

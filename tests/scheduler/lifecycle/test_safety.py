@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import product
 
 import pytest
 
 from ringstead.api.core.rights import may
+from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts
 from scheduler.drivers.replication import CopyFacts, CopyState
 from scheduler.lifecycle.safety.disks import Copy, Safety, judge, worst
 from scheduler.service.disk_safety import ShowRingHealth
@@ -55,9 +57,18 @@ async def test_local_shared_and_ring_disks_are_judged(autojump_clock):
         assert (health.text, health.troubles) == ("2 safe", ())
     async with spanning_cloud() as cloud:
         await cloud.new_volume("data", storage="shared")
-        await cloud.look()
         assert (await cloud.volume("data")).safety.state is Safety.SHARED
         assert await cloud.ask(ShowRingHealth()) is None
+
+
+async def test_a_local_disk_that_somebody_else_has_attached_counts(autojump_clock):
+    """The server could not restart without it."""
+    async with ring_cloud() as cloud:
+        (vm,) = cloud.pool.vms.values()
+        cloud.pool.disks["theirs"] = DiskFacts("theirs", "h1-local", "theirs", 1 << 20)
+        cloud.pool.vms[vm.uuid] = replace(vm, disks=(*vm.disks, AttachedDisk("theirs", "vdb", True)))
+        await cloud.look()
+        assert worst((await cloud.server("web")).disk_safety).survives_host is False
 
 
 async def test_each_trouble_says_what_to_do(autojump_clock):

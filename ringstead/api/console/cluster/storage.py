@@ -80,7 +80,8 @@ async def storage(visit: Visit) -> Page:
         reached = _hosts(one, names)
         return f"{len(reached)} hosts" if len(reached) > HOSTS_NAMED_MAX else reached or "none"
 
-    size_bytes, used_bytes = sum(one.storage.size_bytes for one in found), sum(one.used_bytes for one in found)
+    own = [one for one in found if one.storage.copies == 1]  # the ring's room is that of its stores
+    size_bytes, used_bytes = sum(one.storage.size_bytes for one in own), sum(one.used_bytes for one in own)
     tiles = [
         Tile("Size", Size(size_bytes), f"Repositories: {len(found)}"),
         Tile("Used", Size(used_bytes), f"{size_text(max(0, size_bytes - used_bytes))} free"),
