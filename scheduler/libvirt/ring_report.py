@@ -17,7 +17,7 @@ from dataclasses import replace
 
 from scheduler.drivers.hypervisor import SrFacts
 from scheduler.libvirt.model import Disk, SrReport
-from scheduler.placement.copies import ring_room
+from scheduler.placement.resources import ring_room
 
 
 def is_readable(disk: Disk) -> bool:
