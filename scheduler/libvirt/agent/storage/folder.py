@@ -42,6 +42,8 @@ from scheduler.libvirt.agent.files import (
     sync,
     write_record,
 )
+from scheduler.libvirt.agent.storage.label import LABEL as LABEL
+from scheduler.libvirt.agent.storage.label import Label as Label
 from scheduler.libvirt.agent.storage.layers import (
     CHAIN_MAX,
     HEADER_BYTES,
@@ -57,7 +59,6 @@ from scheduler.libvirt.agent.storage.layers import (
 )
 from scheduler.libvirt.agent.vms import checked_id
 
-LABEL: Final = "ringstead-storage.json"
 JOURNAL: Final = "journal"
 MERGES: Final = "merges"
 """An empty file. Whoever merges a disk's layers locks a byte of it."""
@@ -71,13 +72,6 @@ log = structlog.get_logger("scheduler.agent")
 
 class Locked(TryAgain):
     """Another host has the directory's lock."""
-
-
-@dataclass(frozen=True)
-class Label:
-    """Names the storage."""
-
-    uuid: str
 
 
 @dataclass(frozen=True)

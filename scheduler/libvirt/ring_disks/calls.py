@@ -1,0 +1,63 @@
+"""Calls between the disk services of two hosts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from scheduler.libvirt.ring_disks.catalog import Listing
+from scheduler.libvirt.wire import Call
+
+
+@dataclass(frozen=True)
+class ListCopies(Call[Listing | None]):
+    """The host's listing, or None if it is still the one that the caller has after `wait_s`."""
+
+    changes = False
+    cancellable = True
+
+    run: int = 0
+    generation: int = 0
+    wait_s: float = 0.0
+
+
+@dataclass(frozen=True)
+class Forwarded(Call[None]):
+    """One of the agent's calls, for the host that has the disk's writer. It fails if the layout's serial has changed."""
+
+    name: str
+    fields: bytes
+    group: str
+    serial: int
+
+
+@dataclass(frozen=True)
+class Opening:
+    """Which disk an NBD client has open, and for whose guest. A tool has no `server_id`."""
+
+    group: str
+    uuid: str
+    server_id: str = ""
+
+
+@dataclass(frozen=True)
+class ReadThere(Call[bytes]):
+    """For a host that does not hold the disk: the target of a migration, or one whose backup has outlasted a migration."""
+
+    changes = False
+    cancellable = True
+
+    opening: Opening
+    offset: int
+    length: int
+
+
+@dataclass(frozen=True)
+class NextDataThere(Call[tuple[int, int] | None]):
+    """The same, for `Volume.next_data`."""
+
+    changes = False
+    cancellable = True
+
+    opening: Opening
+    start: int
+    end: int

@@ -1,0 +1,169 @@
+"""How a writer wins an epoch: it greets the copies, gets their promises, makes a majority equal, and has it join.
+
+Invariants:
+- Nothing is promised before a majority has answered, so a writer that is cut off disturbs nobody.
+- Each copy whose promise counts has confirmed it after all promises were given. A copy that was emptied meanwhile, and has
+  promised again, therefore cannot help two writers.
+- Every copy that is asked to join must do so. Otherwise the epoch is never used.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Signal
+from scheduler.libvirt.ring_disks.links import CONNECT_S_MAX, Links
+from scheduler.libvirt.ring_disks.messages import JOIN, PROMISE
+from scheduler.libvirt.ring_disks.quorum import choose_source, has_quorum, newest
+from scheduler.libvirt.ring_disks.record import Record, Status
+from scheduler.libvirt.ring_disks.repair import Repair, differing
+from scheduler.libvirt.wire import pack, unpack
+
+GRACE_S: Final = 0.5
+"""How long a majority waits for the other copies."""
+_AGAIN_S: Final = 0.5
+_RECOVERY_EPOCHS: Final = 1 << 32
+"""A recovery skips so many, so that it outranks the copies that were given up."""
+
+
+class NoQuorum(LinkFailed):
+    """Too few copies answer."""
+
+
+@dataclass(frozen=True)
+class Basis:
+    """The copy that an epoch starts from, and its record."""
+
+    store: str
+    record: Record
+    is_forced: bool = False
+
+
+def basis(statuses: Collection[Status], founding: Record | None) -> Basis | None:
+    """`founding` is the first record of a new set, or has the members that an operator has given a lost one. Pure."""
+    if (source := choose_source(statuses)) is not None and source.record is not None:
+        return Basis(source.store, source.record)
+    stores = sorted(each.store for each in statuses)
+    if founding is None or not has_quorum(stores, founding):
+        return None
+    if (source := newest(statuses)) is not None and source.record is not None:
+        return Basis(source.store, source.record.with_stores(founding.members), is_forced=True)
+    return None if founding.version else Basis(stores[0], founding)
+
+
+class Election:
+    """One attempt. Methods raise LinkFailed."""
+
+    def __init__(self, links: Links, known: Record, founding: Record | None) -> None:
+        self._links, self._known, self._founding = links, known, founding
+        self._greeted: dict[str, Link] = {}
+        self.statuses: dict[str, Status] = {}
+        self.epoch = 0
+
+    async def gather(self) -> Basis:
+        """Greet the members, and those that their records name."""
+        tried: set[str] = set()
+        asked: set[str] = set()
+        changed = Signal()
+
+        async def greet(store: str) -> None:
+            while (found := await self._links.greet(store)) is None:
+                tried.add(store)
+                changed.notify()
+                await trio.sleep(_AGAIN_S)
+            self._greeted[store], self.statuses[store] = found
+            tried.add(store)
+            if (best := newest(self.statuses.values())) is not None and best.record is not None:
+                ask(best.record.stores)
+            changed.notify()
+
+        def ask(stores: Collection[str]) -> None:
+            for store in sorted({*stores} - asked):
+                asked.add(store)
+                nursery.start_soon(greet, store)
+
+        def is_complete() -> bool:
+            rested = [each for each in self.statuses.values() if not self._links.failures.rests(each.store)]
+            has_all = all(store in tried or self._links.failures.rests(store) for store in asked)
+            return has_all and (basis(rested, self._founding) is not None or tried == asked)
+
+        async with trio.open_nursery() as nursery:
+            ask(self._known.stores)
+            with trio.move_on_after(CONNECT_S_MAX):
+                await changed.until(lambda: basis(self.statuses.values(), self._founding))
+                with trio.move_on_after(GRACE_S):
+                    await changed.until(is_complete)
+            nursery.cancel_scope.cancel()
+        return self._basis()
+
+    def _basis(self) -> Basis:
+        if (found := basis(self.statuses.values(), self._founding)) is None:
+            raise NoQuorum("too few of its copies answer")
+        return found
+
+    async def promise(self) -> Basis:
+        """Get promises for an epoch above all that were seen."""
+        links, first = self._links, self._basis()
+        self.epoch = max(each.promised for each in self.statuses.values()) + (
+            _RECOVERY_EPOCHS if first.is_forced else 1
+        )
+        wanted = [each for each in self.statuses.values() if each.store in (*first.record.stores, first.store)]
+        rested = [each for each in wanted if not links.failures.rests(each.store)]
+        if (found := basis(rested, self._founding)) is not None and found.is_forced == first.is_forced:
+            wanted = rested
+        links.all = links.voting = [self._greeted[store] for store in sorted(each.store for each in wanted)]
+        links.record, links.needed = first.record, {each.store for each in wanted if each not in rested}
+        for link in self._greeted.values():
+            if link not in links.all:
+                link.fail("it is not needed")
+        self.statuses = {}
+
+        async def ask(link: Link) -> None:
+            try:
+                self.statuses[link.store] = unpack(await link.ask(PROMISE, offset=self.epoch).get(), Status)
+            except LinkFailed:
+                return
+            if nursery.cancel_scope.deadline == math.inf and basis(self.statuses.values(), self._founding):
+                nursery.cancel_scope.relative_deadline = GRACE_S
+
+        async with trio.open_nursery() as nursery:
+            for link in links.all:
+                nursery.start_soon(ask, link)
+        for link in [each for each in links.all if each.store not in self.statuses]:
+            link.fail("it has not promised in time")
+            links.drop(link)
+        if (found := self._basis()).is_forced and not first.is_forced:
+            raise NoQuorum("too few of its copies have promised")
+        return found
+
+    async def join(self, start: Basis, record: Record, repair: Repair) -> list[Link]:
+        """Establish the epoch with that record, and return the current copies."""
+        links = self._links
+        source = next(link for link in links.all if link.store == start.store)
+        work = {link: await differing(source, link, record.layout.files) for link in links.all}
+        wanted = [link for link in links.all if link.store in record.stores]
+        current = [link for link in wanted if not work[link]]
+        joined = self.statuses[start.store].joined
+        peers = [
+            link for link in links.all if self.statuses[link.store].votes and self.statuses[link.store].joined == joined
+        ]
+        for link in sorted(
+            wanted, key=lambda link: (link.store not in record.members, link not in peers, len(work[link]))
+        ):
+            if link not in current and not has_quorum([each.store for each in current], record):
+                # Equally new copies stand in for a block that the source cannot read.
+                sources = [source, *(each for each in peers if each is not source)]
+                for key in work[link]:
+                    await repair.region(sources, link, key)
+                current.append(link)
+        if not has_quorum([link.store for link in current], record):
+            raise NoQuorum("too few of its copies have promised")
+        for answer in [link.ask(JOIN, body=pack(record)) for link in current]:
+            await answer.get()
+        links.voting, links.record = current, record
+        return current

@@ -1,0 +1,180 @@
+"""A disk as one NBD client has it open: who may read and write it, and on which host that happens.
+
+Invariant: a write reaches a volume only while that volume's own layout allows it. So the tenure, not a listing, decides.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable
+from scheduler.libvirt.ring_disks.calls import NextDataThere, Opening, ReadThere
+from scheduler.libvirt.ring_disks.catalog import Group
+from scheduler.libvirt.ring_disks.layout import Entry, Layout
+from scheduler.libvirt.ring_disks.node import Node, Opened
+from scheduler.libvirt.ring_disks.peers import Peer
+from scheduler.libvirt.ring_disks.spans import Buffer, Span
+from scheduler.libvirt.ring_disks.stream import Superseded
+from scheduler.libvirt.ring_disks.volume import Volume
+
+RETRY_S: Final = 0.5
+TOOL_S_MAX: Final = 50.0
+"""How long a tool's read waits for a holder that does not answer."""
+
+
+def export_name(opening: Opening, key: bytes) -> str:
+    """All guests of a host share one socket, so a name must be unguessable."""
+    name = f"{opening.group}.{opening.uuid}.{opening.server_id}"
+    return f"{name}.{hmac.new(key, b'export ' + name.encode(), hashlib.sha256).hexdigest()[:32]}"
+
+
+def opening_of(name: str, key: bytes) -> Opening | None:
+    """The reverse of `export_name`."""
+    parts = name.split(".")
+    opening = Opening(*parts[:3]) if len(parts) == 4 else None
+    return opening if opening and hmac.compare_digest(export_name(opening, key).encode(), name.encode()) else None
+
+
+def permitted(opening: Opening, layout: Layout, host: str) -> tuple[Entry, bool]:
+    """The entry, and whether that host may write to it. Raises Gone, and Refused unless it may be read. Pure."""
+    entry = next((each for each in layout.entries if each.disk.uuid == opening.uuid), None)
+    if entry is None:
+        raise Gone("the disk has been deleted")
+    disk = entry.disk
+    if opening.server_id and disk.attached_to != opening.server_id:
+        raise Refused(f"disk {disk.name} is not attached to that server any more")
+    is_allowed = disk.holder == host and not disk.snapshot_of if opening.server_id else disk.unfinished
+    return entry, is_allowed and layout.is_leaf(entry.layer)
+
+
+class Export:
+    """`close` it at the end."""
+
+    def __init__(self, node: Node, opening: Opening, *, forwards: bool = True) -> None:
+        self._node, self.opening, self._forwards = node, opening, forwards
+        self.chain: tuple[int, ...] = ()
+        """The layers of the volume that `ready` or `local` has just returned."""
+        self.size_bytes = 0
+        self._opened: Opened | None = None
+        self._volume: Volume | None = None
+        self._layout: Layout | None = None
+        self._may_write = False
+        self.has_written = False
+
+    def close(self) -> None:
+        """Let go of the writer."""
+        if (opened := self._opened) is not None:
+            opened.user_count -= 1
+            opened.used_s = trio.current_time()
+            self._node.changed.notify()
+        self._opened = self._volume = None
+
+    async def _group(self) -> Group:
+        """Read now. Raises Gone, NextSr."""
+        for silent_too in (False, True):
+            catalog = await self._node.refresh(silent_too=silent_too)
+            if (group := catalog.groups.get(self.opening.group)) is not None and group.has_quorum:
+                return group
+        if group is None and not catalog.problem:
+            raise Gone("the disk has been deleted")
+        raise NextSr("too few copies of the disk answer")
+
+    async def begin(self) -> None:
+        """Learn its size. Raises HypervisorError."""
+        opened = self._node.opened.get(self.opening.group)
+        has_volume = opened is not None and opened.volume is not None and not opened.volume.is_over
+        layout = (
+            opened.volume.layout if opened and opened.volume and has_volume else (await self._group()).record.layout
+        )
+        self.size_bytes = permitted(self.opening, layout, self._node.host)[0].disk.size_bytes
+
+    def ready(self, *, writes: bool) -> Volume | None:
+        """The volume, if a request may go to it at once."""
+        volume = self._volume
+        if volume is None or volume.layout is not self._layout or not volume.is_ready or writes > self._may_write:
+            return None
+        self.has_written |= writes
+        self._node.guest_requests += 1
+        return volume
+
+    async def local(self, *, writes: bool) -> Volume | Peer:
+        """Wait until `ready` has a volume, or return the host to read from. Raises Gone, Refused."""
+        while (volume := self.ready(writes=writes)) is None:
+            if (volume := self._volume) is None or volume.is_over:
+                with suppress(NextSr, TryAgain):
+                    if (peer := await self._acquire(writes)) is not None:
+                        return peer
+                    continue
+                await trio.sleep(RETRY_S)
+            elif volume.layout is not self._layout:
+                entry, self._may_write = permitted(self.opening, volume.layout, self._node.host)
+                self._layout, self.chain = volume.layout, volume.layout.chain(entry.layer)
+            elif writes and not self._may_write:
+                raise Refused("the disk may not be written here")
+            else:
+                await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)
+        return volume
+
+    async def _acquire(self, writes: bool) -> Peer | None:
+        node = self._node
+        if (
+            self.has_written
+            and self._volume is not None
+            and not self._volume.is_released
+            and not self.opening.server_id
+        ):
+            raise Refused("another host has taken the disk")
+        self.close()
+        opened = node.opened.get(self.opening.group)
+        if opened is None or opened.volume is None or opened.volume.is_over:
+            group = await self._group()
+            entry, may_write = permitted(self.opening, group.record.layout, node.host)
+            if writes and (not may_write or entry.disk.holder not in ("", node.host)):
+                raise Refused("the disk may not be written here")
+            if not writes and (home := node.home(group)) != node.host:
+                if not self._forwards:
+                    raise Refused("another host has the disk now")
+                return node.peer(home)
+            opened = node.open(group.id, group.record)
+        self._opened, self._layout = opened, None
+        opened.user_count += 1
+        self._volume = await node.claim(opened)
+        return None
+
+    async def read(self, offset: int, length: int) -> Buffer:
+        """Wherever the disk is. Raises Gone, Refused, Unreachable."""
+        deadline_s = trio.current_time() + TOOL_S_MAX
+        while True:
+            try:
+                if isinstance(found := await self.local(writes=False), Peer):
+                    return await found.call(ReadThere(self.opening, offset, length))
+                volume = found
+                data: Buffer | None = await volume.stream.wait(lambda got: volume.read(self.chain, offset, length, got))  # noqa: B023
+                return data or b""
+            except (HypervisorError, trio.TooSlowError) as error:
+                await self._before_retry(error, deadline_s)
+
+    async def next_data(self, start: int, end: int) -> Span | None:
+        """The same, for `Volume.next_data`."""
+        deadline_s = trio.current_time() + TOOL_S_MAX
+        while True:
+            try:
+                if isinstance(found := await self.local(writes=False), Peer):
+                    return await found.call(NextDataThere(self.opening, start, end))
+                return await found.next_data(self.chain, start, end)
+            except (HypervisorError, trio.TooSlowError) as error:
+                await self._before_retry(error, deadline_s)
+
+    async def _before_retry(self, error: Exception, deadline_s: float) -> None:
+        if not self._forwards:
+            raise TryAgain(str(error)) from error
+        if isinstance(error, Gone | Refused):
+            raise error
+        if trio.current_time() > deadline_s:
+            raise Unreachable(f"the host that has the disk does not answer: {error}") from error
+        await trio.sleep(0 if isinstance(error, Superseded) else RETRY_S)

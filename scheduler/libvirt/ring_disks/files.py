@@ -1,0 +1,79 @@
+"""What copies need of a file system. Every method blocks, and may raise OSError."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from scheduler.libvirt.ring_disks.spans import Buffer, Span
+
+
+class Files(Protocol):
+    """The sparse files of one copy. A power cut keeps any sectors of what was not synced."""
+
+    def sizes(self) -> dict[str, int]:
+        """Of all files, by name."""
+        ...
+
+    def read(self, name: str, offset: int, length: int) -> bytes:
+        """Holes, a missing file and what lies beyond the end read as zeros."""
+        ...
+
+    def prefetch(self, name: str, offset: int, length: int) -> None:
+        """Begin to read in the background. Raises nothing."""
+        ...
+
+    def write(self, name: str, offset: int, data: Buffer) -> None:
+        """Creates the file, even for no data."""
+        ...
+
+    def zero(self, name: str, offset: int, length: int) -> None:
+        """Make a range read as zeros, and free its space."""
+        ...
+
+    def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
+        """The first parts of a range that are not holes."""
+        ...
+
+    def sync(self, name: str) -> None:
+        """Make a file and its name durable. Does nothing for a missing one."""
+        ...
+
+    def drop_cache(self) -> None:
+        """After a failed sync: read what is really on the disk from now on. Raises nothing."""
+        ...
+
+    def remove(self, name: str) -> None:
+        """Durably."""
+        ...
+
+    def identity(self) -> str:
+        """Differs once the files have been copied or restored."""
+        ...
+
+    def used_bytes(self) -> int:
+        """Physically taken."""
+        ...
+
+    def close(self) -> None:
+        """Give up descriptors. Later calls open them again."""
+        ...
+
+
+class Folder(Protocol):
+    """The copies in one storage directory, by the ids of their replica sets."""
+
+    def check(self) -> None:
+        """Raises unless the directory is there: an unmounted one must never look empty."""
+        ...
+
+    def groups(self) -> list[str]:
+        """Of all copies."""
+        ...
+
+    def open(self, group: str) -> Files:
+        """Creates the copy's folder, durably, if it is missing."""
+        ...
+
+    def remove(self, group: str) -> None:
+        """After a crash the copy is whole, or gone."""
+        ...

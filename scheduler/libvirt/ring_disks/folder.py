@@ -1,0 +1,201 @@
+"""Copies in a real storage directory: `ring/ID/` has the header, the stamps, and the data and map of each layer.
+
+Data goes through the page cache, and a flush is `fdatasync`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import re
+import shutil
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from scheduler.drivers.hypervisor import Refused
+from scheduler.libvirt.agent.files import read_record, sync
+from scheduler.libvirt.agent.storage.label import LABEL, Label
+from scheduler.libvirt.calls.ring import FOLDER
+from scheduler.libvirt.ring_disks import header, stamps
+from scheduler.libvirt.ring_disks.spans import Buffer, Span
+
+_GROUP: Final = re.compile(r"[0-9a-f]{32}")
+_MARKER: Final = "marker"
+"""It is never written. No tool that copies or restores it can keep its time of change."""
+_REMOVED: Final = ".removed"
+_PUNCH_HOLE: Final = 3
+"""FALLOC_FL_PUNCH_HOLE and FALLOC_FL_KEEP_SIZE."""
+_START_WRITING: Final = 2
+"""SYNC_FILE_RANGE_WRITE."""
+_EAGER_BYTES: Final = 256 << 10
+"""Writes of this size go to the device at once, so that it works while the next ones arrive."""
+_ZEROS_BYTES: Final = 1 << 20
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+_libc.fallocate.argtypes = ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64
+_libc.sync_file_range.argtypes = ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint
+
+
+class CopyFiles:
+    """See `Files`."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._descriptors: dict[str, int] = {}
+        self._are_names_synced = False
+
+    def _open(self, name: str) -> int | None:
+        if name not in self._descriptors:
+            try:
+                self._descriptors[name] = os.open(self._path / name, os.O_RDWR | os.O_CLOEXEC)
+            except FileNotFoundError:
+                os.stat(self._path)  # a missing folder is an error, not an empty file
+                return None
+        return self._descriptors[name]
+
+    def sizes(self) -> dict[str, int]:
+        """See `Files.sizes`."""
+        with os.scandir(self._path) as found:
+            return {each.name: each.stat().st_size for each in found}
+
+    def read(self, name: str, offset: int, length: int) -> bytes:
+        """See `Files.read`."""
+        descriptor = self._open(name)
+        data = b"" if descriptor is None else os.pread(descriptor, length, offset)
+        # A read is also short when it meets a bad block. Only the next one tells that from the end of the file.
+        while (
+            descriptor is not None
+            and len(data) < length
+            and (more := os.pread(descriptor, length - len(data), offset + len(data)))
+        ):
+            data += more
+        return data.ljust(length, b"\0")
+
+    def prefetch(self, name: str, offset: int, length: int) -> None:
+        """See `Files.prefetch`."""
+        with suppress(OSError):
+            if (descriptor := self._open(name)) is not None:
+                os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
+
+    def write(self, name: str, offset: int, data: Buffer) -> None:
+        """See `Files.write`."""
+        if (descriptor := self._open(name)) is None:
+            self._are_names_synced = False
+            descriptor = self._descriptors[name] = os.open(
+                self._path / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
+            )
+        done = os.pwrite(descriptor, data, offset)
+        while done < len(data):
+            done += os.pwrite(descriptor, memoryview(data)[done:], offset + done)
+        if done >= _EAGER_BYTES:
+            _libc.sync_file_range(descriptor, offset, done, _START_WRITING)
+
+    def zero(self, name: str, offset: int, length: int) -> None:
+        """See `Files.zero`. Where the file system cannot make holes, zeros are written."""
+        if (descriptor := self._open(name)) is None or not _libc.fallocate(descriptor, _PUNCH_HOLE, offset, length):
+            return
+        if (number := ctypes.get_errno()) != errno.EOPNOTSUPP:
+            raise OSError(number, os.strerror(number))
+        for start, end in self.extents(name, offset, offset + length, length):
+            for at in range(start, end, _ZEROS_BYTES):
+                self.write(name, at, bytes(min(_ZEROS_BYTES, end - at)))
+
+    def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
+        """See `Files.extents`."""
+        found: list[Span] = []
+        descriptor = self._open(name)
+        try:
+            while (
+                descriptor is not None
+                and len(found) < count_max
+                and (start := os.lseek(descriptor, start, os.SEEK_DATA)) < end
+            ):
+                found.append((start, start := min(end, os.lseek(descriptor, start, os.SEEK_HOLE))))
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+        return found
+
+    def sync(self, name: str) -> None:
+        """See `Files.sync`."""
+        if (descriptor := self._open(name)) is not None:
+            os.fdatasync(descriptor)
+        if not self._are_names_synced:
+            sync(self._path)
+            self._are_names_synced = True
+
+    def drop_cache(self) -> None:
+        """See `Files.drop_cache`."""
+        with suppress(OSError):
+            for name in self.sizes():
+                if (descriptor := self._open(name)) is not None:
+                    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def remove(self, name: str) -> None:
+        """See `Files.remove`. The last close frees the blocks, which can take seconds, so another thread does it."""
+        if (descriptor := self._open(name)) is not None:
+            (self._path / name).unlink()
+            del self._descriptors[name]
+            threading.Thread(target=os.close, args=(descriptor,), daemon=True).start()
+        sync(self._path)
+
+    def identity(self) -> str:
+        """See `Files.identity`. A tool that restores only changed files gives those other inodes."""
+        inodes = [(self._path / name).stat().st_ino for name in (*header.NAMES, stamps.NAME)]
+        return f"{(self._path / _MARKER).stat().st_ctime_ns} {inodes}"
+
+    def used_bytes(self) -> int:
+        """See `Files.used_bytes`."""
+        with os.scandir(self._path) as found:
+            return sum(each.stat().st_blocks * 512 for each in found)
+
+    def close(self) -> None:
+        """See `Files.close`."""
+        while self._descriptors:
+            with suppress(OSError):
+                os.close(self._descriptors.popitem()[1])
+
+
+class StoreFolder:
+    """See `Folder`. `path` is the storage directory with that uuid."""
+
+    def __init__(self, sr: str, path: str) -> None:
+        self._sr, self._directory, self._path = sr, Path(path), Path(path, FOLDER)
+
+    def check(self) -> None:
+        """See `Folder.check`."""
+        try:
+            label = read_record(self._directory / LABEL, Label)
+        except Refused as error:
+            raise OSError(errno.EIO, str(error)) from error
+        if label is None or label.uuid != self._sr:
+            raise OSError(errno.ENOENT, f"{self._directory} is not that storage directory; is it mounted?")
+
+    def groups(self) -> list[str]:
+        """See `Folder.groups`. It also finishes removals."""
+        names = os.listdir(self._path) if self._path.exists() else []
+        for name in (each for each in names if each.endswith(_REMOVED)):
+            shutil.rmtree(self._path / name, ignore_errors=True)
+        return [name for name in names if _GROUP.fullmatch(name)]
+
+    def open(self, group: str) -> CopyFiles:
+        """See `Folder.open`."""
+        if not _GROUP.fullmatch(group):
+            raise OSError(errno.EINVAL, "that is not the id of a replica set")
+        path = self._path / group
+        for folder in (self._path, path):
+            if not folder.exists():
+                folder.mkdir(0o700)
+                sync(folder.parent)
+        for name in (_MARKER, *header.NAMES, stamps.NAME):
+            if not (path / name).exists():
+                (path / name).touch(0o600)
+        return CopyFiles(path)
+
+    def remove(self, group: str) -> None:
+        """See `Folder.remove`."""
+        removed = (self._path / group).rename(self._path / f"{group}.{os.urandom(4).hex()}{_REMOVED}")
+        sync(self._path)
+        threading.Thread(target=shutil.rmtree, args=(removed, True), daemon=True).start()

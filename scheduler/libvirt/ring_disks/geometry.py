@@ -1,0 +1,22 @@
+"""The sizes in which disks are tracked and compared. They are part of the format; only the simulator uses smaller ones."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+SECTOR_BYTES: Final = 512
+
+
+@dataclass(frozen=True, slots=True)
+class Geometry:
+    """Each size is a multiple of the one before."""
+
+    grain_bytes: int = 4 << 10
+    """A block of the file system: shorter runs of zeros save no space."""
+    block_bytes: int = 64 << 10
+    """What one checksum of a comparison covers."""
+    page_bytes: int = 2 << 20
+    """What one page of a layer's map covers, and one step of a repair or merge. It is also the block of a backup."""
+    region_bytes: int = 64 << 20
+    """What one stamp covers. Smaller regions cost more syncs, and larger ones more reading after a crash."""

@@ -1,0 +1,115 @@
+"""What a disk service answers: the calls of its own host's agent, and those of the other hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
+from typing import Any, Final, TypeAlias
+
+import trio
+
+from scheduler.libvirt.calls import ring
+from scheduler.libvirt.model import Disk
+from scheduler.libvirt.ring_disks import calls, operations
+from scheduler.libvirt.ring_disks.catalog import Listing
+from scheduler.libvirt.ring_disks.exports import Export
+from scheduler.libvirt.ring_disks.node import Node
+from scheduler.libvirt.ring_disks.upkeep import tend_store
+from scheduler.libvirt.wire import Call
+
+Handlers: TypeAlias = Mapping[type[Call[Any]], Callable[[Node, Any], Awaitable[Any]]]
+_SETTLE_S: Final = 0.2
+"""A caller that waits for a change gets the following ones with it."""
+
+
+async def configure(node: Node, call: ring.Configure) -> None:
+    """Returns when the new stores have been read, or after a moment if their disks hang."""
+    for store in (stores := node.configure(call)):
+        node.nursery.start_soon(tend_store, node, store)
+    with trio.move_on_after(5.0):
+        await node.changed.until(lambda: all(store.was_checked for store in stores))
+
+
+async def list_disks(node: Node, call: ring.ListRingDisks) -> ring.RingDisks:
+    """See `ListRingDisks`."""
+
+    def listed() -> ring.RingDisks:
+        catalog = node.catalog
+        disks = tuple(catalog.disk(*pair) for _, pair in sorted(catalog.entries.items()))
+        shown = tuple((disk, disk.replication, disk.used_bytes) for disk in disks)
+        return ring.RingDisks(disks, f"{node.run}-{hash((shown, catalog.problem))}", catalog.problem)
+
+    if not call.unless_generation:
+        if (await node.refresh()).problem:
+            await node.refresh(silent_too=True)
+        return listed()
+    with trio.move_on_after(call.wait_s):
+        while listed().generation == call.unless_generation:
+            generation = node.catalog_generation
+            await node.changed.until(lambda: node.catalog_generation != generation)  # noqa: B023
+            await trio.sleep(_SETTLE_S)
+    return listed()
+
+
+async def find_disk(node: Node, call: ring.FindRingDisk) -> Disk | None:
+    """See `FindRingDisk`."""
+    found = await node.find(call.disk_id)
+    return None if found is None else found[1].disk
+
+
+async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
+    """See `ListCopies`."""
+
+    def differs() -> bool:
+        return (node.run, node.generation) != (call.run, call.generation)
+
+    with trio.move_on_after(call.wait_s):
+        await node.changed.until(differs)
+    await trio.lowlevel.checkpoint()
+    return node.listing if differs() else None
+
+
+async def read_there(node: Node, call: calls.ReadThere) -> bytes:
+    """See `ReadThere`."""
+    with closing(Export(node, call.opening, forwards=False)) as export:
+        return bytes(await export.read(call.offset, call.length))
+
+
+async def next_data_there(node: Node, call: calls.NextDataThere) -> tuple[int, int] | None:
+    """See `NextDataThere`."""
+    with closing(Export(node, call.opening, forwards=False)) as export:
+        return await export.next_data(call.start, call.end)
+
+
+def _on_seen(node: Node, call: Any) -> Awaitable[None]:
+    return operations.perform(node, call.seen.disk_id, call)
+
+
+def _on_disk(node: Node, call: Any) -> Awaitable[None]:
+    return operations.perform(node, call.disk_id, call)
+
+
+FOR_AGENT: Final[Handlers] = {
+    ring.Configure: configure,
+    ring.ListRingDisks: list_disks,
+    ring.FindRingDisk: find_disk,
+    ring.CreateRingDisk: operations.create,
+    ring.ChangeRingDisk: _on_seen,
+    ring.GrowRingDisk: _on_seen,
+    ring.SnapshotRingDisk: operations.snapshot,
+    ring.RevertRingDisk: _on_seen,
+    ring.ReplaceRingDisk: operations.replace_disk,
+    ring.DeleteRingDisk: operations.delete,
+    ring.TrackRingDisk: _on_seen,
+    ring.RingChanges: operations.changes,
+    ring.ReplaceCopy: _on_disk,
+    ring.ScrubRingDisk: _on_disk,
+    ring.RecoverRingDisk: operations.recover,
+}
+FOR_PEERS: Final[Handlers] = {
+    calls.ListCopies: list_copies,
+    calls.Forwarded: operations.forwarded,
+    calls.ReadThere: read_there,
+    calls.NextDataThere: next_data_there,
+    ring.RingChanges: operations.changes,
+}

@@ -1,0 +1,77 @@
+"""A copy's header: its promise, its epoch and the record.
+
+It is stored twice, in place, one file after the other. So a torn write leaves one good file, a damaged file does not bring
+back an older promise, and a full file system can still take a tombstone.
+"""
+
+from __future__ import annotations
+
+import errno
+import struct
+from dataclasses import dataclass
+from typing import Final
+
+import xxhash
+
+from scheduler.libvirt.ring_disks.files import Files
+from scheduler.libvirt.ring_disks.record import Record
+from scheduler.libvirt.wire import pack, unpack
+
+NAMES: Final = ("header.0", "header.1")
+FORMAT: Final = 1
+_MAGIC: Final = b"RSRD"
+_START: Final = struct.Struct("<4sIIQ")
+"""Magic, format, length and checksum of the rest."""
+_RESERVED_BYTES: Final = 8 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    """See `Status` for the fields that it shares."""
+
+    identity: str = ""
+    """`Files.identity` when it was written."""
+    promised: int = 0
+    joined: int = 0
+    record: Record | None = None
+    is_restored: bool = False
+    boot: str = ""
+    """The host's boot in which it joined. Empty once a write has failed."""
+
+
+def save(files: Files, header: Header) -> None:
+    """Blocks. Raises OSError."""
+    body = pack(header)
+    data = _START.pack(_MAGIC, FORMAT, len(body), xxhash.xxh3_64_intdigest(body)) + body
+    for name in NAMES:
+        files.write(name, 0, data.ljust(_RESERVED_BYTES, b"\0"))
+        files.sync(name)
+
+
+def load(files: Files) -> Header | None:
+    """None if both files are missing or damaged. Blocks. Raises OSError.
+
+    The files differ only after a crash in `save`. They are made equal first, or a second crash could undo what this returns.
+    """
+    sizes = files.sizes()
+    found = [_read(files, name, sizes.get(name, 0)) for name in NAMES]
+    if (data := found[0] or found[1]) is None:
+        return None
+    if found[0] != found[1]:
+        good, other = NAMES if found[0] else reversed(NAMES)
+        files.sync(good)
+        files.write(other, 0, data.ljust(_RESERVED_BYTES, b"\0"))
+    for name in NAMES:
+        files.sync(name)
+    header: Header = unpack(data[_START.size :], Header)
+    return header
+
+
+def _read(files: Files, name: str, size_bytes: int) -> bytes | None:
+    data = files.read(name, 0, max(size_bytes, _START.size))
+    magic, version, length, checksum = _START.unpack_from(data)
+    if magic != _MAGIC or xxhash.xxh3_64_intdigest(data[_START.size : _START.size + length]) != checksum:
+        return None
+    if version != FORMAT:
+        raise OSError(errno.EINVAL, f"a copy is in format {version}, which needs a later version of Ringstead")
+    return data[: _START.size + length]

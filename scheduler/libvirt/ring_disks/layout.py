@@ -1,0 +1,147 @@
+"""A disk and its snapshots as a tree of layers. Pure.
+
+A layer reads through to its parent where its map has no bit. A root has no map. Each disk and snapshot names one layer.
+
+Invariants:
+- Only a layer without children is written to, except by a merge.
+- A merge writes only to a layer that nothing names and that has one child, and only where that child hides it.
+- A layer's number is never used again, so a new layer's files are empty.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from scheduler.drivers.hypervisor import Gone, Refused, TryAgain
+from scheduler.libvirt.agent.storage.tracking import Tracking
+from scheduler.libvirt.model import Disk
+
+SNAPSHOTS_MAX: Final = 100
+"""Of one disk. A read looks into the map of each layer."""
+
+
+def data_file(layer: int) -> int:
+    """The number of the file with a layer's sectors."""
+    return 2 * layer
+
+
+def map_file(layer: int) -> int:
+    """The number of the file with a layer's map."""
+    return 2 * layer + 1
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A disk or a snapshot."""
+
+    disk: Disk
+    layer: int
+    tracking: Tracking | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """At most one entry is not a snapshot."""
+
+    entries: tuple[Entry, ...] = ()
+    layers: tuple[tuple[int, int], ...] = ()
+    """Each layer's number and its parent's, ascending. A root's parent is 0."""
+    last_layer: int = 0
+    spare: int = 0
+    """A root that is being filled, to become a disk's content."""
+    serial: int = 0
+    """Counts the changes that callers have asked for, so that a stalled request cannot act on a later state."""
+
+    @property
+    def files(self) -> frozenset[int]:
+        """All that the layers need."""
+        maps = (map_file(layer) for layer, parent in self.layers if parent)
+        return frozenset((*(data_file(layer) for layer, _ in self.layers), *maps))
+
+    @property
+    def holder(self) -> str:
+        """The only host that may write, or empty."""
+        return next((entry.disk.holder for entry in self.entries if entry.disk.holder), "")
+
+    def find(self, disk_id: str) -> Entry | None:
+        """That disk's entry."""
+        return next((entry for entry in self.entries if entry.disk.disk_id == disk_id), None)
+
+    def get(self, disk_id: str) -> Entry:
+        """Raises Gone."""
+        if (entry := self.find(disk_id)) is None:
+            raise Gone(f"storage ring has no disk {disk_id}")
+        return entry
+
+    def as_seen(self, seen: Disk) -> Entry:
+        """Raises Gone, and TryAgain if the record is another one by now."""
+        if (entry := self.get(seen.disk_id)).disk != seen:
+            raise TryAgain(f"another host has just changed disk {seen.name}")
+        return entry
+
+    def chain(self, layer: int) -> tuple[int, ...]:
+        """A layer and those below it."""
+        parents, chain = dict(self.layers), [layer]
+        while parents[chain[-1]]:
+            chain.append(parents[chain[-1]])
+        return tuple(chain)
+
+    def is_leaf(self, layer: int) -> bool:
+        """Whether no other layer reads through it."""
+        return all(parent != layer for _, parent in self.layers)
+
+    def merges(self) -> list[tuple[int, int]]:
+        """The upper and lower layer of each possible merge. The lowest comes first, so that data moves once."""
+        named, parents = {entry.layer for entry in self.entries}, [parent for _, parent in self.layers]
+        return [(up, low) for up, low in self.layers if low and low not in named and parents.count(low) == 1]
+
+    def with_entry(self, entry: Entry) -> Layout:
+        """In the place of the one with its id."""
+        others = (each for each in self.entries if each.disk.disk_id != entry.disk.disk_id)
+        return replace(self, entries=(*others, replace(entry, disk=replace(entry.disk, copies=(), replication=None))))
+
+    def without(self, disk_id: str) -> Layout:
+        """Its layer stays until `pruned`."""
+        return replace(self, entries=tuple(each for each in self.entries if each.disk.disk_id != disk_id))
+
+    def with_top(self, disk: Disk, parent: int, tracking: Tracking | None = None) -> Layout:
+        """The disk is a new, empty layer above `parent`."""
+        return self._with_layer(parent).with_entry(Entry(disk, self.last_layer + 1, tracking))
+
+    def with_spare(self) -> Layout:
+        """A new, empty spare takes the place of any other."""
+        return replace(self._with_layer(0), spare=self.last_layer + 1)
+
+    def _with_layer(self, parent: int) -> Layout:
+        return replace(self, layers=(*self.layers, (self.last_layer + 1, parent)), last_layer=self.last_layer + 1)
+
+    def with_snapshot(self, entry: Entry, snapshot: Disk) -> Layout:
+        """The disk's top layer becomes the snapshot. Its tracking must cover all writes so far. Raises Refused."""
+        if len(self.entries) > SNAPSHOTS_MAX:
+            raise Refused(f"disk {entry.disk.name} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some")
+        frozen = Entry(replace(snapshot, size_bytes=entry.disk.size_bytes), entry.layer, entry.tracking)
+        tracking = entry.tracking and entry.tracking.with_mark(snapshot.disk_id)
+        return self.with_entry(frozen).with_top(entry.disk, entry.layer, tracking)
+
+    def with_written(self, blocks: list[int] | None) -> Layout:
+        """Add blocks to the disk's tracking. None: unknown blocks were written."""
+
+        def updated(entry: Entry) -> Entry:
+            if entry.tracking is None or entry.disk.snapshot_of:
+                return entry
+            tracking = entry.tracking.without_bitmap() if blocks is None else entry.tracking.with_written(blocks)
+            return replace(entry, tracking=tracking)
+
+        return replace(self, entries=tuple(map(updated, self.entries)))
+
+    def merged(self, upper: int, lower: int) -> Layout:
+        """The lower layer has all that the upper one had, and takes its place."""
+        entries = (replace(entry, layer=lower) if entry.layer == upper else entry for entry in self.entries)
+        layers = ((layer, lower if parent == upper else parent) for layer, parent in self.layers if layer != upper)
+        return replace(self, entries=tuple(entries), layers=tuple(layers))
+
+    def pruned(self) -> Layout:
+        """Without the layers that nothing reads."""
+        needed = {self.spare, *(layer for entry in self.entries for layer in self.chain(entry.layer))}
+        return replace(self, layers=tuple(each for each in self.layers if each[0] in needed))

@@ -1,0 +1,151 @@
+"""A writer's connection to one copy."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Protocol, TypeAlias
+
+import trio
+
+from scheduler.libvirt.ring_disks.messages import FAILED, OK, REFUSED, REPLY, REQUEST
+from scheduler.libvirt.ring_disks.spans import Buffer
+
+Waiter: TypeAlias = int | Callable[[int, Buffer], None] | None
+"""What a reply does: it acknowledges the stream up to a position, or calls a function with its outcome and body."""
+
+
+class Pipe(Protocol):
+    """A connection whose sending never waits. Callers limit what they have in flight."""
+
+    def send(self, data: Buffer) -> None:
+        """The data must not change afterwards. On a broken pipe it is dropped."""
+        ...
+
+    async def receive(self, start: Buffer, size_bytes: int) -> Buffer:
+        """`start` and what arrives next: at least that many bytes in all. Raises OSError at the end."""
+        ...
+
+    def close(self) -> None:
+        """What has not been sent is dropped, and `receive` raises."""
+        ...
+
+
+class LinkFailed(Exception):
+    """A copy does not answer, has failed, or obeys another writer."""
+
+
+class Signal:
+    """Wakes all tasks that wait for a change."""
+
+    def __init__(self) -> None:
+        self._lot = trio.lowlevel.ParkingLot()
+
+    def notify(self) -> None:
+        """Cheap if nobody waits."""
+        if self._lot:
+            self._lot.unpark_all()
+
+    async def until(self, condition: Callable[[], object]) -> None:
+        """Returns at once if the condition holds."""
+        while not condition():
+            await self._lot.park()
+
+
+class Answer:
+    """The reply to a request that has been sent."""
+
+    def __init__(self, link: Link) -> None:
+        self._link, self._arrived = link, trio.Event()
+        self._outcome, self._body = FAILED, b""
+
+    def __call__(self, outcome: int, body: Buffer) -> None:
+        self._outcome, self._body = outcome, bytes(body)
+        self._arrived.set()
+
+    async def readable(self) -> bytes | None:
+        """None if the copy could not read its disk. Raises LinkFailed."""
+        await self._arrived.wait()
+        if self._outcome >= REFUSED:
+            raise LinkFailed(self._link.failure)
+        return self._body if self._outcome == OK else None
+
+    async def get(self) -> bytes:
+        """Raises LinkFailed."""
+        if (body := await self.readable()) is None:
+            self._link.fail("it cannot read its disk")
+            raise LinkFailed(self._link.failure)
+        return body
+
+
+class Link:
+    """`heard` is called after each batch of replies, and after the link has failed."""
+
+    def __init__(self, store: str, pipe: Pipe, heard: Callable[[Link], None]) -> None:
+        self.store, self._pipe, self._heard = store, pipe, heard
+        self.waiting: deque[Waiter] = deque()
+        self.acknowledged = 0
+        """The position in the stream up to which the copy has applied it."""
+        self.batch_count = 0
+        self.failure = ""
+        self.is_refused = False
+        """It failed because another writer has the copy's promise."""
+
+    def send(self, head: bytes, body: Buffer, waiter: Waiter) -> None:
+        """The link must not have failed."""
+        self.waiting.append(waiter)
+        self._pipe.send(head)
+        if body:
+            self._pipe.send(body)
+
+    def ask(
+        self, kind: int, file: int = 0, offset: int = 0, length: int = 0, tag: int = 0, body: Buffer = b""
+    ) -> Answer:
+        """Send a request now, behind all earlier ones."""
+        answer = Answer(self)
+        if self.failure:
+            answer(FAILED, b"")
+        else:
+            self.send(REQUEST.pack(kind, file, offset, length or len(body), tag), body, answer)
+        return answer
+
+    def fail(self, reason: str) -> None:
+        """Close it, and tell all who wait."""
+        if not self.failure:
+            self.failure = reason
+            self._pipe.close()
+            waiting, self.waiting = self.waiting, deque()
+            self._heard(self)
+            for waiter in waiting:
+                if callable(waiter):
+                    waiter(FAILED, b"")
+
+    async def run(self) -> None:
+        """Pass replies on, until the link fails or this is cancelled."""
+        rest: Buffer = b""
+        needed = REPLY.size
+        try:
+            while not self.failure:
+                rest, needed = self._dispatch(memoryview(await self._pipe.receive(rest, needed)))
+                self.batch_count += 1
+                self._heard(self)
+        except OSError as error:
+            self.fail(str(error.strerror or error))
+        finally:
+            self.fail("the connection was closed")
+
+    def _dispatch(self, buffer: memoryview) -> tuple[Buffer, int]:
+        at, size = 0, len(buffer)
+        while size - at >= REPLY.size and not self.failure:
+            outcome, length = REPLY.unpack_from(buffer, at)
+            if (end := at + REPLY.size + length) > size:
+                return buffer[at:], end - at
+            if outcome >= REFUSED:
+                self.is_refused = outcome == REFUSED
+                self.fail(bytes(buffer[at + REPLY.size : end]).decode(errors="replace") or "another writer has it")
+            elif isinstance(waiter := self.waiting.popleft(), int):
+                self.acknowledged = waiter
+            elif waiter is not None:
+                waiter(outcome, buffer[at + REPLY.size : end])
+            at = end
+        return bytes(buffer[at:]), REPLY.size

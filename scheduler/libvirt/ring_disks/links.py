@@ -1,0 +1,137 @@
+"""A writer's links in one epoch, and the rule by which it gives up a copy that does not answer.
+
+Time decides only who is dropped, never what is safe. Silence is counted in ticks, so a writer that was frozen blames nobody.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+import trio
+
+from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Pipe, Signal
+from scheduler.libvirt.ring_disks.messages import HELLO, Hello
+from scheduler.libvirt.ring_disks.quorum import has_quorum
+from scheduler.libvirt.ring_disks.record import Record, Status
+from scheduler.libvirt.wire import pack, unpack
+
+Connect: TypeAlias = Callable[[str], Awaitable[Pipe]]
+"""To the host of a store. Raises OSError."""
+
+TICK_S: Final = 0.25
+LAG_S_MAX: Final = 3.0
+"""How long a copy may keep the guest waiting while the others are enough."""
+CONNECT_S_MAX: Final = 5.0
+_PATIENCE_S: Final = 10.0, 160.0
+"""For a copy that is needed. Each time that it runs out it doubles, so a slow disk gets through in the end."""
+_REST_S: Final = 1.0, 60.0
+"""How long a copy that has failed is left out. It doubles while failures follow each other."""
+
+
+@dataclass
+class _Failure:
+    reason: str
+    rest_s: float
+    until_s: float
+
+
+class Failures:
+    """What a writer remembers of its copies from one epoch to the next."""
+
+    def __init__(self) -> None:
+        self._by_store: dict[str, _Failure] = {}
+        self.patience_s = _PATIENCE_S[0]
+
+    def note(self, store: str, reason: str) -> None:
+        """Leave that copy out for a while."""
+        now_s, last = trio.current_time(), self._by_store.get(store)
+        is_repeated = last is not None and now_s < last.until_s + _REST_S[1]
+        rest_s = min(2 * last.rest_s, _REST_S[1]) if last is not None and is_repeated else _REST_S[0]
+        self._by_store[store] = _Failure(reason, rest_s, now_s + rest_s)
+
+    def rests(self, store: str) -> bool:
+        """Whether it is to be used only if no majority is left without it."""
+        return store in self._by_store and trio.current_time() < self._by_store[store].until_s
+
+
+class Links:
+    """They end with the nursery."""
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        hello: Callable[[str], Hello],
+        connect: Connect,
+        failures: Failures,
+        heard: Callable[[Link], None],
+    ) -> None:
+        self._nursery, self._hello, self._connect = nursery, hello, connect
+        self.failures, self._heard = failures, heard
+        self.changed = Signal()
+        self.all: list[Link] = []
+        """Those that take part in the epoch."""
+        self.voting: list[Link] = []
+        """Those among which a majority must be left."""
+        self.record: Record | None = None
+        self.needed: set[str] = set()
+        """Stores that take part although they have failed of late."""
+        self._batches: dict[Link, int] = {}
+        self._silent: Counter[Link] = Counter()
+        self._lagging: Counter[Link] = Counter()
+
+    @property
+    def alive(self) -> list[Link]:
+        """Those of `all` that have not failed."""
+        return [link for link in self.all if not link.failure]
+
+    async def greet(self, store: str) -> tuple[Link, Status] | None:
+        """A new link and its copy's status. None if the store does not answer."""
+        link = None
+        try:
+            with trio.move_on_after(CONNECT_S_MAX):
+                link = Link(store, await self._connect(store), self._on_heard)
+                self._nursery.start_soon(link.run)
+                status: Status = unpack(await link.ask(HELLO, body=pack(self._hello(store))).get(), Status)
+                found, link = (link, status), None
+                return found
+        except (OSError, LinkFailed):
+            pass
+        finally:
+            if link is not None:
+                link.fail("it does not answer")
+        return None
+
+    def _on_heard(self, link: Link) -> None:
+        self._heard(link)
+        self.changed.notify()
+
+    def close(self) -> None:
+        """End all links, and remember those that had failed by themselves."""
+        for link in self.all:
+            self.drop(link)
+
+    def drop(self, link: Link) -> None:
+        """End one link, in the same way."""
+        if link.failure and not link.is_refused:
+            self.failures.note(link.store, link.failure)
+        self.all = [each for each in self.all if each is not link]
+        link.fail("the epoch has ended")
+
+    def tick(self) -> None:
+        """Every `TICK_S` while any link waits: fail those that have been silent for too long."""
+        quiet = [link for link in self.alive if link.waiting and self._batches.get(link) == link.batch_count]
+        others = [link.store for link in self.voting if not link.failure and link not in quiet]
+        are_enough = self.record is not None and has_quorum(others, self.record)
+        self._batches = {link: link.batch_count for link in self.alive if link.waiting}
+        self._silent = Counter({link: self._silent[link] + 1 for link in quiet})
+        self._lagging = Counter({link: self._lagging[link] + are_enough for link in quiet})
+        patience_s = self.failures.patience_s
+        for link in quiet:
+            if self._silent[link] * TICK_S >= patience_s:
+                self.failures.patience_s = min(2 * patience_s, _PATIENCE_S[1])
+                link.fail(f"it has not answered for {patience_s:.0f} s")
+            elif (self._lagging[link] + 1) * TICK_S >= LAG_S_MAX and link.store not in self.needed:
+                link.fail(f"it has not answered for {LAG_S_MAX:.0f} s")

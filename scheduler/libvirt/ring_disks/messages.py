@@ -1,0 +1,65 @@
+"""What a writer and a copy say to each other. A copy answers each request, in order, so replies need no ids."""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from typing import Final
+
+REQUEST: Final = struct.Struct("<BIQIQ")
+"""Kind, file, offset, length, tag. A body of that length follows if the kind is at most JOIN."""
+REPLY: Final = struct.Struct("<BI")
+"""Outcome, and the length of the body that follows."""
+PAIR: Final = struct.Struct("<QQ")
+"""An extent's start and end, or a region's key and stamp."""
+TAG_MASK: Final = (1 << 64) - 1
+DIGEST_BYTES: Final = 16
+NO_DIGEST: Final = bytes(DIGEST_BYTES)
+"""Stands for a block that cannot be read."""
+
+WRITE: Final = 0
+"""Adds the tag to the stamps of its regions. Without a body it changes only the stamp."""
+HELLO: Final = 1
+"""The body is a `Hello`, and the reply a `Status`."""
+RECORD: Final = 2
+"""Sync, and store the record in the body."""
+JOIN: Final = 3
+"""The same, and join the promised epoch."""
+ZERO: Final = 4
+FLUSH: Final = 5
+READ: Final = 6
+PROMISE: Final = 7
+"""The offset is the epoch. The reply is a `Status`. Every kind but HELLO needs the promise."""
+EXTENTS: Final = 8
+"""The first parts of a range that may hold data. The tag is how many at most."""
+DIGESTS: Final = 9
+"""A checksum of each block in the range."""
+STAMPS: Final = 10
+"""Those of all regions. With a length, only that of the region at the offset."""
+PING: Final = 11
+
+OK: Final = 0
+UNREADABLE: Final = 1
+REFUSED: Final = 2
+"""Another writer has a later promise. This and FAILED end the connection."""
+FAILED: Final = 3
+"""The body says why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hello:
+    """Which copy a connection is for, and the uuid of the writer's host."""
+
+    store: str
+    group: str
+    host: str
+
+
+def region_key(file: int, region: int) -> int:
+    """Names one region of one file."""
+    return file << 32 | region
+
+
+def split_key(key: int) -> tuple[int, int]:
+    """The reverse of `region_key`."""
+    return divmod(key, 1 << 32)

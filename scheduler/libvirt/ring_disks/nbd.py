@@ -1,0 +1,202 @@
+"""The NBD server through which QEMU and tools reach a disk.
+
+It offers the fixed newstyle handshake, flush, FUA, trim, zeroing, and `base:allocation` with structured replies. Requests
+are answered in any order.
+
+Source: the NBD project's proto.md.
+"""
+
+from __future__ import annotations
+
+import errno
+import struct
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from scheduler.drivers.hypervisor import HypervisorError, Refused
+from scheduler.drivers.nbd import ALLOCATION
+from scheduler.libvirt.ring_disks.exports import Export
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
+from scheduler.libvirt.ring_disks.pipes import SocketPipe
+from scheduler.libvirt.ring_disks.spans import Buffer
+from scheduler.libvirt.ring_disks.volume import Volume
+
+PAYLOAD_BYTES_MAX: Final = 32 << 20
+"""What every NBD server must take. Clients that ask are told less, so that a slow network still shows progress."""
+_PAYLOAD_BYTES: Final = 4 << 20
+_OPTION_BYTES_MAX: Final = 16 << 10
+_READING_BYTES_MAX: Final = 64 << 20
+_REQUEST: Final = struct.Struct(">IHHQQI")
+_REPLY: Final = struct.Struct(">IIQ")
+_CHUNK: Final = struct.Struct(">IHHQI")
+_DATA_CHUNK: Final = struct.Struct(">IHHQIQ")
+_REQUEST_MAGIC, _REPLY_MAGIC, _CHUNK_MAGIC, _OPTION_MAGIC = 0x25609513, 0x67446698, 0x668E33EF, 0x3E889045565A9
+_EXPORT_NAME, _ABORT, _INFO, _GO, _STRUCTURED_REPLIES, _SET_CONTEXTS = 1, 2, 6, 7, 8, 10
+_ACK, _INFORMATION, _CONTEXT, _UNSUPPORTED, _UNKNOWN = 1, 3, 4, (1 << 31) + 1, (1 << 31) + 6
+_FIXED_NEWSTYLE, _NO_ZEROES = 1, 2
+_FLAGS: Final = 1 | 1 << 2 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 11
+"""There are flags; flush, FUA, trim, zeroing, fast zeroing."""
+_READ, _WRITE, _DISCONNECT, _FLUSH, _TRIM, _ZERO, _BLOCK_STATUS = 0, 1, 2, 3, 4, 6, 7
+_FUA: Final = 1
+_LAST, _DATA, _STATUS, _ERROR = 1, 1, 5, (1 << 15) + 1
+_HOLE_OF_ZEROS: Final = 3
+
+
+class Connection:
+    """One client. `find` opens an export by its name, and raises HypervisorError."""
+
+    def __init__(self, pipe: SocketPipe, find: Callable[[str], Awaitable[Export]]) -> None:
+        self._pipe, self._find = pipe, find
+        self.export: Export | None = None
+        self._is_structured = False
+        self._reading_bytes = 0
+        self._volume: Volume | None = None
+        self._open_count = 0
+
+    async def run(self) -> None:
+        """Until the client leaves. Raises nothing."""
+        try:
+            if (export := await self._negotiate()) is not None:
+                await self._transmit(export)
+            await self._pipe.sent()
+        except (OSError, HypervisorError, struct.error):
+            pass
+        finally:
+            self._pipe.close()
+            if self.export is not None:
+                self.export.close()
+
+    async def _negotiate(self) -> Export | None:
+        pipe = self._pipe
+
+        def reply(kind: int, body: bytes = b"") -> None:
+            pipe.send(struct.pack(">QIII", _OPTION_MAGIC, option, kind, len(body)) + body)
+
+        pipe.send(b"NBDMAGICIHAVEOPT" + struct.pack(">H", _FIXED_NEWSTYLE | _NO_ZEROES))
+        (flags,) = struct.unpack(">I", await pipe.receive_exactly(4))
+        while True:
+            await pipe.sent()
+            magic, option, length = struct.unpack(">8sII", await pipe.receive_exactly(16))
+            if magic != b"IHAVEOPT" or length > _OPTION_BYTES_MAX or option == _ABORT:
+                return None
+            body = await pipe.receive_exactly(length)
+            if option == _EXPORT_NAME:
+                export = self.export = await self._find(body.decode(errors="replace"))
+                pipe.send(struct.pack(">QH", export.size_bytes, _FLAGS) + bytes(0 if flags & _NO_ZEROES else 124))
+                return export
+            if option in (_INFO, _GO):
+                try:
+                    export = await self._find(body[4 : 4 + int.from_bytes(body[:4], "big")].decode(errors="replace"))
+                except HypervisorError as error:
+                    reply(_UNKNOWN, str(error).encode())
+                    continue
+                reply(_INFORMATION, struct.pack(">HQH", 0, export.size_bytes, _FLAGS))
+                reply(_INFORMATION, struct.pack(">HIII", 3, SECTOR_BYTES, 4096, _PAYLOAD_BYTES))
+                reply(_ACK)
+                if option == _GO:
+                    self.export = export
+                    return export
+            elif option == _STRUCTURED_REPLIES or (option == _SET_CONTEXTS and self._is_structured):
+                self._is_structured = True
+                if ALLOCATION.encode() in body:
+                    reply(_CONTEXT, struct.pack(">I", 1) + ALLOCATION.encode())
+                reply(_ACK)
+            else:
+                reply(_UNSUPPORTED)
+
+    async def _transmit(self, export: Export) -> None:
+        rest: Buffer = b""
+        needed = _REQUEST.size
+        while True:
+            buffer, at, needed = memoryview(await self._pipe.receive(rest, needed)), 0, _REQUEST.size
+            while len(buffer) - at >= _REQUEST.size:
+                magic, flags, kind, cookie, offset, length = _REQUEST.unpack_from(buffer, at)
+                if magic != _REQUEST_MAGIC or (kind == _WRITE and length > PAYLOAD_BYTES_MAX):
+                    raise Refused("the client does not speak NBD")
+                if (end := at + _REQUEST.size + (length if kind == _WRITE else 0)) > len(buffer):
+                    needed = end - at
+                    break
+                data, at = buffer[at + _REQUEST.size : end], end
+                if kind == _DISCONNECT:
+                    await self._until(lambda: not self._open_count)
+                    return
+                if self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
+                    await self._until(lambda: not self._reading_bytes)
+                    await self._pipe.sent()
+                if not _is_valid(kind, offset, length, export.size_bytes):
+                    self._fail(cookie, errno.EINVAL)
+                elif kind != _BLOCK_STATUS and (volume := export.ready(writes=kind != _READ)) is not None:
+                    self._submit(export, volume, flags, kind, cookie, offset, length, data)
+                else:
+                    await self._submit_later(export, flags, kind, cookie, offset, length, data)
+            rest = buffer[at:]
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        if self._volume is not None:
+            await self._volume.stream.changed.until(condition)
+
+    async def _submit_later(
+        self, export: Export, flags: int, kind: int, cookie: int, offset: int, length: int, data: Buffer
+    ) -> None:
+        try:
+            if kind == _BLOCK_STATUS:
+                start, end = await export.next_data(offset, offset + length) or (offset + length, 0)
+                extent = (start - offset, _HOLE_OF_ZEROS) if start > offset else (end - offset, 0)
+                self._pipe.send(_CHUNK.pack(_CHUNK_MAGIC, _LAST, _STATUS, cookie, 12) + struct.pack(">III", 1, *extent))
+            elif kind == _FLUSH and not export.opening.server_id and not export.has_written:
+                self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
+            elif isinstance(volume := await export.local(writes=kind != _READ), Volume):
+                self._submit(export, volume, flags, kind, cookie, offset, length, data)
+            else:
+                self._send_data(cookie, offset, await export.read(offset, length))
+        except HypervisorError as error:
+            self._fail(cookie, errno.EPERM if isinstance(error, Refused) else errno.EIO)
+
+    def _submit(
+        self, export: Export, volume: Volume, flags: int, kind: int, cookie: int, offset: int, length: int, data: Buffer
+    ) -> None:
+        self._volume = volume
+        self._open_count += 1
+        if kind == _READ:
+            self._reading_bytes += length
+            volume.read(export.chain, offset, length, partial(self._got, cookie, offset, length))
+        elif kind == _FLUSH:
+            volume.stream.flush(partial(self._done, cookie))
+        else:
+            done = partial(self._done, cookie)
+            volume.write(
+                export.chain[0], offset, length, data if kind == _WRITE else None, done, syncs=bool(flags & _FUA)
+            )
+
+    def _done(self, cookie: int, is_done: bool) -> None:
+        self._open_count -= 1
+        self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0 if is_done else errno.EIO, cookie))
+
+    def _got(self, cookie: int, offset: int, length: int, data: Buffer | None) -> None:
+        self._open_count -= 1
+        self._reading_bytes -= length
+        if data is None:
+            self._fail(cookie, errno.EIO)
+        else:
+            self._send_data(cookie, offset, data)
+
+    def _send_data(self, cookie: int, offset: int, data: Buffer) -> None:
+        if self._is_structured:
+            self._pipe.send(_DATA_CHUNK.pack(_CHUNK_MAGIC, _LAST, _DATA, cookie, 8 + len(data), offset))
+        else:
+            self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
+        self._pipe.send(data)
+
+    def _fail(self, cookie: int, number: int) -> None:
+        if self._is_structured:
+            self._pipe.send(_CHUNK.pack(_CHUNK_MAGIC, _LAST, _ERROR, cookie, 6) + struct.pack(">IH", number, 0))
+        else:
+            self._pipe.send(_REPLY.pack(_REPLY_MAGIC, number, cookie))
+
+
+def _is_valid(kind: int, offset: int, length: int, size_bytes: int) -> bool:
+    if kind == _FLUSH:
+        return True
+    is_known = kind in (_WRITE, _TRIM, _ZERO, _BLOCK_STATUS) or (kind == _READ and length <= PAYLOAD_BYTES_MAX)
+    return is_known and length > 0 and not (offset | length) % SECTOR_BYTES and offset + length <= size_bytes

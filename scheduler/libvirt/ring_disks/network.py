@@ -1,0 +1,174 @@
+"""The disk services' connections to each other, at one port.
+
+A connection for a copy begins with one byte that says so. Then both kinds go on as the agents' do: TLS where the nodes have
+certificates, and proof of the cluster key. After that a copy's connection gets a thread, which blocks on the socket and on
+the disk in turn. So a slow disk holds up neither the event loop nor other disks, and a request wakes one thread.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import ssl
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeVar, cast
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import Progress, Refused
+from scheduler.libvirt.ring_disks.pipes import SocketPipe
+from scheduler.libvirt.ring_disks.session import Session, parse
+from scheduler.libvirt.ring_disks.store import LocalStore
+from scheduler.libvirt.wire import BROKEN, CONNECT_S, Access, Agent, Call, Frames, split_address
+
+A = TypeVar("A")
+
+_FOR_A_COPY: Final = b"D"
+_BUFFER_BYTES: Final = 128 << 10
+_SOCKET_BYTES: Final = 4 << 20
+_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
+
+log = structlog.get_logger("scheduler.disks")
+
+
+class _Exact:
+    """As much of a trio stream as `Frames.prove_key` needs."""
+
+    def __init__(self, pipe: SocketPipe) -> None:
+        self._pipe = pipe
+
+    async def send_all(self, data: bytes) -> None:
+        self._pipe.send(data)
+        await self._pipe.sent()
+
+    async def receive_some(self, size_bytes: int) -> bytes:
+        return bytes(await self._pipe.receive_exactly(size_bytes))
+
+
+def enlarge_buffers(connection: socket.socket) -> None:
+    """Of a Unix socket, which does not grow them by itself."""
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
+
+
+class Sockets:
+    """A `Network`, and the answering end of it."""
+
+    def __init__(self, access: Access, find: Callable[[str], LocalStore | None]) -> None:
+        self._access, self._find = access, find
+        self._lock = threading.Lock()
+        self._served: dict[socket.socket, threading.Thread] = {}
+
+    async def call(self, name: str, address: str, call: Call[A], heartbeat: Progress) -> A:
+        """See `Network.call`."""
+        return await Agent(name, address, self._access).call(call, heartbeat)
+
+    async def connect(self, address: str) -> SocketPipe:
+        """See `Network.connect`."""
+        if not address:
+            ours, theirs = socket.socketpair()
+            enlarge_buffers(ours)
+            enlarge_buffers(theirs)
+            self._serve(theirs)
+            return SocketPipe(ours)
+        host, port = split_address(address)
+        try:
+            async with await trio.open_tcp_stream(host, port) as stream:
+                await stream.send_all(_FOR_A_COPY)
+                return await self._secured(socket.socket(fileno=stream.socket.detach()), host)
+        except (trio.BrokenResourceError, Refused) as error:
+            raise OSError(errno.ECONNREFUSED, str(error)) from error
+
+    async def _secured(self, connection: socket.socket, server: str | None) -> SocketPipe:
+        """`server` is the host that was dialled; None on the answering end."""
+        try:
+            connection.setblocking(False)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for option, value in _KEEPALIVE.items():
+                connection.setsockopt(socket.IPPROTO_TCP, option, value)
+            if (context := self._access.client_tls if server else self._access.server_tls) is not None:
+                connection = context.wrap_socket(
+                    connection, server_side=server is None, server_hostname=server, do_handshake_on_connect=False
+                )
+                await _shake_hands(connection)
+        except BaseException:
+            connection.close()
+            raise
+        pipe = SocketPipe(connection)
+        try:
+            await Frames(cast("trio.abc.Stream", _Exact(pipe))).prove_key(self._access.key, as_agent=server is None)
+        except BaseException:
+            pipe.close()
+            raise
+        return pipe
+
+    async def accept(self, answer: Callable[[trio.abc.Stream], Awaitable[None]], stream: trio.SocketStream) -> None:
+        """Serve one connection. `answer` gets those that carry a call."""
+        with suppress(*BROKEN, Refused):
+            with trio.fail_after(CONNECT_S):
+                if await stream.socket.recv(1, socket.MSG_PEEK) == _FOR_A_COPY:
+                    await stream.socket.recv(1)
+                    self._serve((await self._secured(socket.socket(fileno=stream.socket.detach()), None)).socket)
+                    return
+            tls = self._access.server_tls
+            await answer(
+                stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
+            )
+
+    def _serve(self, connection: socket.socket) -> None:
+        connection.setblocking(True)
+        thread = threading.Thread(target=self._answer, args=(connection,), name="copy", daemon=True)
+        with self._lock:
+            self._served[connection] = thread
+        thread.start()
+
+    def _answer(self, connection: socket.socket) -> None:
+        session = Session(self._find, connection.sendall)
+        try:
+            _feed(connection, session)
+        except OSError:
+            pass
+        except Exception:
+            log.exception("a writer's request has failed")
+        finally:
+            session.close()
+            with self._lock:
+                del self._served[connection]
+                connection.close()
+
+    def close(self, wait_s: float) -> None:
+        """End all connections of copies. Blocks."""
+        with self._lock:
+            threads = list(self._served.values())
+            for connection in self._served:
+                with suppress(OSError):
+                    socket.socket.shutdown(connection, socket.SHUT_RDWR)  # below TLS, whose state is the thread's
+        for thread in threads:
+            thread.join(wait_s / len(threads))
+
+
+def _feed(connection: socket.socket, session: Session) -> None:
+    view, count, needed = memoryview(bytearray(_BUFFER_BYTES)), 0, 1
+    while received := connection.recv_into(view[count:]):
+        if (count := count + received) < needed:
+            continue
+        requests, used, needed = parse(view[:count])
+        if not session.handle(requests):
+            return
+        rest, count = view[used:count], count - used
+        if needed > len(view):
+            view = memoryview(bytearray(needed))
+        view[:count] = rest
+
+
+async def _shake_hands(connection: ssl.SSLSocket) -> None:
+    while True:
+        try:
+            connection.do_handshake()
+            return
+        except ssl.SSLWantReadError:
+            await trio.lowlevel.wait_readable(connection)
+        except ssl.SSLWantWriteError:
+            await trio.lowlevel.wait_writable(connection)

@@ -1,0 +1,83 @@
+"""Following the listings of the other hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol, TypeVar
+
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError, Progress
+from scheduler.libvirt.ring_disks.calls import ListCopies
+from scheduler.libvirt.ring_disks.catalog import Listing
+from scheduler.libvirt.ring_disks.link import Pipe
+from scheduler.libvirt.wire import Call
+
+A = TypeVar("A")
+
+SILENCE_S: Final = 3.0
+"""A host that waits for a change sends a heartbeat each second."""
+_WAIT_S: Final = 120.0
+_AGAIN_S: Final = 0.2
+"""Between two listings of a host, so that a burst of changes costs few."""
+_RETRY_S: Final = 1.0
+
+
+class Network(Protocol):
+    """The other hosts' disk services, by their addresses."""
+
+    async def call(self, name: str, address: str, call: Call[A], heartbeat: Progress) -> A:
+        """Raises HypervisorError."""
+        ...
+
+    async def connect(self, address: str) -> Pipe:
+        """To its copies. An empty address stands for this host. Raises OSError."""
+        ...
+
+
+class Peer:
+    """One other host."""
+
+    def __init__(self, host: str, name: str, address: str, network: Network, changed: Callable[[], None]) -> None:
+        """`changed` is called when `listing` has."""
+        self.host, self.name, self.address = host, name, address
+        self._network, self._changed = network, changed
+        self.listing: Listing | None = None
+        """None while it does not answer."""
+        self.is_silent = False
+        """Whether the last attempt to reach it has failed."""
+        self.scope = trio.CancelScope()
+
+    async def call(self, call: Call[A], silence_s: float = SILENCE_S) -> A:
+        """Raises HypervisorError, and TooSlowError if the heartbeats stop."""
+
+        def heard(done: float) -> None:
+            scope.relative_deadline = silence_s
+
+        with trio.fail_after(silence_s) as scope:
+            return await self._network.call(self.name, self.address, call, heard)
+
+    async def refresh(self, wait_s: float = 0.0) -> None:
+        """Raises nothing."""
+        before = self.listing
+        try:
+            found = (
+                await self.call(ListCopies(before.run, before.generation, wait_s) if before else ListCopies()) or before
+            )
+        except (HypervisorError, trio.TooSlowError):
+            found = None
+        if found is not None and found.host != self.host:
+            found = None
+        now = self.listing
+        if found is not None and now is not None and found.run == now.run and found.generation <= now.generation:
+            return
+        if found is not now or not self.is_silent:
+            self.listing, self.is_silent = found, found is None
+            self._changed()
+
+    async def follow(self) -> None:
+        """Until `scope` is cancelled."""
+        with self.scope:
+            while True:
+                await self.refresh(_WAIT_S)
+                await trio.sleep(_RETRY_S if self.is_silent else _AGAIN_S)

@@ -1,0 +1,81 @@
+"""The record that all copies of a replica set share, and what one copy says of itself. Plain values.
+
+They are stored and sent, so a new field needs a default.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+
+from scheduler.libvirt.ring_disks.layout import Layout
+
+
+@dataclass(frozen=True, slots=True)
+class Tenure:
+    """The right of one writer to change data. `token` is random."""
+
+    host: str
+    token: int
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """Stores are named by the uuid of their directory."""
+
+    members: tuple[str, ...]
+    version: int = 0
+    layout: Layout = field(default_factory=Layout)
+    tenure: Tenure | None = None
+    """None after a writer has ended in order."""
+    incoming: str = ""
+    """A store whose copy is to take the place of the one in `outgoing`."""
+    outgoing: str = ""
+    former: tuple[str, ...] = ()
+    """Stores that may still have an old copy. A deleted set's record is kept until they have seen it."""
+    is_deleted: bool = False
+    created_s: float = 0.0
+    scrubbed_s: float = 0.0
+    damage: str = ""
+
+    @property
+    def stores(self) -> tuple[str, ...]:
+        """All that are to have a copy."""
+        return self.members if self.incoming in ("", *self.members) else (*self.members, self.incoming)
+
+    def with_stores(self, members: tuple[str, ...], incoming: str = "", outgoing: str = "") -> Record:
+        """The stores that leave are noted as former ones."""
+        former = tuple(sorted({*self.former, *self.stores} - {*members, incoming}))
+        return replace(self, members=members, incoming=incoming, outgoing=outgoing, former=former)
+
+    def deleted(self) -> Record:
+        """The tombstone."""
+        return replace(self, layout=Layout(), tenure=None, is_deleted=True, damage="")
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """One copy. A store that has none answers with the defaults."""
+
+    store: str
+    group: str
+    """The id of the replica set."""
+    promised: int = 0
+    joined: int = 0
+    record: Record | None = None
+    is_restored: bool = False
+    """Its files are not those that joined, so it may have forgotten anything."""
+    is_intact: bool = False
+    """It has lost no write since it joined, not even an unsynced one."""
+    write_count: int = 0
+    """How many writes it has applied since it joined. After a crash the count may be too low."""
+    stamp_sum: int = 0
+    """Differs between copies that may differ."""
+    writer: str = ""
+    """Uuid of the host whose connection has its promise."""
+    problem: str = ""
+    used_bytes: int = 0
+
+    @property
+    def votes(self) -> bool:
+        """Whether it counts towards the majority of an election."""
+        return self.record is not None and not self.is_restored

@@ -1,0 +1,227 @@
+"""The disk service's process: its three sockets, its stored configuration, and its start and end.
+
+It can be killed at any moment. Its guests then pause, and go on when it is back.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import stat
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError, Refused
+from scheduler.libvirt.agent.channel import Channel, answer
+from scheduler.libvirt.agent.files import read_record, write_record
+from scheduler.libvirt.agent.machine import boot_id
+from scheduler.libvirt.agent.sockets import listen_at
+from scheduler.libvirt.calls import ring
+from scheduler.libvirt.ring_disks import handlers, nbd
+from scheduler.libvirt.ring_disks.calls import Opening
+from scheduler.libvirt.ring_disks.exports import Export, export_name, opening_of
+from scheduler.libvirt.ring_disks.folder import StoreFolder
+from scheduler.libvirt.ring_disks.network import Sockets, enlarge_buffers
+from scheduler.libvirt.ring_disks.node import Machine, Node
+from scheduler.libvirt.ring_disks.pipes import SocketPipe
+from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
+from scheduler.libvirt.ring_disks.upkeep import Upkeep
+from scheduler.libvirt.wire import Access, Call, split_address
+
+STOP_S_MAX: Final = 2.0
+"""For each step of an orderly end: the writers, the copies' connections, the stamps."""
+SWITCH_S: Final = 0.0005
+"""How long one thread keeps the interpreter from another. A copy's thread needs it after each system call."""
+
+log = structlog.get_logger("scheduler.disks")
+
+
+class Service:
+    """An `Answering`."""
+
+    def __init__(self, settings: DiskServiceSettings, access: Access, nursery: trio.Nursery) -> None:
+        self.name, self.access, self._settings = settings.name, access, settings
+        self._config_file = settings.folder / ring.FOLDER / ring.CONFIG_FILE
+        self._configuring = trio.Lock()
+        self._clients: dict[nbd.Connection, trio.CancelScope] = {}
+        self.sockets = Sockets(access, lambda sr: self.node.stores.get(sr))
+        boot = boot_id() + (settings.boot_file.read_text() if settings.boot_file else "")
+        blocking = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+        soon = partial(_soon, trio.lowlevel.current_trio_token())
+        self.node: Node = Node(
+            self.name, Machine(self.sockets, StoreFolder, blocking, soon, boot, Random(), time.time), nursery
+        )
+        own = {ring.Configure: self._configure, ring.ExportRingDisk: self._export, ring.Reconnect: self._reconnect}
+        self.answer_agent = partial(answer, self, _for_channels({**handlers.FOR_AGENT, **own}))  # type: ignore[dict-item]
+        self.answer_peer = partial(self.sockets.accept, partial(answer, self, _for_channels(handlers.FOR_PEERS)))
+
+    def error_of(self, error: OSError) -> HypervisorError:
+        """See `Answering`."""
+        return Refused(f"the disk service of host {self.name}: {error.strerror or error}")
+
+    def changed(self) -> None:
+        """See `Answering`. The node notices its own changes."""
+
+    async def _configure(self, node: Node, call: ring.Configure) -> None:
+        async with self._configuring:
+            await handlers.configure(node, call)
+            await trio.to_thread.run_sync(self._store, call)
+
+    def _store(self, call: ring.Configure) -> None:
+        if read_record(self._config_file, ring.Configure) != call:
+            write_record(self._config_file, call)
+
+    async def _export(self, node: Node, call: ring.ExportRingDisk) -> ring.Export:
+        group, entry = await node.get(call.disk_id)
+        name = export_name(Opening(group.id, entry.disk.uuid, call.server_id), self.access.key)
+        return ring.Export(str(self._settings.nbd_socket), name)
+
+    async def _reconnect(self, node: Node, call: ring.Reconnect) -> None:
+        _, entry = await node.get(call.disk_id)
+        for client, scope in self._clients.items():
+            export = client.export
+            if (
+                export is not None
+                and export.opening.uuid == entry.disk.uuid
+                and export.size_bytes != entry.disk.size_bytes
+            ):
+                scope.cancel()
+
+    async def _open(self, name: str) -> Export:
+        if (opening := opening_of(name, self.access.key)) is None:
+            raise Refused("there is no such export")
+        export = Export(self.node, opening)
+        await export.begin()
+        return export
+
+    async def answer_nbd(self, stream: trio.SocketStream) -> None:
+        """Serve one client."""
+        connection = socket.socket(fileno=stream.socket.detach())
+        enlarge_buffers(connection)
+        client = nbd.Connection(SocketPipe(connection), self._open)
+        try:
+            with trio.CancelScope() as self._clients[client]:
+                await client.run()
+        except Exception:  # one client must not end the others
+            log.exception("an NBD connection has failed")
+        finally:
+            del self._clients[client]
+
+    def close_writers_soon(self) -> None:
+        """A change that waits for its copies cannot be cancelled. Only the end of its writer ends it."""
+
+        async def close() -> None:
+            await trio.sleep(STOP_S_MAX)
+            for opened in list(self.node.opened.values()):
+                self.node.close(opened)
+
+        self.node.nursery.start_soon(close)
+
+    async def end(self) -> None:
+        """End the tenures in order, so that backups stay incremental. Store the stamps, so that a start compares nothing."""
+        async with trio.open_nursery() as nursery:
+            for opened in self.node.opened.values():
+                nursery.start_soon(self.node.release, opened)
+        self.node.nursery.cancel_scope.cancel()
+        with trio.move_on_after(2 * STOP_S_MAX):
+            await self.node.machine.blocking(partial(self.sockets.close, STOP_S_MAX))
+            for store in list(self.node.stores.values()):
+                await self.node.machine.blocking(partial(store.cool, everything=True))
+
+
+def _soon(token: trio.lowlevel.TrioToken, function: Callable[[], None]) -> None:
+    with suppress(trio.RunFinishedError):
+        token.run_sync_soon(function)
+
+
+def _for_channels(
+    table: handlers.Handlers,
+) -> Mapping[type[Call[Any]], Callable[[Service, Any, Channel], Awaitable[Any]]]:
+    async def handle(service: Service, call: Call[Any], channel: Channel) -> Any:
+        channel.progress(0.0)  # so that heartbeats reach the caller
+        return await table[type(call)](service.node, call)
+
+    return dict.fromkeys(table, handle)
+
+
+@contextmanager
+def _alone(settings: DiskServiceSettings) -> Iterator[None]:
+    folder = settings.folder / ring.FOLDER
+    folder.mkdir(0o700, parents=True, exist_ok=True)
+    with (folder / "lock").open("a") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refused(f"another disk service runs in {settings.folder}") from None
+        yield
+
+
+async def _listen_for_qemu(settings: DiskServiceSettings) -> trio.SocketListener:
+    """Where the host's folder has QEMU's group, only that may connect. An export's name is a secret in any case."""
+    settings.nbd_socket.parent.mkdir(parents=True, exist_ok=True)
+    listener, about = await listen_at(settings.nbd_socket), settings.folder.stat()
+    if has_group := about.st_mode & stat.S_ISGID:
+        os.chown(settings.nbd_socket, -1, about.st_gid)
+    settings.nbd_socket.chmod(0o660 if has_group else 0o666)
+    return listener
+
+
+async def serve(
+    settings: DiskServiceSettings, access: Access, *, task_status: trio.TaskStatus[Service] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """Run until cancelled; started once it listens. Raises OSError and Refused if it cannot begin."""
+    sys.setswitchinterval(SWITCH_S)
+    with _alone(settings):
+        host, port = split_address(settings.listen)
+        for_peers = await trio.open_tcp_listeners(port, host=host)
+        for_agent = await listen_at(settings.folder / ring.FOLDER / ring.CONTROL_SOCKET)
+        for_qemu = await _listen_for_qemu(settings)
+        stored = read_record(settings.folder / ring.FOLDER / ring.CONFIG_FILE, ring.Configure)
+        async with trio.open_nursery() as nursery:
+            core = await nursery.start(_run_shielded)
+            try:
+                service = Service(settings, access, core)
+                core.start_soon(trio.serve_listeners, service.answer_peer, for_peers)
+                if stored is not None:
+                    await handlers.configure(service.node, stored)
+                await _run(service, for_agent, for_qemu, task_status)
+            finally:
+                core.cancel_scope.cancel()
+
+
+async def _run_shielded(*, task_status: trio.TaskStatus[trio.Nursery]) -> None:
+    """A nursery for the writers, which must outlast the service's cancellation in order to end properly."""
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.shield = True
+        task_status.started(nursery)
+        await trio.sleep_forever()
+
+
+async def _run(
+    service: Service,
+    for_agent: trio.SocketListener,
+    for_qemu: trio.SocketListener,
+    task_status: trio.TaskStatus[Service],
+) -> None:
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Upkeep(service.node).run)
+            nursery.start_soon(trio.serve_listeners, service.answer_agent, [for_agent])
+            nursery.start_soon(trio.serve_listeners, service.answer_nbd, [for_qemu])
+            task_status.started(service)
+            try:
+                await trio.sleep_forever()
+            finally:
+                service.close_writers_soon()
+    finally:
+        with trio.CancelScope(shield=True):
+            await service.end()

@@ -1,0 +1,137 @@
+"""A copy's end of one connection: bytes of requests go in, and bytes of replies come out. It blocks on the disk only.
+
+Invariant: a request touches a copy only while this connection has its promise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from scheduler.libvirt.ring_disks import messages
+from scheduler.libvirt.ring_disks.copy import Copy, Request, file_name
+from scheduler.libvirt.ring_disks.messages import FAILED, FLUSH, JOIN, OK, PAIR, READ, REPLY, REQUEST, WRITE, Hello
+from scheduler.libvirt.ring_disks.record import Record
+from scheduler.libvirt.ring_disks.spans import Buffer
+from scheduler.libvirt.ring_disks.store import LocalStore
+from scheduler.libvirt.wire import pack, unpack
+
+_DONE = REPLY.pack(OK, 0)
+
+
+def parse(buffer: memoryview) -> tuple[list[Request], int, int]:
+    """The whole requests in a buffer, the bytes that they take, and the bytes that the next one needs."""
+    requests: list[Request] = []
+    at, size = 0, len(buffer)
+    while size - at >= REQUEST.size:
+        kind, file, offset, length, tag = REQUEST.unpack_from(buffer, at)
+        end = at + REQUEST.size + (length if kind <= JOIN else 0)
+        if end > size:
+            return requests, at, end - at
+        requests.append((kind, file, offset, length, tag, buffer[at + REQUEST.size : end]))
+        at = end
+    return requests, at, REQUEST.size
+
+
+class Session:
+    """`find` returns one of this host's stores, and `send` sends replies."""
+
+    def __init__(self, find: Callable[[str], LocalStore | None], send: Callable[[bytes], None]) -> None:
+        self._find, self._send = find, send
+        self._hello = Hello("", "", "")
+        self._copy: Copy | None = None
+        self._replies: list[Buffer] = []
+
+    def handle(self, requests: list[Request]) -> bool:
+        """Answer a batch. False if the connection must end."""
+        start = 0
+        for index, request in enumerate(requests):
+            # Earlier replies must not wait for a sync. Only data requests share a `prepare`.
+            if request[0] in (messages.HELLO, messages.PROMISE, messages.RECORD, JOIN, FLUSH):
+                if not (self._answer(requests[start:index]) and self._answer([request])):
+                    return False
+                start = index + 1
+        return self._answer(requests[start:])
+
+    def close(self) -> None:
+        """The connection has ended."""
+        if self._copy is not None:
+            with self._copy.lock:
+                self._copy.release(self)
+
+    def _answer(self, requests: list[Request]) -> bool:
+        if not requests:
+            return True
+        kind, _, epoch, _, _, body = requests[0]
+        if kind == messages.HELLO:
+            self._hello = unpack(bytes(body), Hello)
+        goes_on = self._greet(kind, epoch) if kind in (messages.HELLO, messages.PROMISE) else self._apply_all(requests)
+        replies, self._replies = self._replies, []
+        self._send(b"".join(replies))
+        return goes_on
+
+    def _reply(self, outcome: int, body: bytes = b"") -> bool:
+        self._replies += REPLY.pack(outcome, len(body)), body
+        return outcome < messages.REFUSED
+
+    def _greet(self, kind: int, epoch: int) -> bool:
+        store = self._find(self._hello.store)
+        if store is None or store.problem:
+            return self._reply(FAILED, (store.problem if store else "its host has no such directory").encode())
+        if kind == messages.HELLO:
+            return self._reply(OK, pack(store.status(self._hello.group)))
+        try:
+            copy = self._copy = store.copy(self._hello.group)
+        except OSError as error:
+            return self._reply(FAILED, str(error.strerror or error).encode())
+        with copy.lock:
+            try:
+                is_granted = copy.promise(epoch, self, self._hello.host)
+            except OSError as error:
+                return self._reply(FAILED, copy.fail(error).encode())
+            return self._reply(OK, pack(copy.status)) if is_granted else self._reply(messages.REFUSED)
+
+    def _apply_all(self, requests: list[Request]) -> bool:
+        if (copy := self._copy) is None:
+            return self._reply(messages.REFUSED)
+        with copy.lock:
+            if copy.session is not self:
+                return self._reply(messages.REFUSED)
+            try:
+                copy.prepare(requests)
+                for kind, file, offset, length, _, _ in requests[1:]:
+                    if kind == READ:  # so that the device works on all of them at once
+                        copy.files.prefetch(file_name(file), offset, length)
+                for request in requests:
+                    self._apply(copy, *request)
+            except OSError as error:
+                return self._reply(FAILED, copy.fail(error).encode())
+        return True
+
+    def _apply(self, copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:
+        if kind == WRITE:
+            copy.write(file, offset, body, tag)
+        elif kind == FLUSH:
+            copy.flush()
+        elif kind == messages.ZERO:
+            copy.zero(file, offset, length, tag)
+        elif kind in (messages.RECORD, JOIN):
+            copy.accept(unpack(bytes(body), Record), joins=kind == JOIN)
+        elif kind != messages.PING:
+            try:
+                self._reply(OK, _look(copy, kind, file, offset, length, tag))
+            except OSError:
+                self._reply(messages.UNREADABLE)
+            return
+        self._replies.append(_DONE)
+
+
+def _look(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int) -> bytes:
+    if kind == READ:
+        return copy.files.read(file_name(file), offset, length)
+    if kind == messages.EXTENTS:
+        return b"".join(PAIR.pack(*each) for each in copy.files.extents(file_name(file), offset, offset + length, tag))
+    if kind == messages.DIGESTS:
+        return copy.digests(file, offset, length)
+    if kind == messages.STAMPS:
+        return copy.stamps(file, offset, length)
+    raise ValueError(f"a writer sent the unknown request {kind}")

@@ -1,0 +1,117 @@
+"""A copy's table of stamps: one number for each region that was ever written, equal between copies only if the data is.
+
+Each write adds its random tag to the stamp. So equal copies stay equal, and different ones stay different.
+
+Invariant: a stamp on the disk describes the region's durable data. A region is durably marked *hot* before it changes, and a
+hot region gets a random stamp when the table is loaded.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Iterable
+from random import Random
+from typing import Final
+
+import xxhash
+
+from scheduler.libvirt.ring_disks.files import Files
+from scheduler.libvirt.ring_disks.messages import split_key
+
+NAME: Final = "stamps"
+_FIELDS: Final = struct.Struct("<QQQ")
+"""Kind, key and stamp; a checksum follows. No slot crosses a sector. A free slot is zeros."""
+_SLOT_BYTES: Final = 32
+_FREE: Final = bytes(_SLOT_BYTES)
+_HEAD, _HOT, _COLD = 1, 2, 3
+"""The first slot is the head, without which the table does not count. It has an epoch and a count of writes."""
+
+
+def _slot(kind: int, key: int, stamp: int = 0) -> bytes:
+    fields = _FIELDS.pack(kind, key, stamp)
+    return fields + bytes(xxhash.xxh3_64_digest(fields))
+
+
+class Stamps:
+    """Methods block, and may raise OSError."""
+
+    def __init__(self, files: Files, random: Random) -> None:
+        self._files, self._random = files, random
+        self.values: dict[int, int] = {}
+        """By `region_key`. A region without a stamp, or with 0, has no data."""
+        self.hot: set[int] = set()
+        self.head = (0, 0)
+        self._slots: dict[int, int] = {}
+        self._free: list[int] = []
+
+    def load(self, size_bytes: int) -> bool:
+        """False if the table is missing or damaged."""
+        table = self._files.read(NAME, 0, size_bytes)
+        slots = [table[at : at + _SLOT_BYTES] for at in range(0, size_bytes - _SLOT_BYTES + 1, _SLOT_BYTES)]
+        if not slots or _FIELDS.unpack_from(slots[0])[0] != _HEAD:
+            return False
+        for index, slot in enumerate(slots):
+            kind, key, stamp = _FIELDS.unpack_from(slot)
+            if slot == _FREE:
+                self._free.append(index)
+            elif slot != _slot(kind, key, stamp) or (index and key in self._slots):
+                return False
+            elif kind == _HEAD:
+                self.head = key, stamp
+            else:
+                self._slots[key], self.values[key] = index, stamp
+                if kind == _HOT:
+                    self.hot.add(key)
+        self.doubt()
+        return True
+
+    def rebuild(self, keys: Collection[int]) -> None:
+        """Begin a table in which these regions are hot and unknown. They must cover all data."""
+        self._files.write(NAME, 0, _FREE)
+        self._files.sync(NAME)
+        self._files.zero(NAME, 0, self._files.sizes()[NAME])
+        self._files.write(NAME, 0, _FREE + b"".join(_slot(_HOT, key) for key in keys))
+        self._files.sync(NAME)
+        self._slots, self._free = {key: index for index, key in enumerate(keys, 1)}, []
+        self.values, self.hot = {}, set(keys)
+        self.doubt()
+        self.set_head(0, 0)
+        self._files.sync(NAME)
+
+    def doubt(self, keys: Iterable[int] | None = None) -> None:
+        """Give hot regions random stamps: these, or all."""
+        for key in sorted(self.hot if keys is None else keys):
+            self.values[key] = self._random.getrandbits(64) | 1
+
+    def set_head(self, epoch: int, write_count: int) -> None:
+        """It is not synced."""
+        self._files.write(NAME, 0, _slot(_HEAD, epoch, write_count))
+        self.head = epoch, write_count
+
+    def heat(self, keys: Collection[int]) -> None:
+        """Before these regions change."""
+        for key in keys:
+            if key not in self._slots:
+                self._slots[key] = self._free.pop() if self._free else len(self._slots) + 1
+            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, _slot(_HOT, key))
+        self._files.sync(NAME)
+        self.hot.update(keys)
+        self.values.update({key: self.values.get(key, 0) for key in keys})
+
+    def cool(self, keys: Iterable[int]) -> None:
+        """Store the stamps of hot regions whose data is durable. If this is lost, they are merely still hot."""
+        for key in sorted(keys):
+            self.hot.remove(key)
+            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, _slot(_COLD, key, self.values[key]))
+
+    def keys_of(self, file: int) -> list[int]:
+        """Its regions that have a slot."""
+        return [key for key in self._slots if split_key(key)[0] == file]
+
+    def forget(self, keys: Collection[int]) -> None:
+        """Free the slots of a file that is durably gone."""
+        for key in keys:
+            self._files.write(NAME, self._slots[key] * _SLOT_BYTES, _FREE)
+            self._free.append(self._slots.pop(key))
+            self.values.pop(key, None)
+            self.hot.discard(key)

@@ -1,0 +1,277 @@
+"""A disk and its snapshots in the files of a replica set: reading through layers, writing to the top, and merging.
+
+A volume exists only during its writer's tenure, so what it keeps in memory is never stale.
+
+Invariants:
+- A map's bit is written only after its sector is durable on all current copies, and the write is acknowledged only after
+  the bit. So no crash shows a bit without data, and a crash of the writer loses nothing that was acknowledged.
+- The layers change only while no request is in flight and everything is flushed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from typing import TypeAlias
+
+import trio
+
+from scheduler.backups.vhd import BLOCK_BYTES
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
+from scheduler.libvirt.ring_disks.layout import Layout, data_file, map_file
+from scheduler.libvirt.ring_disks.messages import EXTENTS, PAIR
+from scheduler.libvirt.ring_disks.record import Record
+from scheduler.libvirt.ring_disks.repair import Turn
+from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, bit_runs, data_runs
+from scheduler.libvirt.ring_disks.stream import Done, Got, Superseded, ignore
+from scheduler.libvirt.ring_disks.writer import Writer
+
+Map: TypeAlias = dict[int, int]
+"""By page: one bit for each sector that a layer holds."""
+Change: TypeAlias = Callable[[Layout], Layout]
+_MAP_BYTES_MAX = (1 << 32) - 1
+_MAP_PAGES_AT_ONCE = 2048
+
+
+class Volume:
+    """Offsets and lengths are whole sectors. Requests may be made only while `is_ready`. Coroutines raise Superseded."""
+
+    def __init__(self, writer: Writer, geometry: Geometry) -> None:
+        self.writer, self.stream, self._geometry = writer, writer.stream, geometry
+        self.layout = Layout()
+        self.is_released = False
+        self._page_sectors = geometry.page_bytes // SECTOR_BYTES
+        self._full = (1 << self._page_sectors) - 1
+        self._maps: dict[int, Map] = {}
+        self._lock = trio.Lock()
+        self._is_held = False
+        self._allocating: list[tuple[int, int, int, Done, bool]] | None = None
+        """First writes that wait for the next flush. None while no flush for earlier ones is in flight."""
+        self._written: set[int] = set()
+        """The blocks that were written since the layout's tracking was brought up to date."""
+        self._merging = (0, 0)
+        self._overwritten: Spans | None = None
+
+    @classmethod
+    async def claim(cls, writer: Writer, geometry: Geometry, check: Callable[[Layout], object]) -> Volume:
+        """Take the tenure, unless `check` raises."""
+
+        def claimed(record: Record) -> Record:
+            check(record.layout)
+            if record.tenure == writer.tenure:
+                return record
+            layout = record.layout if record.tenure is None else record.layout.with_written(None)
+            return replace(record, tenure=writer.tenure, layout=replace(layout, spare=0).pruned())
+
+        volume = cls(writer, geometry)
+        volume.layout = (await writer.change(claimed)).layout
+        volume._maps = {layer: await volume._load(layer) for layer, parent in volume.layout.layers if parent}
+        return volume
+
+    @property
+    def is_over(self) -> bool:
+        """Whether its tenure has ended."""
+        return self.is_released or self.stream.is_ended
+
+    @property
+    def is_ready(self) -> bool:
+        """Otherwise wait for the stream's `changed`, unless it `is_over`."""
+        return not self._is_held and self.stream.has_room and not self.is_over
+
+    # -------------------------------------------------------------------------------------------------------- requests
+
+    def read(self, chain: tuple[int, ...], offset: int, length: int, got: Got) -> None:
+        """Through these layers."""
+        pieces = (
+            self._pieces(chain, offset, offset + length) if len(chain) > 1 else [(offset, offset + length, chain[0])]
+        )
+        if len(pieces) == 1:
+            self.stream.read(data_file(pieces[0][2]), offset, length, got)
+            return
+        whole, results = bytearray(length), list[bool]()
+
+        def arrived(start: int, data: Buffer | None) -> None:
+            results.append(data is not None)
+            if data is not None:
+                whole[start - offset : start - offset + len(data)] = data
+            if len(results) == len(pieces):
+                got(whole if all(results) else None)
+
+        for start, end, layer in pieces:
+            self.stream.read(data_file(layer), start, end - start, partial(arrived, start))
+
+    def _masks(self, start: int, end: int) -> Iterator[tuple[int, int]]:
+        """Each page of a range, with the bits of its sectors in that range."""
+        size = self._geometry.page_bytes
+        for page in range(start // size, -(-end // size)):
+            low, high = max(start - page * size, 0) // SECTOR_BYTES, min(end - page * size, size) // SECTOR_BYTES
+            yield page, (1 << high) - (1 << low)
+
+    def _spans(self, page: int, bits: int) -> Iterator[Span]:
+        start = page * self._geometry.page_bytes
+        return ((start + low * SECTOR_BYTES, start + high * SECTOR_BYTES) for low, high in bit_runs(bits))
+
+    def _pieces(self, chain: tuple[int, ...], start: int, end: int) -> list[tuple[int, int, int]]:
+        pieces: list[tuple[int, int, int]] = []
+        for page, wanted in self._masks(start, end):
+            for layer in chain:
+                held = wanted & self._maps[layer].get(page, 0) if layer in self._maps else wanted
+                pieces += [(*span, layer) for span in self._spans(page, held)]
+                if not (wanted := wanted ^ held):
+                    break
+        return pieces
+
+    async def next_data(self, chain: tuple[int, ...], start: int, end: int) -> Span | None:
+        """The first part of a range that may hold data, in whole pages."""
+        found: list[Span] = []
+        bodies: list[Buffer | None] = []
+        for layer in chain:  # all at once, before a merge can take one away
+            self.stream.read(data_file(layer), start, end - start, bodies.append, EXTENTS, 1)
+        await self.stream.changed.until(lambda: len(bodies) == len(chain))
+        for body in bodies:
+            found += [(start, end)] if body is None else PAIR.iter_unpack(body)
+        if not found:
+            return None
+        (low, high), size = min(found), self._geometry.page_bytes
+        return max(start, low - low % size), min(end, high + -high % size)
+
+    def write(
+        self, layer: int, offset: int, length: int, data: Buffer | None, done: Done, *, syncs: bool = False
+    ) -> None:
+        """To a layer without children. Data of None stands for zeros, which take no space. `syncs` adds a flush."""
+        end = offset + length
+        self._written.update(range(offset // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
+        if layer == self._merging[0]:
+            self.stream.write(data_file(self._merging[1]), offset, length, data)
+            if self._overwritten is not None:
+                self._overwritten.add(offset, end)
+        held = self._maps.get(layer)
+        if held is None or all(held.get(page, 0) & bits == bits for page, bits in self._masks(offset, end)):
+            self.stream.write(data_file(layer), offset, length, data, ignore if syncs else done)
+            if syncs:
+                self.stream.flush(done)
+            return
+        self.stream.write(data_file(layer), offset, length, data)
+        if self._allocating is None:
+            self._allocate([(layer, offset, end, done, syncs)])
+        else:
+            self._allocating.append((layer, offset, end, done, syncs))
+
+    def _allocate(self, batch: list[tuple[int, int, int, Done, bool]]) -> None:
+        def flushed(is_done: bool) -> None:
+            for layer, start, end, done, syncs in batch:
+                self._set_bits(layer, dict(self._masks(start, end)), ignore if syncs else done)
+                if syncs:
+                    self.stream.flush(done)
+            following, self._allocating = self._allocating, None
+            if following:
+                self._allocate(following)
+
+        self._allocating = []
+        self.stream.flush(flushed)
+
+    def _set_bits(self, layer: int, added: Map, done: Done = ignore) -> None:
+        """One write for each run of pages."""
+        held, size, runs = self._maps[layer], self._page_sectors // 8, Spans()
+        for page, bits in added.items():
+            bits |= held.get(page, 0)
+            held[page] = self._full if bits == self._full else bits
+            runs.add(page, page + 1)
+        spans = list(runs)
+        for low, high in spans:
+            data = b"".join(held[page].to_bytes(size, "little") for page in range(low, high))
+            self.stream.write(map_file(layer), low * size, len(data), data, done if high == spans[-1][1] else ignore)
+
+    async def _load(self, layer: int) -> Map:
+        held: Map = {}
+        size = self._page_sectors // 8
+        extents = await self.stream.fetch(map_file(layer), 0, _MAP_BYTES_MAX, EXTENTS, _MAP_BYTES_MAX)
+        for start, end in PAIR.iter_unpack(extents):
+            last = -(-end // size)
+            for first in range(start // size, last, _MAP_PAGES_AT_ONCE):
+                data = await self.stream.fetch(
+                    map_file(layer), first * size, min(last - first, _MAP_PAGES_AT_ONCE) * size
+                )
+                for at in range(0, len(data), size):
+                    if bits := int.from_bytes(data[at : at + size], "little"):
+                        held[first + at // size] = self._full if bits == self._full else bits
+        return held
+
+    async def flush(self) -> None:
+        """Make all acknowledged writes durable."""
+        await self.stream.wait(self.stream.flush)
+
+    # ---------------------------------------------------------------------------------------------------------- layers
+
+    @asynccontextmanager
+    async def _held(self) -> AsyncIterator[None]:
+        """Meanwhile no request is in flight, and all are flushed. The caller has the lock."""
+        if self.is_over:
+            raise Superseded("the disk has another writer")
+        self._is_held = True
+        try:
+            await self.stream.changed.until(lambda: self._allocating is None and not self.stream.read_count)
+            await self.flush()
+            yield
+        finally:
+            self._is_held = False
+            self.stream.changed.notify()
+
+    async def change(self, change: Change, *, releases: bool = False) -> None:
+        """Change the layout; `change` may raise. The tenure ends with it if asked, or if another host becomes the holder."""
+        async with self._lock, self._held():
+            await self._commit(change, releases=releases)
+
+    async def _commit(self, change: Change, *, releases: bool = False) -> None:
+        before = self.layout
+        layout = change(before.with_written(sorted(self._written))).pruned()
+        releases |= layout.holder not in ("", self.writer.tenure.host) or not layout.entries
+
+        def changed(record: Record) -> Record:
+            if not layout.entries:
+                return record.deleted()
+            return replace(record, layout=layout, tenure=None if releases else record.tenure)
+
+        with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
+            await self.writer.change(changed)
+        self.layout, self.is_released = layout, releases
+        self._written.clear()
+        self._maps = {layer: self._maps.get(layer, {}) for layer, parent in layout.layers if parent}
+        if self._merging not in layout.merges():
+            self._merging = (0, 0)
+
+    async def merge(self, turn: Turn) -> None:
+        """Do the first possible merge, unless the layers change so that it is impossible. Requests go on meanwhile."""
+        async with self._lock, self._held():
+            if not (merges := self.layout.merges()):
+                return
+            upper, lower = pair = self._merging = merges[0]
+        for page in sorted(self._maps.get(upper, ())):
+            async with turn(self._geometry.page_bytes), self._lock:
+                if self._merging != pair:
+                    return
+                await self._merge_page(upper, lower, page)
+        await self.flush()
+        async with self._lock, self._held():
+            if self._merging == pair:
+                if lower in self._maps:
+                    self._set_bits(lower, self._maps[upper])
+                    await self.flush()
+                await self._commit(lambda layout: layout.merged(upper, lower))
+
+    async def _merge_page(self, upper: int, lower: int, page: int) -> None:
+        spans = list(self._spans(page, self._maps[upper][page]))
+        start, length = spans[0][0], spans[-1][1] - spans[0][0]
+        await self.stream.changed.until(lambda: self.stream.has_room)
+        overwritten = self._overwritten = Spans()
+        try:
+            has_data = await self.stream.fetch(data_file(upper), start, length, EXTENTS, 1)
+            data = await self.stream.fetch(data_file(upper), start, length) if has_data else b""
+        finally:
+            self._overwritten = None
+        for gap_start, gap_end in (gap for span in spans for gap in overwritten.gaps(*span)):
+            gap = gap_start - start, gap_end - start
+            for low, high, is_data in data_runs(data, *gap, self._geometry.grain_bytes) if data else [(*gap, False)]:
+                self.stream.write(data_file(lower), start + low, high - low, data[low:high] if is_data else None)

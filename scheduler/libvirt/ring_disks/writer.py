@@ -1,0 +1,406 @@
+"""The writer of one replica set: it holds elections, and in each epoch serves the stream and looks after the copies.
+
+Invariants:
+- The set of current copies never changes within an epoch.
+- A writer that has had the tenure ends for good when it finds another. So it never sends its log over another's writes.
+- The record changes only when all current copies have stored it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from random import Random
+from typing import Final
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.libvirt.ring_disks.election import Basis, Election
+from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Signal
+from scheduler.libvirt.ring_disks.links import TICK_S, Connect, Failures, Links
+from scheduler.libvirt.ring_disks.messages import PAIR, PING, RECORD, STAMPS, Hello, split_key
+from scheduler.libvirt.ring_disks.quorum import has_quorum, next_members
+from scheduler.libvirt.ring_disks.record import Record, Tenure
+from scheduler.libvirt.ring_disks.repair import Repair, Turn, Unreadable, at_once, differing
+from scheduler.libvirt.ring_disks.stream import Stream, Superseded
+from scheduler.libvirt.wire import pack
+
+PROBE_S: Final = 2.0
+"""How often a missing copy is looked for."""
+_RETRY_S: Final = 0.02, 2.0
+_YIELD_S: Final = 0.5, 8.0
+"""How long a writer lets a rival's election run. It doubles, so the rival gets through in the end."""
+_IDLE_TICKS: Final = 4
+"""After so many without a request, the stream is flushed and the timer stops."""
+
+log = structlog.get_logger("scheduler.disks")
+
+
+@dataclass(frozen=True)
+class Surroundings:
+    """What all writers of a host share."""
+
+    host: str
+    connect: Connect
+    is_local: Callable[[str], bool]
+    """Whether a store is this host's."""
+    turn: Turn
+    random: Random
+    now_s: Callable[[], float]
+    """Seconds since 1970. It only schedules scrubs."""
+    changed: Callable[[], None]
+    """Called when a writer's `progress` or `problem` has changed."""
+    geometry: Geometry = field(default_factory=Geometry)
+
+
+@dataclass
+class _Scrub:
+    done: set[int] = field(default_factory=set)
+    repaired: int = 0
+    doubtful: int = 0
+
+
+class Writer:
+    """`run` it once. Only a writer whose record has its `tenure` may write to the stream."""
+
+    def __init__(self, group: str, known: Record, around: Surroundings, *, founds: bool = False) -> None:
+        """`known` names the stores to ask first. With `founds`, they become the members unless a majority says otherwise."""
+        self.group, self.record, self._around = group, known, around
+        self._founding = known if founds else None
+        self.tenure = Tenure(around.host, around.random.getrandbits(63))
+        self.changed = Signal()
+        self.stream = Stream(around.random, self.changed.notify)
+        self.progress: dict[str, float] = {}
+        """By store: how much of a running repair is done."""
+        self.problem = ""
+        self.copied_bytes = 0
+        self.is_equalizing = False
+        """Whether an election has its promises, and is making a majority equal."""
+        self._has_tenure = False
+        self._failures = Failures()
+        self._epoch = 0
+        self._links: Links | None = None
+        """Of the established epoch."""
+        self._is_ending = False
+        """Whether the epoch is to be followed by another."""
+        self._is_working = False
+        self._changing = trio.Lock()
+        self._wanted: Callable[[Record], Record] | None = None
+        self._proposed: Record | None = None
+        self._scrub: _Scrub | None = None
+        self._yield_s = _YIELD_S[0]
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether it has an epoch."""
+        return self._links is not None and not self._is_ending
+
+    @property
+    def is_working(self) -> bool:
+        """Whether it repairs, scrubs or changes members, or is about to."""
+        return self._is_working or self._scrub is not None or bool(self.progress) or self.is_equalizing
+
+    @property
+    def is_scrubbing(self) -> bool:
+        """Whether a scrub has begun and not ended."""
+        return self._scrub is not None
+
+    @property
+    def current(self) -> list[str]:
+        """The stores of the current copies; none during an election."""
+        return [] if self._links is None else [link.store for link in self._links.voting]
+
+    def scrub(self) -> None:
+        """Begin a scrub, unless one runs."""
+        self._scrub = self._scrub or _Scrub()
+        self.changed.notify()
+
+    def ping(self) -> None:
+        """Find out now whether all copies are still there."""
+        for link in self._links.alive if self._links is not None else ():
+            link.ask(PING)
+        self.stream.is_idle = False
+        self.changed.notify()
+
+    async def change(self, change: Callable[[Record], Record]) -> Record:
+        """Change the record. `change` may raise, and may be called again, also on its own result. Raises Superseded.
+
+        If this is cancelled, the change may still take effect, and the epoch ends.
+        """
+        async with self._changing:
+            self._want(change)
+            try:
+                while True:
+                    await self.changed.until(lambda: self.is_serving or self.stream.is_ended)
+                    if self.record == self._proposed:
+                        return self.record
+                    if (links := self._links) is None:
+                        raise Superseded("another host has taken the disk")
+                    if (record := change(self.record)) == self.record:
+                        return record
+                    await self._store(links, replace(record, version=self.record.version + 1))
+            finally:
+                self._wanted = None
+
+    def _want(self, change: Callable[[Record], Record]) -> None:
+        self._wanted, self._proposed = change, None
+
+    async def _store(self, links: Links, record: Record) -> None:
+        assert has_quorum(self.current, record), "a change of members needs a majority of the new ones"
+        self._proposed, is_stored = record, False
+        answers = [link.ask(RECORD, body=pack(record)) for link in links.voting]
+        self.stream.is_idle = False
+        self.changed.notify()
+        try:
+            with suppress(LinkFailed):
+                for answer in answers:
+                    await answer.get()
+                is_stored = True
+        finally:
+            if links is self._links:
+                self._is_ending |= not is_stored or set(record.stores) != set(self.record.stores)
+                if is_stored:
+                    self._adopt(record)
+                self.changed.notify()
+
+    def _adopt(self, record: Record) -> None:
+        self.record, self._has_tenure = record, record.tenure == self.tenure
+        if self._links is not None:
+            self._links.record = record
+
+    def _show(self, problem: str, **progress: float) -> None:
+        progress = {store: math.floor(done * 100) / 100 for store, done in progress.items()}
+        if (problem, progress) != (self.problem, self.progress):
+            self.problem, self.progress = problem, progress
+            self._around.changed()
+
+    # --------------------------------------------------------------------------------------------------------- epochs
+
+    async def run(self) -> None:
+        """Until it is superseded or cancelled. Raises nothing."""
+        retry_s = _RETRY_S[0]
+        try:
+            while (has_served := await self._attempt()) is not None:
+                retry_s = _RETRY_S[0] if has_served else min(2 * retry_s, _RETRY_S[1])
+                if not has_served:
+                    await trio.sleep(retry_s * (0.5 + self._around.random.random()))
+        finally:
+            self._links = None
+            self.stream.end()
+            self.changed.notify()
+
+    async def _attempt(self) -> bool | None:
+        """One election, and its epoch. Whether there was one; None if the writer is to end."""
+        around = self._around
+        async with trio.open_nursery() as nursery:
+            links = Links(
+                nursery,
+                lambda store: Hello(store, self.group, around.host),
+                around.connect,
+                self._failures,
+                self._heard,
+            )
+            try:
+                nursery.start_soon(self._keep_time, links)
+                await self._elect(links)
+                await self._serve(links)
+                return True
+            except LinkFailed as error:
+                self._show(str(error))
+                return False
+            except Superseded:
+                return None
+            finally:
+                self._links = None
+                links.close()
+                nursery.cancel_scope.cancel()
+
+    def _heard(self, link: Link) -> None:
+        self.stream.heard(link)
+        if link.failure and self._links is not None and link in self._links.voting:
+            self._is_ending = True
+        if link.failure or self.stream.unreadable:
+            self.changed.notify()
+
+    async def _keep_time(self, links: Links) -> None:
+        stream, idle_ticks, count = self.stream, 0, -1
+        while True:
+            await trio.sleep(TICK_S)
+            links.tick()
+            is_busy = links is not self._links or self.is_working or any(link.waiting for link in links.alive)
+            idle_ticks, count = 0 if is_busy or count != stream.request_count else idle_ticks + 1, stream.request_count
+            if idle_ticks >= _IDLE_TICKS and stream.has_unflushed:
+                stream.flush()
+            elif idle_ticks >= _IDLE_TICKS:
+                stream.is_idle = True
+                await self.changed.until(lambda: not stream.is_idle or self.is_working or self._is_ending)
+
+    async def _elect(self, links: Links) -> None:
+        around, election = self._around, Election(links, self.record, self._founding)
+        self._require_tenure(await election.gather())
+        has_rival = self._epoch and any(
+            each.promised > self._epoch and each.writer not in ("", around.host) for each in election.statuses.values()
+        )
+        if has_rival and not self._has_tenure and self._wanted is None:
+            raise Superseded("another host looks after the copies")
+        if has_rival and self._has_tenure:
+            self._epoch = max(each.promised for each in election.statuses.values())
+            self._yield_s = min(2 * (yield_s := self._yield_s), _YIELD_S[1])
+            await trio.sleep(yield_s)
+            raise LinkFailed("another host holds an election")
+        try:
+            start = await election.promise()
+        finally:
+            self._epoch = election.epoch
+        self._require_tenure(start)
+        record = self._first_record(start)
+        repair = Repair(self.stream, around.geometry, around.random, at_once, accepts_loss=start.is_forced)
+        self.is_equalizing = True
+        try:
+            current = await election.join(start, record, repair)
+        finally:
+            self.is_equalizing = False
+            self.copied_bytes += repair.copied_bytes
+        self._founding, self._links, self._is_ending = None, links, any(link.failure for link in current)
+        self._adopt(record)
+
+    def _require_tenure(self, start: Basis) -> None:
+        if self._has_tenure and start.record.tenure != self.tenure and start.record != self._proposed:
+            log.warning("another host has taken a disk", group=self.group)
+            raise Superseded("another host has taken the disk")
+
+    def _first_record(self, start: Basis) -> Record:
+        """A deletion takes effect with the election, so it does not wait for a repair that a full disk would stop."""
+        with suppress(HypervisorError):
+            if (
+                self._wanted is not None
+                and (record := self._wanted(start.record)).is_deleted
+                and record != start.record
+            ):
+                self._proposed = replace(record, version=start.record.version + 1)
+                return self._proposed
+        return start.record
+
+    async def _serve(self, links: Links) -> None:
+        began_s = trio.current_time()
+        current = sorted(links.voting, key=lambda link: not self._around.is_local(link.store))
+        learners = [link for link in links.alive if link not in current and link.store in self.record.stores]
+        for link in [each for each in links.all if each not in (*current, *learners)]:
+            links.drop(link)
+        if not self._is_ending:
+            self.stream.resume(current, learners, self.record.layout.files)
+        self._show("", **{link.store: self.progress.get(link.store, 0.0) for link in learners})
+        self.changed.notify()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._maintain, links, current, learners)
+                nursery.start_soon(self._probe, links)
+                await self.changed.until(lambda: self._is_ending)
+                nursery.cancel_scope.cancel()
+        finally:
+            self.stream.pause()
+        for link in current:
+            if link.failure:
+                log.warning("a copy of a disk is left out", group=self.group, store=link.store, reason=link.failure)
+        # Copies that have answered everything are equal, and the next election compares nothing.
+        await links.changed.until(lambda: not any(link.waiting for link in links.alive))
+        if trio.current_time() - began_s > _YIELD_S[1]:
+            self._yield_s = _YIELD_S[0]
+
+    def _end_epoch(self) -> None:
+        self._is_ending = True
+        self.changed.notify()
+
+    # -------------------------------------------------------------------------------------------------- within an epoch
+
+    async def _probe(self, links: Links) -> None:
+        """Hold another election when a missing copy answers."""
+
+        def missing() -> list[str]:
+            return sorted({*self.record.stores} - {link.store for link in links.alive})
+
+        while True:
+            await self.changed.until(missing)
+            for link in [each for each in links.all if each.failure and each not in links.voting]:
+                links.drop(link)
+            await trio.sleep(PROBE_S)
+            for store in (each for each in missing() if not self._failures.rests(each)):
+                if (found := await links.greet(store)) is not None:
+                    found[0].fail("it has answered")
+                    self._end_epoch()
+
+    async def _maintain(self, links: Links, current: list[Link], learners: list[Link]) -> None:
+        around = self._around
+        repair = Repair(self.stream, around.geometry, around.random, around.turn)
+        self._is_working = True
+        try:
+            if (record := next_members(self.record, self.current)) != self.record:
+                await self._replace_member(links)
+            for learner in sorted(learners, key=lambda link: link.store not in record.members):
+                if await self._catch_up(repair, current, learner):
+                    self._end_epoch()
+                    return
+            while True:
+                self._is_working = False
+                await self.changed.until(lambda: self._scrub or self.stream.unreadable)
+                self._is_working = True
+                await self._scrub_step(repair, current)
+        except LinkFailed:
+            self._end_epoch()
+        finally:
+            self._is_working = False
+            self.copied_bytes += repair.copied_bytes
+
+    async def _replace_member(self, links: Links) -> None:
+        """Both steps, so that the time with four members is short."""
+        for _ in range(2):
+            await self.change(lambda record: next_members(record, self.current) if links is self._links else record)
+
+    async def _catch_up(self, repair: Repair, current: list[Link], learner: Link) -> bool:
+        problem, others = "", {store: done for store, done in self.progress.items() if store != learner.store}
+        try:
+            keys = await differing(current[0], learner, self.record.layout.files)
+            for index, key in enumerate(keys):
+                self._show("", **others, **{learner.store: index / len(keys)})
+                await repair.region(current, learner, key)
+            return True
+        except Unreadable as error:
+            learner.fail(problem := str(error))
+        except LinkFailed:
+            if not learner.failure:
+                raise
+        self._show(problem, **others)
+        return False
+
+    async def _scrub_step(self, repair: Repair, current: list[Link]) -> None:
+        await self._heal(repair, current)
+        if (scrub := self._scrub) is None:
+            return
+        keys = {key for key, _ in PAIR.iter_unpack(await current[0].ask(STAMPS).get())}
+        for key in sorted(keys - scrub.done):
+            await self._heal(repair, current)
+            if split_key(key)[0] in self.record.layout.files:
+                repaired, doubtful = await repair.scrub_region(current, key)
+                scrub.repaired += repaired
+                scrub.doubtful += doubtful
+            scrub.done.add(key)
+        if scrub.repaired or scrub.doubtful:
+            log.warning("a scrub has found damage", group=self.group, repaired=scrub.repaired, left=scrub.doubtful)
+        damage = f"its copies differ in {scrub.doubtful:,} blocks, and no two agree" if scrub.doubtful else ""
+        now_s = self._around.now_s()
+        await self.change(lambda record: replace(record, scrubbed_s=now_s, damage=damage))
+        self._scrub = None
+
+    async def _heal(self, repair: Repair, current: list[Link]) -> None:
+        """Write again what a copy has failed to read."""
+        size = self._around.geometry.page_bytes
+        while self.stream.unreadable:
+            file, offset, length = self.stream.unreadable.pop()
+            for page in range(offset - offset % size, offset + length, size):
+                if (await repair.scrub_page(current, file, page))[1]:
+                    await self.change(lambda record: replace(record, damage="a block cannot be read from any copy"))
