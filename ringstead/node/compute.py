@@ -22,7 +22,7 @@ import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -35,6 +35,9 @@ from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import ComputeConfig
 from ringstead.settings.wire_tls import client_context
 from scheduler.libvirt import network_needs
+
+if TYPE_CHECKING:
+    from scheduler.libvirt.model import Report
 
 FOLDER_MODE: Final = 0o2750
 PROBE_S: Final = 180.0
@@ -168,8 +171,7 @@ def _group(number: int) -> str:
 
 async def host_report(config: ComputeConfig) -> HostReport:
     """Ask this machine's compute agent."""
-    from scheduler.disk_ids import cached_image  # most nodes never need these
-    from scheduler.drivers.hypervisor import HypervisorError
+    from scheduler.drivers.hypervisor import HypervisorError  # most nodes never need these
     from scheduler.libvirt.calls.host import Describe
     from scheduler.libvirt.wire import Access, Agent
 
@@ -179,11 +181,21 @@ async def host_report(config: ComputeConfig) -> HostReport:
             report = await Agent(config.host_name, config.address, access).call(Describe())
         except HypervisorError as error:
             return HostReport(problem=str(error))
-        local = [sr for sr in report.srs if not sr.facts.shared]
-        disk_count = sum(not cached_image(disk.disk_id) for sr in local for disk in sr.disks)
-        problem = next((sr.problem for sr in local if sr.problem), "")
-        return HostReport(report.host.hypervisor, len(report.vms), disk_count, problem)
+        return holdings(report)
     return HostReport(problem=f"its agent has not answered in {REPORT_S:.0f} s")
+
+
+def holdings(report: Report) -> HostReport:
+    """What would be lost with a host."""
+    from scheduler.disk_ids import cached_image
+    from scheduler.drivers.replication import RING_SR
+
+    local = {sr.facts.uuid: sr for sr in report.srs if not sr.facts.shared}
+    disk_count = sum(not cached_image(disk.disk_id) for sr in local.values() for disk in sr.disks)
+    problem = next((sr.problem for sr in report.srs if sr.problem and sr.facts.uuid in (*local, RING_SR)), "")
+    on_ring = (disk.replication for sr in report.srs for disk in sr.disks if disk.replication)
+    copy_count = len({each.group for each in on_ring if local.keys() & each.stores})
+    return HostReport(report.host.hypervisor, len(report.vms), disk_count, problem, copy_count)
 
 
 def with_compute(settings_text: str, *, runs: bool, table: dict[str, str]) -> str:

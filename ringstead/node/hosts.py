@@ -73,6 +73,8 @@ class HostReport:
     disk_count: int = 0
     """On its own storage. Cached images do not count."""
     problem: str = ""
+    copy_count: int = 0
+    """Of disks on the ring. Earlier versions report none."""
 
     def check_empty(self, member: Member) -> None:
         """Raises RingsteadError unless it is known to have nothing that would be lost with it."""
@@ -82,4 +84,9 @@ class HostReport:
             raise RingsteadError(
                 f"{member} still has servers ({self.server_count}) or local disks ({self.disk_count}); run "
                 f"`ringstead host evacuate {member.name} --wait`, and move or delete its volumes"
+            )
+        if self.copy_count:
+            raise RingsteadError(
+                f"{member} still has copies of disks on the ring ({self.copy_count}); `ringstead host evacuate "
+                f"{member.name} --wait` moves them, if its zone or a fourth one has another host"
             )

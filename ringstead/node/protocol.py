@@ -105,7 +105,7 @@ async def ask_reports(
         with suppress(RingsteadError), trio.move_on_after(within_s):
             said = await _ask(member.place.address, member.place.port, context, None, request)
             host = (
-                HostReport(**{each.name: told[each.name] for each in fields(HostReport)})
+                HostReport(**{each.name: told[each.name] for each in fields(HostReport) if each.name in told})
                 if (told := said.get("host"))
                 else None
             )

@@ -26,10 +26,12 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, PowerState, Progress, Unreachable
 from scheduler.drivers.notes import Notes
+from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.missed import Missed, caught_up
-from scheduler.libvirt.model import Disk, Report, Vm, VmReport
+from scheduler.libvirt.model import Disk, Report, SrReport, Vm, VmReport
 from scheduler.libvirt.probe import machine_answers
+from scheduler.libvirt.ring_report import with_last_disks
 from scheduler.libvirt.view import Placed, Seen, View
 from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, pack, unpack
 
@@ -489,5 +491,9 @@ def _with_expected(report: Report, link: Link) -> Report:
 def _with_last_disks(report: Report, last: Report | None) -> Report:
     """A storage that is away keeps the disks that it had."""
     before = {sr.facts.uuid: sr for sr in (last.srs if last else ())}
-    srs = (replace(before.get(sr.facts.uuid, sr), problem=sr.problem) if sr.problem else sr for sr in report.srs)
-    return replace(report, srs=tuple(srs))
+
+    def kept(sr: SrReport) -> SrReport:
+        old = before.get(sr.facts.uuid, sr)
+        return with_last_disks(sr, old) if sr.facts.uuid == RING_SR else replace(old, problem=sr.problem)
+
+    return replace(report, srs=tuple(kept(sr) if sr.problem else sr for sr in report.srs))

@@ -12,29 +12,44 @@ Invariant: while no host that answers has a complete list, no disk that any host
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from scheduler.drivers.hypervisor import SrFacts
+from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.model import Disk, SrReport
+from scheduler.placement.copies import MAJORITY
 from scheduler.placement.resources import ring_room
 
 
-def is_readable(disk: Disk) -> bool:
-    """Whether the host that reported a disk on the ring reached a majority of its copies."""
-    return disk.replication is not None and disk.replication.has_majority
+def _sight(disk: Disk) -> int:
+    """How many of a disk's copies the reporting host reached, up to a majority."""
+    return min(len(disk.replication.answering), MAJORITY) if disk.replication else 0
+
+
+def unconfirmed(disks: Iterable[Disk]) -> Iterator[Disk]:
+    """Disks from an old list. None of their copies is known to answer."""
+    for disk in disks:
+        old = disk.replication
+        copies = tuple(replace(copy, state=CopyState.AWAY, progress=None) for copy in old.copies) if old else ()
+        yield replace(disk, replication=old and replace(old, copies=copies))
+
+
+def with_last_disks(now: SrReport, last: SrReport) -> SrReport:
+    """One host's incomplete list, with the disks that only its last one has."""
+    return replace(now, disks=tuple({disk.disk_id: disk for disk in (*unconfirmed(last.disks), *now.disks)}.values()))
 
 
 def merged(live: Sequence[SrReport], silent: Sequence[SrReport], stores: Iterable[tuple[object, SrFacts]]) -> SrReport:
     """From the reports of hosts that answer and of those that don't, each oldest first. Each store comes with its zone."""
     complete = [report for report in live if not report.problem]
-    reports = complete or [*silent, *live]
+    reports = complete or [*(replace(report, disks=tuple(unconfirmed(report.disks))) for report in silent), *live]
     latest = next((report for report in reversed(reports) if not report.problem), reports[-1])
     disks = {disk.disk_id: disk for report in complete[-1:] or reports for disk in report.disks}
-    for report in reversed(complete):
+    for report in reversed(complete or live):
         for disk in report.disks:
             chosen = disks.get(disk.disk_id)
-            if chosen is not None and chosen.uuid == disk.uuid and is_readable(disk) and not is_readable(chosen):
+            if chosen is not None and chosen.uuid == disk.uuid and _sight(disk) > _sight(chosen):
                 disks[disk.disk_id] = disk
     sizes, free = Counter[object](), Counter[object]()
     for zone, store in stores:

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from sqlalchemy import Connection, select
 
-from scheduler.lifecycle.safety.disks import NOT_REPORTED, DiskSafety
+from scheduler.lifecycle.safety.disks import NOT_REPORTED, DiskSafety, Safety
 from scheduler.lifecycle.safety.pool import PoolDisks
-from scheduler.lifecycle.safety.ring import Loss, RingDisk, RingHealth, loss_of, ring_disks, ring_health
+from scheduler.lifecycle.safety.ring import (
+    NAMES_MAX,
+    Loss,
+    RingDisk,
+    RingHealth,
+    Trouble,
+    loss_of,
+    ring_disks,
+    ring_health,
+)
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.service.service import Context, Request
@@ -48,7 +57,12 @@ class ShowRingHealth(Request[RingHealth | None]):
 
     async def perform(self, context: Context) -> RingHealth | None:
         found = await _ring(context)
-        return found and ring_health(*found)
+        if found is None:
+            return None
+        health, links = ring_health(*found), context.controller.tools.pools.links.values()
+        remedy = "the controller keeps trying; see `ringstead volume ring show`"
+        failed = (Trouble(Safety.SAFE, each, remedy) for link in links for each in link.ring_problems[:NAMES_MAX])
+        return replace(health, troubles=(*health.troubles, *failed))
 
 
 async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:

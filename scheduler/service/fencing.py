@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final
 
@@ -9,10 +10,10 @@ from sqlalchemy import Connection
 
 from scheduler.bmc.login import BmcAddress, BmcError, BmcLogin
 from scheduler.drivers.fencing import fencing_verbs
-from scheduler.drivers.hypervisor import WrongState
+from scheduler.drivers.hypervisor import Gone, Unreachable, WrongState
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations
-from scheduler.lifecycle.actions.move import require_fenced
+from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
 from scheduler.lifecycle.fencing import fence, forget_bmc, stored_login, submit_restarts
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.recovery import Recovery, recovery_of
@@ -48,6 +49,8 @@ class HostFencing:
     bmc: BmcRecord | None
     obstacle: str = ""
     stranded: tuple[StrandedServer, ...] = ()
+    can_evacuate: bool = False
+    """It is silent, and has servers on the ring, which can restart elsewhere without a fence."""
 
 
 @dataclass(frozen=True)
@@ -63,13 +66,18 @@ class ShowHostFencing(Request[HostFencing]):
         def read(connection: Connection) -> HostFencing:
             host = store.named(connection, HostRecord, self.name)
             silence = controller.fencer.silences.get(host.id) if controller.fencer else None
+            pools, servers = controller.tools.pools, store.all_of(connection, ServerRecord, host_id=host.id)
             stranded = [
                 StrandedServer(server.id, server.name, server.project, recovery)
-                for server in context.visible("server", store.all_of(connection, ServerRecord, host_id=host.id))
-                if (recovery := recovery_of(connection, controller.tools.pools, server))
+                for server in context.visible("server", servers)
+                if (recovery := recovery_of(connection, pools, server))
             ]
             bmc = store.find(connection, BmcRecord, host.id)
-            return HostFencing(host.id, host.name, bmc, silence.obstacle if silence else "", tuple(stranded))
+            found = HostFencing(host.id, host.name, bmc, silence.obstacle if silence else "", tuple(stranded))
+            with suppress(Gone, Unreachable):
+                if needs_fence(pools, host.id) and servers_on_ring(pools, host.id) & {each.id for each in servers}:
+                    return replace(found, can_evacuate=True)
+            return found
 
         return await controller.read(read)
 

@@ -136,6 +136,8 @@ def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
         click.echo(json.dumps({**found, **{key: asdict(fencing)[key] for key in ("bmc", "obstacle", "stranded")}}))
         return
     advice = f"if it is dead, `ringstead host fence {found['name']}` restarts its servers"
+    if fencing.can_evacuate:
+        advice = f"`ringstead host evacuate {found['name']}` restarts its servers on the ring; the others need a fence"
     show_pairs(
         [
             *((key, found[key]) for key in ("id", "name")),
@@ -230,7 +232,11 @@ _host_switch("enable", "Allow new servers on a host.", "takes servers")
 @wait_option
 @cloud_command
 def evacuate(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
-    """Move all servers off a host. If the host is up, they migrate live. If it is dead, they restart elsewhere."""
+    """Move all servers off a host. If the host is up, they migrate live. If it is dead, they restart elsewhere.
+
+    A server with all its disks on the ring also restarts elsewhere if the host only does not answer. Copies of disks on
+    the ring move too, if another host can take them.
+    """
     from scheduler.service.hosts import EvacuateHost
 
     controller = Controller(data, config)

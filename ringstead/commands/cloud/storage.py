@@ -8,7 +8,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from ringstead.commands.cloud import storage_changes
+from ringstead.commands.cloud import ring_upkeep, storage_changes
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
@@ -167,4 +167,4 @@ def type_delete(name: str, data: Path, config: Path | None, as_json: bool) -> No
     say(answer, f"volume type {name} is deleted", as_json=as_json)
 
 
-COMMANDS = (move, storage, type_)
+COMMANDS = (move, ring_upkeep.ring, storage, type_)

@@ -42,7 +42,7 @@ from ringstead.settings.sizes import short_size_text
     sections={
         "Create and inspect": "create list show delete adopt",
         "Use and change": "attach detach extend snapshot move",
-        "Storage": "type storage",
+        "Storage": "type storage ring",
     },
 )
 def volume() -> None:

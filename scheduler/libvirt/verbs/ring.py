@@ -78,15 +78,23 @@ class Ring:
 
     async def replace_copy(self, disk_id: str, old: str, new: str) -> None:
         """See `RingVerbs.replace_copy`."""
-        await self._call(self._hosts.host_of_sr(RING_SR), ReplaceCopy(disk_id, old, new))
+        await self._call(self._host_of(disk_id), ReplaceCopy(disk_id, old, new))
 
     async def scrub(self, disk_id: str) -> None:
         """See `RingVerbs.scrub`."""
-        await self._call(self._hosts.host_of_sr(RING_SR), ScrubRingDisk(disk_id))
+        await self._call(self._host_of(disk_id), ScrubRingDisk(disk_id))
 
     async def recover(self, disk_id: str, stores: Sequence[str]) -> None:
-        """See `RingVerbs.recover`. No host may have a complete list of disks now, so the copy's own host is asked."""
+        """See `RingVerbs.recover`."""
         await self._call(self._hosts.host_of_sr(stores[0]), RecoverRingDisk(disk_id, tuple(stores)))
+
+    def _host_of(self, disk_id: str) -> str:
+        """One with a current copy. It can work on the disk even while no host has a complete list. Raises NextSr."""
+        view = self._hosts.view
+        disk = view.disks.get(disk_id)
+        current = disk.replication.current if disk and disk.replication else ()
+        live = (host for copy in current for host in view.reach.get(copy.sr, ()) if view.is_live(host))
+        return next(live, "") or self._hosts.host_of_sr(RING_SR)
 
     async def _call(self, host: str, call: Call[None]) -> None:
         with trio.move_on_after(CALL_S_MAX):

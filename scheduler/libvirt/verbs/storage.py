@@ -24,7 +24,7 @@ from scheduler.libvirt.view import View
 from scheduler.libvirt.wire import first_error
 
 SPREAD_EVERY_S: Final = 1.0
-MOVING: Final = "they are moving away, and `ringstead volume ring` shows how far they are"
+MOVING: Final = "they are moving away, and `ringstead volume ring show` says how far they are"
 
 log = structlog.get_logger("scheduler.libvirt")
 

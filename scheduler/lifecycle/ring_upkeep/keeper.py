@@ -1,6 +1,6 @@
 """The loop that configures the ring and starts replacements. `replacements` decides; every controller may run this.
 
-What it cannot do is left in the pool's link, where `status`, `volume ring` and drains find it.
+What it cannot do is left in the pool's link, where `status`, `volume ring show` and drains find it.
 """
 
 from __future__ import annotations
@@ -55,10 +55,12 @@ async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
         await trio.sleep(every_s)
 
 
-def _is_listed(inventory: PoolInventory) -> bool:
-    """Whether a host that answers can list the ring's disks. Otherwise the states of their copies are old."""
-    live = {host.uuid for host in inventory.hosts if host.live}
-    return any(sr.uuid == RING_SR and sr.hosts & live for sr in inventory.srs)
+def choose_store(
+    tools: Tools, group: Group, kept: Collection[str], avoided: Collection[str], taken: Mapping[str, int]
+) -> str:
+    """See `Choose`. Blocks."""
+    host_id = group.host_id or None
+    return tools.chooser.place_copy(group.size_bytes, kept, excluded=avoided, host_id=host_id, taken=taken)
 
 
 class _Keeper:
@@ -81,8 +83,7 @@ class _Keeper:
         settings = await self._verbs.settings()
         hosts = await tools.database.transact(lambda c: store.all_of(c, HostRecord, pool_id=link.record.id))
         problems = await self._verbs.configure(settings, {h.id for h in hosts if h.maintenance or not h.enabled})
-        if _is_listed(link.inventory):
-            await self._replace(link.inventory, {h.id for h in hosts if h.maintenance}, settings.replace_after_s)
+        await self._replace(link.inventory, {h.id for h in hosts if h.maintenance}, settings.replace_after_s)
         return [*problems, *(reason for _, reason in self._refused.values())]
 
     async def _replace(self, inventory: PoolInventory, emptied_hosts: Collection[str], after_s: float) -> None:
@@ -90,6 +91,9 @@ class _Keeper:
         self._absences, self._looked_s = after_look(self._absences, groups, now_s - self._looked_s), now_s
         self._refused = {key: each for key, each in self._refused.items() if each[0] > now_s}
         self._given_up = {key: until_s for key, until_s in self._given_up.items() if until_s > now_s}
+        if not groups:
+            self._link.ring_obstacles = {}
+            return
         ready = [group for group in groups if group.id not in self._refused]
         leaving = leaving_stores(inventory, emptied_hosts)
         plan = await self._tools.database.block(
@@ -103,9 +107,7 @@ class _Keeper:
 
     def _choose(self, group: Group, kept: Collection[str], avoided: Collection[str], taken: Mapping[str, int]) -> str:
         excluded = {*avoided, *(sr for key, sr in self._given_up if key == group.id)}
-        return self._tools.chooser.place_copy(
-            group.size_bytes, kept, excluded=excluded, host_id=group.host_id or None, taken=taken
-        )
+        return choose_store(self._tools, group, kept, excluded, taken)
 
     async def _begin(self, step: Step) -> None:
         group, incoming = step.group, step.group.replication.incoming

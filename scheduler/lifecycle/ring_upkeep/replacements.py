@@ -97,14 +97,17 @@ def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> 
 
 
 def after_look(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
-    """How long each copy has been away or failed since it was last current. One that fails again and again adds up."""
+    """How long each copy has been away or failed since it was last current. One that fails again and again adds up.
+
+    No time counts for a disk without a majority. So after a power cut, the last host to boot keeps its copies.
+    """
     found = {}
     for group in groups:
         for copy in filter(None, (*group.replication.copies, group.replication.incoming)):
             key = group.id, copy.sr
-            if copy.state in _ABSENT:
+            if copy.state in _ABSENT and group.replication.has_majority:
                 found[key] = before[key] + min(elapsed_s, INTERVAL_S_MAX) if key in before else 0.0
-            elif copy.state is CopyState.BEHIND and key in before:
+            elif copy.state is not CopyState.CURRENT and key in before:
                 found[key] = before[key]
     return found
 
@@ -121,7 +124,7 @@ def plan_replacements(
         old = _next_to_go(group, absences, leaving, after_s)
         outgoing = next((copy for copy in group.replication.copies if copy.sr == group.replication.outgoing), None)
         if len(group.replication.current) < 2:
-            if (old or outgoing) and not group.replication.has_majority:
+            if not group.replication.has_majority:
                 plan.obstacles[group.id] = "too few of its copies answer"
         elif outgoing is not None and _goes_on(group, outgoing, old, absences, leaving):
             running[outgoing.state is CopyState.CURRENT] += 1

@@ -1,7 +1,12 @@
 """What the controller makes of the hosts' reports of the ring, and which stores it tells them."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
+import pytest
+
+from ringstead.errors import RingsteadError
+from ringstead.node.compute import holdings
 from scheduler.drivers.hypervisor import HostFacts, SrFacts
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState, Replication
 from scheduler.drivers.storage import StorageKind, StorageSpec
@@ -11,6 +16,7 @@ from scheduler.libvirt.ring_stores import can_begin, wanted_stores
 from scheduler.libvirt.view import Seen, View
 
 GIB = 1 << 30
+MEMBER = SimpleNamespace(name="n1")
 MEMBERS = ("h1", "h2", "h3", "h4")
 
 
@@ -101,9 +107,20 @@ def test_each_disk_is_taken_from_a_host_that_reaches_a_majority_of_it():
 
 
 def test_no_disk_disappears_while_no_list_is_complete():
-    """Not even behind the complete list of a host that fell silent long ago."""
+    """Not even behind the complete list of a host that fell silent long ago. Its copies then count as away."""
     hosts = host(1, disk("old", 1, 2, 3), silent=True), host(2, disk("new", 1, 2, 3), ring_problem="two zones")
-    assert View("us", hosts).disks.keys() == {"old", "new"}
+    disks = View("us", hosts).disks
+    assert {key: each.replication.has_majority for key, each in disks.items()} == {"old": False, "new": True}
+
+
+def test_a_host_with_copies_cannot_leave():
+    """Nor can one that does not know whether it has any."""
+    web = disk("web", 1, 2, 3)
+    holdings(host(4, web).report).check_empty(MEMBER)
+    with pytest.raises(RingsteadError, match=r"copies of disks on the ring \(1\); `ringstead host evacuate"):
+        holdings(host(1, web).report).check_empty(MEMBER)
+    with pytest.raises(RingsteadError, match="cannot be checked"):
+        holdings(host(4, ring_problem="its disk service is down").report).check_empty(MEMBER)
 
 
 def test_the_ring_is_as_large_as_what_fits_three_times():

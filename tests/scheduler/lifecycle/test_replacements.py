@@ -52,6 +52,7 @@ def test_only_time_that_was_watched_counts():
     for copies, elapsed_s in (("3?", 1e9), ("3?", 1e9), ("3~", 5), ("3!", 2)):
         seen = after_look(seen, [group(f"1 2 {copies}")], elapsed_s)
     assert seen == {("web", "3"): INTERVAL_S_MAX + 2}
+    assert after_look(seen, [group("1 2? 3?")], 2) == seen, "not without a majority"
     assert after_look(seen, [group("1 2 3")], 2) == {}
 
 

@@ -5,19 +5,26 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 import trio
 
+from ringstead.commands.cloud import client
+from ringstead.commands.cloud.ring_upkeep import ring
+from ringstead.processes.control import serve_control
+from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.hypervisor import NextSr, PowerState
 from scheduler.drivers.replication import CopyFacts, CopyState, RingSettings
 from scheduler.lifecycle.controller import Controller
 from scheduler.records.types import TaskState
 from scheduler.service import hosts
+from scheduler.service.disk_safety import ShowRingHealth
 from scheduler.service.errors import ServiceError
-from scheduler.service.fencing import EvacuateServer
+from scheduler.service.fencing import EvacuateServer, ShowHostFencing
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.spanning import SpanningCloud, ring_world
+from tests.support.command_line import call
 
 FILL_S = 10.0
 
@@ -68,9 +75,7 @@ class RingPool(MemoryHypervisor):
 
 
 @asynccontextmanager
-async def ring_cloud(
-    host_count: int, is_upgraded=lambda: True, may=lambda *question: True
-) -> AsyncIterator[tuple[SpanningCloud, RingPool]]:
+async def ring_cloud(host_count: int, is_upgraded=lambda: True) -> AsyncIterator[tuple[SpanningCloud, RingPool]]:
     """Each host has a zone of its own."""
     world = ring_world(range(1, host_count + 1))
     tools, chooser = world.tools()
@@ -80,7 +85,7 @@ async def ring_cloud(
         controller = Controller("one", replace(tools, has_format_4=is_upgraded), chooser, lambda _: driver)
         await nursery.start(controller.run)
         await controller.refresher.look()
-        yield SpanningCloud(None, controller, world.service(controller, may), world.shelf, world), driver
+        yield SpanningCloud(None, controller, world.service(controller), world.shelf, world), driver
         nursery.cancel_scope.cancel()
 
 
@@ -123,6 +128,7 @@ async def test_a_copy_that_stays_away_is_replaced_and_a_refusal_is_shown(autojum
         assert link.ring_problems == ()
         await trio.sleep(15)
         assert link.ring_problems == ("a copy of disk data cannot be replaced: no quorum",)
+        assert (await cloud.ask(ShowRingHealth())).troubles[-1].text == link.ring_problems[0]
         driver.refusal = ""
         await trio.sleep(70)
         assert (await hosts_of(cloud, "data"), link.ring_problems) == (cloud.pool.hosts.keys() - {min(before)}, ())
@@ -158,6 +164,7 @@ async def test_only_servers_on_the_ring_leave_a_silent_host(autojump_clock) -> N
         await cloud.look()
         with pytest.raises(ServiceError, match="may still run"):
             await cloud.ask(EvacuateServer("db", "demo"))
+        assert (await cloud.ask(ShowHostFencing("h1"))).can_evacuate
         await cloud.do(EvacuateServer("mail", "demo", "h3"))
         task = await cloud.attempt(hosts.EvacuateHost("h1"))
         assert (task.state, task.data["moved"]) == (TaskState.FAILED, 1)
@@ -178,3 +185,41 @@ async def test_a_host_that_falls_silent_during_a_drain_keeps_its_servers(autojum
         assert ("host h1 has fallen silent" in task.error, running_on(cloud)) == (True, {"web": "h1"})
         [notice] = (await cloud.do(hosts.EvacuateHost("h1"))).data.notices
         assert (notice.startswith("host h1 is not fenced"), running_on(cloud)["web"] != "h1") == (True, True)
+
+
+async def test_the_operators_commands(memory_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Settings are checked and kept. A recovery needs two lost copies, hosts that are off, room, and consent."""
+    socket = memory_path / "controller.control"
+    monkeypatch.setattr(client.Controller, "_find", lambda _: socket)
+
+    async def run(line: str) -> str:
+        answer = await trio.to_thread.run_sync(call, ring, line.split())
+        return f"{answer.code} {answer.out}{answer.error}"
+
+    async with ring_cloud(5) as (cloud, driver):
+        await driver.nursery.start(serve_control, socket, control_operations(cloud.service))
+        volume = (await cloud.new_volume("data", storage="ring")).record.id
+        await cloud.new_volume("plain", storage="local")
+        assert "an hour to a year" in await run("set --repair-rate 5MiB --scrub-every 1s")
+        await run("set --repair-rate unlimited")
+        assert "repair rate    unlimited\nscrub every    30d\nreplace after  1h" in await run("set --replace-after 1h")
+        assert "volume plain is not on the ring" in await run("scrub plain --project demo")
+        assert (await run("scrub data --project demo")).startswith("0 scrubbing data")
+        assert "has a majority" in await run("recover data --project demo --yes")
+
+        kept, *lost = sorted(await hosts_of(cloud, "data"))
+        spare = sorted(cloud.pool.hosts.keys() - {kept, *lost})
+        for host in lost:
+            cloud.pool.kill_host(host)
+            cloud.pool.srs[f"{host}-local"] = replace(cloud.pool.srs[f"{host}-local"], hosts=frozenset({host}))
+        assert "scrub it after its repair" in await run("scrub data --project demo")
+        assert f"`ringstead host fence {lost[0]}` first" in await run("recover data --project demo --yes")
+        cloud.pool.hosts |= {host: replace(cloud.pool.hosts[host], fenced=True) for host in lost}
+        await cloud.do(hosts.EvacuateHost(spare[0]))
+        assert "add hosts first" in await run("recover data --project demo --yes")
+        await cloud.ask(hosts.EnableHost(spare[0]))
+        assert await run("recover data --project demo") == "1 nothing was changed; --yes accepts the loss"
+        assert driver.calls == [("scrub", volume)]
+        assert "is lost, even if it was flushed" in await run("recover data --project demo --yes")
+        _, disk_id, first, *new = driver.calls[-1]
+        assert (disk_id, first, sorted(new)) == (volume, f"{kept}-local", [f"{host}-local" for host in spare])

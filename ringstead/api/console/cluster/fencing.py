@@ -27,6 +27,7 @@ async def failure_notices(visit: Visit, hosts: Iterable[HostDetails]) -> list[No
         found = await visit.ask(ShowHostFencing(host.id))
         if host.state == "silent":
             details = [host.problem, found.obstacle and f"It is not fenced automatically: {found.obstacle}."]
+            details.append("Evacuate restarts those that have all their disks on the ring." * found.can_evacuate)
             text = f"Host {host.name} does not answer. Its servers may still run."
             notices.append(Notice(text, "bad", [*filter(None, details)], [Button("/hosts/fence", {"name": host.id})]))
         for server in found.stranded:

@@ -1,0 +1,135 @@
+"""`ringstead volume ring`: the upkeep of disks on the ring."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from ringstead.commands.cloud.backups import Duration, duration_text
+from ringstead.commands.cloud.client import Controller, cloud_command, owner_option, say, show_pairs
+from ringstead.commands.figures import parse_rate
+from ringstead.commands.groups import Group
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.settings.sizes import size_text
+
+if TYPE_CHECKING:
+    from scheduler.service.ring_upkeep import Replacement, RingUpkeep
+
+_server_option = click.option("--server", "is_server", is_flag=True, help="NAME is a server: take all its disks.")
+
+
+@click.group(cls=Group)
+def ring() -> None:
+    """Repair, scrub and recover disks on the ring."""
+
+
+@ring.command()
+@cloud_command
+def show(data: Path, config: Path | None, as_json: bool) -> None:
+    """Show the ring's settings, and the copies that are moving."""
+    from scheduler.service.ring_upkeep import ShowRingUpkeep
+
+    _show(Controller(data, config).call(ShowRingUpkeep()), as_json)
+
+
+@ring.command(name="set")
+@click.option(
+    "--repair-rate", metavar="RATE", help="What each host may copy or scrub a second, or unlimited.  [100MiB]"
+)
+@click.option("--scrub-every", type=Duration(), help="How often each disk's copies are compared, or never.  [30d]")
+@click.option("--replace-after", type=Duration(), help="How long a copy may be away or failed, or never.  [10m]")
+@cloud_command
+def set_(
+    repair_rate: str | None,
+    scrub_every: int | None,
+    replace_after: int | None,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+) -> None:
+    """Set the pace of repairs, scrubs and replacements."""
+    from scheduler.service.ring_upkeep import SetRingUpkeep
+
+    rate = None if repair_rate is None else 0 if repair_rate == "unlimited" else max(1, round(parse_rate(repair_rate)))
+    request = SetRingUpkeep(rate, scrub_every, replace_after)
+    if request == SetRingUpkeep():
+        raise UsageError("nothing to set: give --repair-rate, --scrub-every or --replace-after")
+    _show(Controller(data, config).call(request), as_json)
+
+
+def _show(found: RingUpkeep, as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps(asdict(found)))
+        return
+    rate, every_s, after_s = (
+        found.settings.repair_bytes_per_s,
+        found.settings.scrub_every_s,
+        found.settings.replace_after_s,
+    )
+    show_pairs(
+        [
+            ("directories", ", ".join(found.stores) or "none: the ring is not set up"),
+            ("repair rate", f"{size_text(rate)}/s for each host" if rate else "unlimited"),
+            ("scrub every", duration_text(every_s) if every_s else "never"),
+            ("replace after", duration_text(after_s) if after_s else "never"),
+            *map(_line, found.replacements),
+            *(("problem", problem) for problem in found.problems),
+        ]
+    )
+
+
+def _line(each: Replacement) -> tuple[str, str]:
+    if each.obstacle:
+        return "cannot move", f"{each.disk}: {each.obstacle}"
+    return "moving", f"{each.disk}: from {each.old} to {each.new}, {int(each.progress * 100)}% done"
+
+
+@ring.command()
+@click.argument("name")
+@_server_option
+@owner_option
+@cloud_command
+def scrub(name: str, is_server: bool, project: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Compare the copies of a volume or a server now."""
+    from scheduler.service.ring_upkeep import ScrubRingDisks
+
+    disks = Controller(data, config).call(ScrubRingDisks(name, project, is_server))
+    text = f"scrubbing {', '.join(disks)}; `ringstead status` reports any damage that cannot be repaired"
+    say({"disks": disks}, text, as_json=as_json)
+
+
+@ring.command()
+@click.argument("name")
+@_server_option
+@click.option("--yes", is_flag=True, help="Accept the loss without being asked.")
+@owner_option
+@cloud_command
+def recover(
+    name: str, is_server: bool, yes: bool, project: str, data: Path, config: Path | None, as_json: bool
+) -> None:
+    """Go on from the last copy, after two are lost for good.
+
+    That copy may lack recent writes. If one of the other hosts can come back, wait for it instead.
+    """
+    from scheduler.service.ring_upkeep import RecoverRingDisks
+
+    controller, request = Controller(data, config), RecoverRingDisks(name, project, is_server)
+    plans = controller.call(request)
+    for plan in plans:
+        kept, *new = plan.names
+        click.echo(f"{plan.disk} goes on from its copy in {kept}, and gets new ones in {' and '.join(new)}.", err=True)
+    click.echo(
+        "Whatever was written while that copy was away or behind is lost, even if it was flushed. If it was being\n"
+        "repaired, its file system may be damaged. The lost copies are never used again.",
+        err=True,
+    )
+    if not yes and not (sys.stdin.isatty() and click.confirm("Accept the loss?", err=True)):
+        raise RingsteadError("nothing was changed; --yes accepts the loss")
+    done = controller.call(replace(request, accepted=plans))
+    text = f"{name} is recovered; restart its guest, and check its file systems"
+    say({"disks": [asdict(plan) for plan in done]}, text, as_json=as_json)

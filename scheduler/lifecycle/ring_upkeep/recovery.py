@@ -1,0 +1,59 @@
+"""Going on with a disk on the ring that has lost two copies for good. Pure.
+
+Problem: the copy that is left may lack flushed writes. Worse, the other two may only be cut off, and a guest may still be
+writing to them.
+
+Idea: only an operator decides this, and only once the hosts of the lost copies are known to be off or gone.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+
+from scheduler.drivers.hypervisor import PoolInventory, WrongState
+from scheduler.drivers.replication import COPIES
+from scheduler.errors import NoValidSr
+from scheduler.lifecycle.ring_upkeep.replacements import Choose, Group
+
+
+@dataclass(frozen=True, slots=True)
+class DiskRecovery:
+    """`stores` are the disk's new ones. The first has the copy that is left. `names` has their names."""
+
+    disk_id: str
+    disk: str
+    stores: tuple[str, ...]
+    names: tuple[str, ...]
+
+
+def plan_recovery(inventory: PoolInventory, groups: list[Group], choose: Choose) -> list[DiskRecovery]:
+    """For those of these disks that have no majority. Raises WrongState."""
+    srs, taken, plans = {sr.uuid: sr for sr in inventory.srs}, Counter[str](), []
+    for group in (group for group in groups if not group.replication.has_majority):
+        if not group.replication.answering:
+            raise WrongState(f"no copy of disk {group.name} answers; bring one of its hosts back, or restore a backup")
+        _require_off(inventory, group)
+        stores = [group.replication.answering[0].sr]
+        try:
+            while len(stores) < COPIES:
+                stores.append(choose(group, stores, group.replication.stores, taken))
+                taken[stores[-1]] += group.size_bytes
+        except NoValidSr as error:
+            raise WrongState(f"disk {group.name} needs two new copies, but {error}; add hosts first") from error
+        names = tuple(srs[sr].name if sr in srs else sr for sr in stores)
+        plans.append(DiskRecovery(group.disk_id, group.name, tuple(stores), names))
+    return plans
+
+
+def _require_off(inventory: PoolInventory, group: Group) -> None:
+    involved = {
+        group.host_id,
+        *(host for sr in inventory.srs if sr.uuid in group.replication.stores for host in sr.hosts),
+    }
+    for host in inventory.hosts:
+        if host.uuid in involved and not host.live and not host.fenced:
+            raise WrongState(
+                f"host {host.name} does not answer, but may still use disk {group.name}; "
+                f"if it is lost for good, run `ringstead host fence {host.name}` first"
+            )
