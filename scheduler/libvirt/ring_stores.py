@@ -48,19 +48,22 @@ def wanted_stores(
             if address and facts.zone and (view.is_live(host) or sr not in known):
                 known[sr] = Store(sr, host, facts.name, facts.zone, address)
     answering = {seen.report.host.name: host for host, seen in view.hosts.items() if view.is_live(host)}
+    working = {sr for sr, store in known.items() if view.is_live(store.host) and store.host in view.reach.get(sr, ())}
+    # With only two zones, a new disk needs the third one's store even while that is away.
+    can_drop = is_complete and len({known[sr].zone for sr in working & view.stores}) >= COPIES
 
     def is_needed(store: Store) -> bool:
         if store.sr in named:
             return True
         if store.sr in removed:
             return False
-        if view.is_live(store.host):  # a former store stays, so that its service deletes the copies that have moved
+        if store.sr in working:  # a former store stays, so that its service deletes the copies that have moved
             return store.sr in view.stores or store.sr in listed
-        has_left = store.host_name not in members or store.host_name in answering
-        return store.sr in listed and not is_complete and not has_left
+        has_left = store.host_name not in members or answering.get(store.host_name, store.host) != store.host
+        return store.sr in listed and not can_drop and not has_left
 
     def accepts(store: Store) -> bool:
-        is_open = view.is_live(store.host) and view.hosts[store.host].report.host.enabled and store.host not in closed
+        is_open = store.sr in working and view.hosts[store.host].report.host.enabled and store.host not in closed
         return is_open and store.sr in view.stores
 
     return tuple(replace(store, accepts=accepts(store)) for _, store in sorted(known.items()) if is_needed(store))

@@ -15,6 +15,7 @@ from scheduler.drivers.hypervisor import PoolInventory, WrongState
 from scheduler.drivers.replication import COPIES
 from scheduler.errors import NoValidSr
 from scheduler.lifecycle.ring_upkeep.replacements import Choose, Group
+from scheduler.placement.copies import MAJORITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,19 +29,22 @@ class DiskRecovery:
 
 
 def plan_recovery(inventory: PoolInventory, groups: list[Group], choose: Choose) -> list[DiskRecovery]:
-    """For those of these disks that have no majority. Raises WrongState."""
+    """For those of these disks that have fewer than two current copies. Raises WrongState.
+
+    A copy that is behind may be empty and have no vote. Only the disk service knows, and it refuses if a majority is left.
+    """
     srs, taken, plans = {sr.uuid: sr for sr in inventory.srs}, Counter[str](), []
-    for group in (group for group in groups if not group.replication.has_majority):
+    for group in (group for group in groups if len(group.replication.current) < MAJORITY):
         if not group.replication.answering:
             raise WrongState(f"no copy of disk {group.name} answers; bring one of its hosts back, or restore a backup")
         _require_off(inventory, group)
-        stores = [group.replication.answering[0].sr]
+        stores = list(dict.fromkeys(copy.sr for copy in (*group.replication.current, *group.replication.answering)))
         try:
             while len(stores) < COPIES:
                 stores.append(choose(group, stores, group.replication.stores, taken))
                 taken[stores[-1]] += group.size_bytes
         except NoValidSr as error:
-            raise WrongState(f"disk {group.name} needs two new copies, but {error}; add hosts first") from error
+            raise WrongState(f"disk {group.name} needs three copies, but {error}; add hosts first") from error
         names = tuple(srs[sr].name if sr in srs else sr for sr in stores)
         plans.append(DiskRecovery(group.disk_id, group.name, tuple(stores), names))
     return plans

@@ -65,21 +65,26 @@ def test_the_ring_begins_with_hosts_that_answer_in_three_zones():
     assert not can_begin(View("us", [host(1), host(2), xen]))
 
 
-def test_a_silent_host_stays_only_while_a_disk_names_it():
-    """Closed and silent hosts accept no copies."""
-    web = disk("web", 1, 2, 3)
-    hosts = host(1, web), host(2, web), host(3, silent=True), host(4, silent=True)
-    assert accepting(told_by(*hosts, before=ALL, closed=[uuid_of(2)])) == {
+def test_a_silent_host_stays_only_while_a_disk_needs_it():
+    """A new disk needs it if it has the third zone. Closed and silent hosts accept no copies."""
+
+    def told(*disks, silent, closed=()):
+        hosts = (host(number, *disks, silent=number in silent) for number in (1, 2, 3, 4))
+        return accepting(told_by(*hosts, before=ALL, closed=closed))
+
+    assert told(silent=[4], closed=[uuid_of(2)]) == {store(1): True, store(2): False, store(3): True}
+    assert told(disk("web", 1, 2, 4), silent=[4])[store(4)] is False
+    assert accepting(told_by(host(1), host(2), host(3, silent=True), before=ALL, members=MEMBERS[:3])) == {
         store(1): True,
-        store(2): False,
+        store(2): True,
         store(3): False,
     }
 
 
 def test_a_new_controller_keeps_the_stores_of_hosts_that_it_never_saw():
     """Also while no list of disks is complete, unless the operator has removed the host."""
-    web = disk("web", 1, 2, 3)
-    assert accepting(told_by(host(1, web), host(2, web), before=ALL)).keys() == set(map(store, (1, 2, 3)))
+    hosts = [host(number, disk("web", 1, 2, 4)) for number in (1, 2, 3)]
+    assert accepting(told_by(*hosts, before=ALL)).keys() == set(map(store, (1, 2, 3, 4)))
     blind = [host(number, ring_problem="two zones are silent") for number in (1, 2)]
     assert accepting(told_by(*blind, before=ALL)).keys() == set(map(store, (1, 2, 3, 4)))
     assert accepting(told_by(*blind, before=ALL, members=MEMBERS[:3])).keys() == set(map(store, (1, 2, 3)))
@@ -88,14 +93,14 @@ def test_a_new_controller_keeps_the_stores_of_hosts_that_it_never_saw():
 def test_a_restored_database_does_not_bring_back_an_old_address():
     """What the hosts were told of a silent host is newer than its report."""
     web, moved = disk("web", 1, 2, 3), [replace(each, address="new:1") for each in ALL]
-    stores = told_by(host(1, web), host(3, silent=True), before=moved)
+    stores = told_by(host(1, web), host(3, silent=True), before=moved, members=MEMBERS[:3])
     assert {each.host_name: each.address for each in stores} == {"h1": "192.0.2.1:1", "h2": "new:1", "h3": "new:1"}
 
 
 def test_a_former_store_stays_listed_and_accepts_nothing():
     """Its service still has to delete the copies that have moved. A directory that never was a store is left out."""
-    assert accepting(told_by(host(1, fast=("ring",)), before=ALL)) == {store(1): False, "fast": True}
-    assert accepting(told_by(host(1, fast=()), before=ALL)) == {store(1): True}
+    assert accepting(told_by(host(1, fast=("ring",)), before=ALL, members=["h1"])) == {store(1): False, "fast": True}
+    assert accepting(told_by(host(1, fast=()), before=ALL, members=["h1"])) == {store(1): True}
 
 
 def test_each_disk_is_taken_from_a_host_that_reaches_a_majority_of_it():
