@@ -54,9 +54,20 @@ def load(files: Files) -> Header | None:
     The files differ only after a crash in `save`. They are made equal first, or a second crash could undo what this returns.
     """
     sizes = files.sizes()
-    found = [_read(files, name, sizes.get(name, 0)) for name in NAMES]
+    found: list[bytes | None] = []
+    errors = []
+    for name in NAMES:
+        try:
+            found.append(_checked(files.read(name, 0, max(sizes.get(name, 0), _START.size))))
+        except OSError as error:
+            found.append(None)
+            errors.append(error)
     if (data := found[0] or found[1]) is None:
+        if errors:
+            raise errors[0]
         return None
+    if (version := _START.unpack_from(data)[1]) != FORMAT:
+        raise OSError(errno.EINVAL, f"a copy is in format {version}, which needs a later version of Ringstead")
     if found[0] != found[1]:
         good, other = NAMES if found[0] else reversed(NAMES)
         files.sync(good)
@@ -67,11 +78,7 @@ def load(files: Files) -> Header | None:
     return header
 
 
-def _read(files: Files, name: str, size_bytes: int) -> bytes | None:
-    data = files.read(name, 0, max(size_bytes, _START.size))
-    magic, version, length, checksum = _START.unpack_from(data)
-    if magic != _MAGIC or xxhash.xxh3_64_intdigest(data[_START.size : _START.size + length]) != checksum:
-        return None
-    if version != FORMAT:
-        raise OSError(errno.EINVAL, f"a copy is in format {version}, which needs a later version of Ringstead")
-    return data[: _START.size + length]
+def _checked(data: bytes) -> bytes | None:
+    magic, _, length, checksum = _START.unpack_from(data)
+    is_whole = magic == _MAGIC and xxhash.xxh3_64_intdigest(data[_START.size : _START.size + length]) == checksum
+    return data[: _START.size + length] if is_whole else None

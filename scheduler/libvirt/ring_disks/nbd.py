@@ -147,6 +147,7 @@ class Connection:
             elif kind == _FLUSH and not export.opening.server_id and not export.has_written:
                 self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
             elif isinstance(volume := await export.local(writes=kind != _READ), Volume):
+                self._pipe.require_open()  # a dead client's writes must not overtake its successor's
                 self._submit(export, volume, flags, kind, cookie, offset, length, data)
             else:
                 self._send_data(cookie, offset, await export.read(offset, length))
@@ -171,12 +172,17 @@ class Connection:
 
     def _done(self, cookie: int, is_done: bool) -> None:
         self._open_count -= 1
-        self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0 if is_done else errno.EIO, cookie))
+        if is_done:
+            self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
+        else:  # the writer has ended: the client connects again, and repeats the request
+            self._pipe.close()
 
     def _got(self, cookie: int, offset: int, length: int, data: Buffer | None) -> None:
         self._open_count -= 1
         self._reading_bytes -= length
-        if data is None:
+        if data is None and self._volume is not None and self._volume.stream.is_ended:
+            self._pipe.close()
+        elif data is None:
             self._fail(cookie, errno.EIO)
         else:
             self._send_data(cookie, offset, data)

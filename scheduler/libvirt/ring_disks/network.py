@@ -121,8 +121,12 @@ class Sockets:
         connection.setblocking(True)
         thread = threading.Thread(target=self._answer, args=(connection,), name="copy", daemon=True)
         with self._lock:
+            try:
+                thread.start()
+            except RuntimeError as error:
+                connection.close()
+                raise OSError(errno.EAGAIN, str(error)) from error
             self._served[connection] = thread
-        thread.start()
 
     def _answer(self, connection: socket.socket) -> None:
         session = Session(self._find, connection.sendall)

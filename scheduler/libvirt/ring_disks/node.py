@@ -17,6 +17,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, TryAgain, Unreachable
 from scheduler.libvirt.calls.ring import Configure, RingConfig
+from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, Work, brief, catalog_of
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
@@ -74,6 +75,7 @@ class Node:
         self.name, self.machine, self.nursery = name, machine, nursery
         self.host, self.config = "", RingConfig()
         self.stores: dict[str, LocalStore] = {}
+        self.store_locks = Locks()
         self.peers: dict[str, Peer] = {}
         self.opened: dict[str, Opened] = {}
         self.changed = Signal()

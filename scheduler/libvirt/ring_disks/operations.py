@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -21,7 +21,7 @@ from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Forwarded, Opening
 from scheduler.libvirt.ring_disks.catalog import Group, checked_stores, choose_stores
-from scheduler.libvirt.ring_disks.exports import Export
+from scheduler.libvirt.ring_disks.exports import TOOL_S_MAX, Export
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.layout import Entry, Layout
 from scheduler.libvirt.ring_disks.node import Node, Opened
@@ -30,6 +30,8 @@ from scheduler.libvirt.ring_disks.spans import data_runs
 from scheduler.libvirt.ring_disks.stream import Superseded, ignore
 from scheduler.libvirt.ring_disks.volume import Change, Volume
 from scheduler.libvirt.wire import Call, pack, unpack
+
+T = TypeVar("T")
 
 HANDOVER_S_MAX: Final = 3.0
 """How long a holder has to give a disk up in order, before it is taken."""
@@ -156,13 +158,20 @@ async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source
         raise
 
 
+async def _in_time(reading: Awaitable[T]) -> T:
+    with trio.move_on_after(TOOL_S_MAX):
+        return await reading
+    raise Unreachable("too few copies of the disk that is to be copied answer")
+
+
 async def _fill(volume: Volume, spare: int, source: Export, size_bytes: int, geometry: Geometry) -> None:
     offset = 0
     while offset < size_bytes:
         end = min(offset + _LOOK_BYTES, size_bytes)
-        first, offset = await source.next_data(offset, end) or (end, end)
+        found = await _in_time(source.next_data(offset, end))
+        first, offset = found or (end, end)
         for start in range(first, offset, geometry.page_bytes):
-            data = bytes(await source.read(start, min(geometry.page_bytes, offset - start)))
+            data = bytes(await _in_time(source.read(start, min(geometry.page_bytes, offset - start))))
             await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)
             if volume.is_over or volume.layout.spare != spare:
                 raise Stale

@@ -46,7 +46,7 @@ class Peer:
         """None while it does not answer."""
         self.is_silent = False
         """Whether the last attempt to reach it has failed."""
-        self.scope = trio.CancelScope()
+        self.scope, self._waiting = trio.CancelScope(), trio.CancelScope()
 
     async def call(self, call: Call[A], silence_s: float = SILENCE_S) -> A:
         """Raises HypervisorError, and TooSlowError if the heartbeats stop."""
@@ -74,10 +74,13 @@ class Peer:
         if found is not now or not self.is_silent:
             self.listing, self.is_silent = found, found is None
             self._changed()
+            if self.is_silent:
+                self._waiting.cancel()  # its heartbeats may still arrive, and nothing would try again
 
     async def follow(self) -> None:
         """Until `scope` is cancelled."""
         with self.scope:
             while True:
-                await self.refresh(_WAIT_S)
+                with trio.CancelScope() as self._waiting:
+                    await self.refresh(_WAIT_S)
                 await trio.sleep(_RETRY_S if self.is_silent else _AGAIN_S)

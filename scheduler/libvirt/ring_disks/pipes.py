@@ -9,6 +9,7 @@ each. A task is needed only while a socket is full.
 from __future__ import annotations
 
 import errno
+import select
 import socket
 import ssl
 from collections import deque
@@ -170,6 +171,14 @@ class SocketPipe:
         if not count:
             raise OSError(errno.ECONNRESET, "the other end has closed the connection")
         return count
+
+    def require_open(self) -> None:
+        """Raises OSError if either end has closed the connection, even while data is left to read."""
+        poll = select.poll()
+        if not self._is_closed:
+            poll.register(self.socket, select.POLLHUP)
+        if self._is_closed or poll.poll(0):
+            raise OSError(errno.ECONNRESET, "the connection was closed")
 
     def close(self) -> None:
         """See `Pipe.close`."""

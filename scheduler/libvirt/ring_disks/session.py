@@ -16,6 +16,8 @@ from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.wire import pack, unpack
 
 _DONE = REPLY.pack(OK, 0)
+_LOCK_S_MAX = 10.0
+"""So that elections leave no threads behind on a disk that hangs."""
 
 
 def parse(buffer: memoryview) -> tuple[list[Request], int, int]:
@@ -80,15 +82,20 @@ class Session:
         if kind == messages.HELLO:
             return self._reply(OK, pack(store.status(self._hello.group)))
         try:
-            copy = self._copy = store.copy(self._hello.group)
+            copy = store.copy(self._hello.group)
         except OSError as error:
             return self._reply(FAILED, str(error.strerror or error).encode())
-        with copy.lock:
-            try:
-                is_granted = copy.promise(epoch, self, self._hello.host)
-            except OSError as error:
-                return self._reply(FAILED, copy.fail(error).encode())
-            return self._reply(OK, pack(copy.status)) if is_granted else self._reply(messages.REFUSED)
+        if not copy.lock.acquire(timeout=_LOCK_S_MAX):
+            return self._reply(FAILED, b"its disk hangs")
+        try:
+            if not copy.promise(epoch, self, self._hello.host):
+                return self._reply(messages.REFUSED)
+            self._copy = copy
+            return self._reply(OK, pack(copy.status))
+        except OSError as error:
+            return self._reply(FAILED, copy.fail(error).encode())
+        finally:
+            copy.lock.release()
 
     def _apply_all(self, requests: list[Request]) -> bool:
         if (copy := self._copy) is None:

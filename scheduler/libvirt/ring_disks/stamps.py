@@ -46,7 +46,11 @@ class Stamps:
 
     def load(self, size_bytes: int) -> bool:
         """False if the table is missing or damaged."""
-        table = self._files.read(NAME, 0, size_bytes)
+        self._files.sync(NAME)  # a process may have died between marking a region and syncing that
+        try:
+            table = self._files.read(NAME, 0, size_bytes)
+        except OSError:
+            return False
         slots = [table[at : at + _SLOT_BYTES] for at in range(0, size_bytes - _SLOT_BYTES + 1, _SLOT_BYTES)]
         if not slots or _FIELDS.unpack_from(slots[0])[0] != _HEAD:
             return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import threading
 from collections.abc import Callable
 from random import Random
@@ -22,7 +23,7 @@ class LocalStore:
         self.sr, self._folder = sr, folder
         self._boot, self._random, self._geometry, self._changed = boot, random, geometry, changed
         self.problem = "it has not been read yet"
-        self.was_checked = False
+        self.was_checked = self._is_retired = False
         self._lock = threading.Lock()
         self._copies: dict[str, Copy] = {}
         self._unreadable: dict[str, Status] = {}
@@ -46,7 +47,7 @@ class LocalStore:
                     self._try_to_open(group)
         except OSError as error:
             problem = str(error.strerror or error)
-        if problem != self.problem:
+        if problem != self.problem and not self._is_retired:
             self.problem, self.was_checked = problem, True
             self._changed()
 
@@ -57,6 +58,8 @@ class LocalStore:
             self._unreadable[group] = Status(self.sr, group, problem=f"it cannot be read: {error.strerror or error}")
 
     def _open(self, group: str) -> Copy:
+        if self._is_retired:
+            raise OSError(errno.ENOENT, self.problem)
         files = self._folder.open(group)
         try:
             copy = Copy(self.sr, group, files, self._boot, self._random, self._geometry, self._changed)
@@ -75,6 +78,13 @@ class LocalStore:
         del self._copies[copy.group]
         self._changed()
 
+    def retire(self) -> None:
+        """Stop all work on its files for good, so that another object may read them."""
+        with self._lock:
+            self._is_retired, self.problem = True, "its host no longer uses that directory"
+            for copy in list(self._copies.values()):
+                self._forget(copy)
+
     def status(self, group: str) -> Status:
         """Of that copy, or of none. Does not block."""
         copy = self._copies.get(group)
@@ -91,6 +101,11 @@ class LocalStore:
     def remove(self, seen: Status) -> bool:
         """Delete a copy, unless it has promised or stored anything since it was seen. Raises OSError."""
         with self._lock:
+            if self._unreadable.get(seen.group) == seen:
+                self._folder.remove(seen.group)
+                del self._unreadable[seen.group]
+                self._changed()
+                return True
             if (copy := self._copies.get(seen.group)) is None:
                 return False
             with copy.lock:

@@ -36,11 +36,14 @@ log = structlog.get_logger("scheduler.disks")
 async def tend_store(node: Node, store: LocalStore) -> None:
     """For as long as the host has it. Each store has a task of its own, since its disk may hang."""
     count = 0
-    while node.stores.get(store.sr) is store:
-        await node.machine.blocking(store.check)
-        if (count := count + 1) % COOL_EVERY == 0:
-            await node.machine.blocking(store.cool)
-        await trio.sleep(CHECK_EVERY_S)
+    async with node.store_locks[store.sr]:  # until an earlier object for the same directory has let go
+        while node.stores.get(store.sr) is store:
+            await node.machine.blocking(store.check)
+            if (count := count + 1) % COOL_EVERY == 0:
+                await node.machine.blocking(store.cool)
+            with trio.move_on_after(CHECK_EVERY_S):
+                await node.changed.until(lambda: node.stores.get(store.sr) is not store)
+        await node.machine.blocking(store.retire)
 
 
 class Upkeep:

@@ -51,6 +51,7 @@ class Volume:
         """First writes that wait for the next flush. None while no flush for earlier ones is in flight."""
         self._written: set[int] = set()
         """The blocks that were written since the layout's tracking was brought up to date."""
+        self._is_tracked = True
         self._merging = (0, 0)
         self._overwritten: Spans | None = None
 
@@ -142,7 +143,8 @@ class Volume:
     ) -> None:
         """To a layer without children. Data of None stands for zeros, which take no space. `syncs` adds a flush."""
         end = offset + length
-        self._written.update(range(offset // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
+        if self._is_tracked:
+            self._written.update(range(offset // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
         if layer == self._merging[0]:
             self.stream.write(data_file(self._merging[1]), offset, length, data)
             if self._overwritten is not None:
@@ -232,14 +234,17 @@ class Volume:
         def changed(record: Record) -> Record:
             if not layout.entries:
                 return record.deleted()
+            if record.tenure != self.writer.tenure:
+                raise Superseded("the disk has just been deleted")
             return replace(record, layout=layout, tenure=None if releases else record.tenure)
 
         with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
             await self.writer.change(changed)
         self.layout, self.is_released = layout, releases
         self._written.clear()
+        self._is_tracked = any(entry.tracking is not None for entry in layout.entries)
         self._maps = {layer: self._maps.get(layer, {}) for layer, parent in layout.layers if parent}
-        if self._merging not in layout.merges():
+        if releases or self._merging not in layout.merges():
             self._merging = (0, 0)
 
     async def merge(self, turn: Turn) -> None:
