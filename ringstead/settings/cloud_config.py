@@ -132,6 +132,7 @@ class ControllerConfig(ServiceConfig):
     placement_ring: float = _multiplier(1.0, "its rank in the ring's order for the server")
     placement_image: float = _multiplier(0.25, "reaching storage that already has the image")
     placement_volume: float = _multiplier(0.5, "the fraction of the server's volumes that it reaches")
+    placement_copy: float = _multiplier(2.0, "the fraction of the server's ring disks that have a copy on it")
     placement_failure: float = _multiplier(1.0, "its recent failed builds, which lower the score")
     placement_soft_affinity: float = _multiplier(
         2.0, "the fraction of the server group that it runs. Soft anti-affinity subtracts it"

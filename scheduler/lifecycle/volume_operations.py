@@ -271,6 +271,11 @@ def attach_volume(
     server = idle_server(desk, server_name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, for_server=server.id)
     if any(sr.sr_id == volume.sr_id and server.host_id not in sr.host_ids for sr in srs):
+        if volume.sr_id == RING_SR:  # the usual move would leave it with one copy
+            raise WrongStateForThis(
+                f"the host of server {server.name} does not reach the ring; migrate the server, or convert volume "
+                f"{volume.name} with `ringstead volume move --storage local --near`"
+            )
         if volume.zone not in ("", RecordedZones(desk.connection).of_host(server.pool_id, server.host_id)):
             raise RequestError(
                 f"volume {volume.name} was requested in zone {zone_label(volume.zone)}, "

@@ -32,6 +32,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from ring.messages import short
+from scheduler.drivers.replication import COPIES
 from scheduler.errors import RequestError
 from scheduler.placement.request import Membership
 from scheduler.placement.resources import Host, Sr
@@ -67,6 +68,11 @@ class DiskShare:
     def sr_ids(self) -> tuple[str, ...]:
         """The SRs in which it takes room."""
         return self.copies or (self.sr_id,)
+
+    @property
+    def copies_for_new_disk(self) -> tuple[str, ...]:
+        """`copies`; none while a fourth one is being filled, which leaves the choice to the pool."""
+        return self.copies if len(self.copies) == COPIES else ()
 
 
 @dataclass(frozen=True, slots=True)

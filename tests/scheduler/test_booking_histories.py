@@ -26,6 +26,7 @@ from scheduler.placement.request import Policy
 from scheduler.testing.claims_memory import MemoryClaims
 from tests.scheduler.claims.naive import QUOTA, STATE
 from tests.scheduler.histories.machine import Histories
+from tests.scheduler.histories.ring import RingHistories
 from tests.scheduler.histories.sql import SqlHistories
 
 EXAMPLES = 40
@@ -72,6 +73,16 @@ def test_histories_reach_every_answer():
     reached = run(type("Seeded", (Histories,), {}), EXAMPLES, STEPS, seed_=22)
     assert set(reached) == REASONS
     assert min(reached.values()) >= 10, reached
+
+
+@pytest.mark.slow
+def test_histories_with_the_ring(sqlite_engines):
+    """Copies keep the same promises, in memory and as rows of a database."""
+    run(type("WithRing", (RingHistories,), {}), 12, 50, shrinks=True)
+    METADATA.create_all(sqlite_engines[0])
+    machine = type("WithRingInSql", (RingHistories, SqlHistories), {"engines": sqlite_engines})
+    with rivals(machine):
+        run(machine, 4, 30)
 
 
 @contextmanager
@@ -193,13 +204,13 @@ BROKEN = {
     "SR space": (
         check,
         "_check_sr",
-        lambda after: _check_sr(replace(after, size_bytes=0)),
+        lambda after, **more: _check_sr(replace(after, size_bytes=0), **more),
         r"claimed against sr-space|sr\d+: \d+ bytes",
     ),
     "closed SR": (
         check,
         "_check_sr",
-        lambda after: _check_sr(replace(after, limit=replace(after.limit, is_open=True))),
+        lambda after, **more: _check_sr(replace(after, limit=replace(after.limit, is_open=True)), **more),
         "claimed against closed",
     ),
     "anti-affinity": (check, "_check_group", _group_but(Policy.ANTI_AFFINITY), "claimed against group"),

@@ -107,6 +107,7 @@ def placement_settings(config: ControllerConfig) -> PlacementSettings:
         ring=config.placement_ring,
         image=config.placement_image,
         volume=config.placement_volume,
+        copy=config.placement_copy,
         failure=config.placement_failure,
         soft_affinity=config.placement_soft_affinity,
         choice_count=config.placement_choice_count,

@@ -188,7 +188,7 @@ async def _copies_of(
         return {}
     owners = (server.id, *(volume.id for volume in volumes))
     claims = [claim for owner in owners for claim in await job.holds(owner) if claim is not None]
-    copies = {share.disk_id: share.copies for claim in claims for share in claim.disks}
+    copies = {share.disk_id: share.copies_for_new_disk for claim in claims for share in claim.disks}
     return {disk_id: copies.get(disk_id, copies.get(server.disk_id, ())) for disk_id in arriving}
 
 

@@ -156,7 +156,7 @@ async def create_server(job: Job) -> Outcome:
     guest = await job.tools.database.look_up(lambda c: guest_of(c, server, interfaces, secrets=job.tools.secrets))
     drive = () if guest is None else (drive_spec(server, guest, root.sr),)
     claims = [held, *[(await job.holds(volume.id))[0] for volume in volumes]]
-    copies = {share.disk_id: share.copies for claim in claims if claim for share in claim.disks}
+    copies = {share.disk_id: share.copies_for_new_disk for claim in claims if claim for share in claim.disks}
 
     def with_copies(disk: DiskSpec) -> DiskSpec:
         """A disk without a claim lies beside the root disk."""

@@ -10,6 +10,8 @@ import trio
 from ringstead.commands.cloud.client import Controller
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
+from scheduler.disk_ids import is_companion
+from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.traits import DiskLimits
 from scheduler.service.volume_types import ListVolumeTypes
 from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_server
@@ -114,3 +116,32 @@ async def test_limits_are_set_through_each_front_end(demo):
     await console.do("/volumes/types/edit", name="slow", srs="shared", iops="", bandwidth="2 MiB")
     assert "2.0 MiB/s" in (await console.get("/volumes/types")).text
     assert json.loads(await ringstead("volume type list --json"))[0]["iops"] == 0
+
+
+async def test_each_front_end_asks_for_the_ring(demo):
+    """Each server and volume that names it lies there, and so do those that follow the operator's default."""
+    cloud = demo.api.cloud
+    cloud.pool.add_ring()
+    await cloud.look()
+    await ringstead("volume create cli --size 1G --storage ring --project demo")
+    await demo.call("POST", VOLUMES, {"volume": {"name": "cinder", "size": 1, "volume_type": "ring"}})
+    hint = {"os:scheduler_hints": {"storage": "ring"}}
+    await demo.call("POST", SERVERS, new_server(name="nova", networks="none") | hint)
+    boot = {"source_type": "image", "uuid": "debian", "destination_type": "volume", "boot_index": 0}
+    await demo.call("POST", SERVERS, new_server(name="boot", networks="none", block_device_mapping_v2=[boot]) | hint)
+    ec2 = await ec2_of(demo.api, name="carol")
+    await ec2("CreateVolume", AvailabilityZone="z1", Size=1, VolumeType="ring")
+    (image,) = (await ec2("DescribeImages"))["Images"]
+    root = [{"DeviceName": "/dev/vda", "Ebs": {"VolumeType": "ring"}}]
+    wanted = {"ImageId": image["ImageId"], "InstanceType": "small", "MinCount": 1, "MaxCount": 1}
+    await ec2("RunInstances", BlockDeviceMappings=root, **wanted)
+    console = await new_visitor(demo.api, name="dave")
+    await console.do("/servers/create", new_name="console", flavor="small", image="debian", storage="ring")
+    await cloud.create("converted")
+    await console.do("/servers/migrate", name="converted", zone="z2", storage="ring")
+    assert "new disks go on shared storage" in await ringstead("volume storage default")
+    assert await ringstead("volume storage default ring") == "default storage: ring; new disks go on the ring\n"
+    await ringstead("volume create usual --size 1G --project demo")
+    await demo.settle()
+    assert [disk.sr for disk in cloud.pool.disks.values() if not is_companion(disk.disk_id)] == [RING_SR] * 9
+    assert {len(disk.stores) for disk in cloud.pool.disks.values()} == {3}

@@ -76,14 +76,16 @@ class NaiveClaims:
         return found
 
     def against_srs(self, claim: Claim, batch: Batch) -> set[str]:
-        """Whether an SR of its disks is closed or would be over its size."""
+        """Whether an SR of its disks is closed or would be over its size. One of three copies may be in a closed one."""
         found: set[str] = set()
-        for sr_id in {disk.sr_id for disk in claim.disks}:
-            sizes = [disk.size_bytes for c in self.all_with(batch) for disk in c.disks if disk.sr_id == sr_id]
-            if not self.srs[sr_id].is_open:
+        disks = [disk for each in self.all_with(batch) for disk in each.disks]
+        for places in (disk.copies or (disk.sr_id,) for disk in claim.disks):
+            if sum(not self.srs[sr_id].is_open for sr_id in places) > (len(places) == 3):
                 found.add(reasons.CLOSED)
-            if sum(sizes) > self.srs[sr_id].limit_bytes:
-                found.add(reasons.SR_SPACE)
+            for sr_id in places:
+                sizes = [disk.size_bytes for disk in disks if sr_id in (disk.copies or [disk.sr_id])]
+                if sum(sizes) > self.srs[sr_id].limit_bytes:
+                    found.add(reasons.SR_SPACE)
         return found
 
     def suits_group(self, claim: Claim, batch: Batch) -> bool:

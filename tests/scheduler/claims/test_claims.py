@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, QuotaExceeded
 from scheduler.placement.claim import (
     Batch,
@@ -415,3 +416,19 @@ def test_a_guard_stops_its_own_batch_alone(claims):
     with pytest.raises(TooLate):
         claims.grow("v1", "v1", 2 * GIB, guard=too_late)
     assert claims.of("v1") == (volume("v1", gib=1),)
+
+
+def test_claims_follow_copies_even_into_a_full_store(claims):
+    """A copy that exists takes its room whatever the limit says. The quota counts the disk once throughout."""
+    claims.set_limits((), [SrLimit("sr2", 100 * GIB), SrLimit("full", GIB, is_open=False)])
+    share = DiskShare("v", RING_SR, 10 * GIB, ("sr0", "sr1", "sr2"))
+    claims.commit(Batch("k", (Claim("v", "p", None, (share,)),)))
+    for copies in (("full", "sr0", "sr1", "sr2"), ("full", "sr1", "sr2")):
+        claims.set_copies("v", {"v": copies})
+        assert claims.of("v")[0].disks[0].copies == copies
+        assert figures(claims) == EMPTY | dict.fromkeys(copies, (10,))
+        assert claims.quota("p")[1].disk_bytes == 10 * GIB
+    with pytest.raises(Conflict, match="SR full lacks"):
+        claims.grow("v", "v", 11 * GIB)
+    claims.release(["v"])
+    assert figures(claims) == EMPTY | {"sr2": (0,), "full": (0,)}

@@ -8,6 +8,7 @@ from dataclasses import replace
 from hypothesis import strategies as st
 from hypothesis.stateful import precondition, rule
 
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, QuotaExceeded
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
 from scheduler.placement.request import Membership, Policy
@@ -62,7 +63,8 @@ class BlindClaims(World):
         mates = [c.host.host_id for c in [*moving, *grouped] if c.membership.group_id == group_id]
         beside = mates[0] if mates and number % 2 else self.hosts[number // 2 % len(self.hosts)].host_id
         share = replace(claim.host, host_id=beside)
-        disks = tuple(replace(disk, sr_id=self.srs[int(disk.sr_id) % len(self.srs)].sr_id) for disk in claim.disks)
+        srs = [sr.sr_id for sr in self.srs if sr.sr_id != RING_SR]
+        disks = tuple(replace(disk, sr_id=srs[int(disk.sr_id) % len(srs)]) for disk in claim.disks)
         if mine and mine[0].host is not None:
             known = {disk.disk_id: disk.size_bytes for disk in mine[0].disks}
             # Now and then a server or a disk would come out of its move with another size.

@@ -29,7 +29,8 @@ class Promises(World):
                 memory[claim.host.host_id] = memory.get(claim.host.host_id, 0) + claim.host.memory_mib
                 vcpus[claim.host.host_id] = vcpus.get(claim.host.host_id, 0) + claim.host.vcpus
             for disk in claim.disks:
-                stored[disk.sr_id] = stored.get(disk.sr_id, 0) + disk.size_bytes
+                for sr_id in disk.copies or [disk.sr_id]:
+                    stored[sr_id] = stored.get(sr_id, 0) + disk.size_bytes
         for each in self.hosts:
             sums = (memory.pop(each.host_id, 0), vcpus.pop(each.host_id, 0))
             floor = self.allowed.get(each.host_id, (0, 0))
@@ -51,7 +52,7 @@ class Promises(World):
             assert usage.memory_mib == sum(share.memory_mib for share in shares)
             assert usage.vcpus == sum(share.vcpus for share in shares)
         for on_sr in srs:
-            sizes = [d.size_bytes for c in claims for d in c.disks if d.sr_id == on_sr.limit.sr_id]
+            sizes = [d.size_bytes for c in claims for d in c.disks if on_sr.limit.sr_id in (d.copies or [d.sr_id])]
             assert on_sr.size_bytes == sum(sizes)
         found: dict[str, list[Claim]] = {}
         for claim in claims:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,8 +18,9 @@ from scheduler.service import servers, volumes
 from scheduler.service.errors import ServiceError
 from scheduler.service.quotas import ShowStatistics
 from scheduler.service.storage import SetDefaultStorage
+from scheduler.service.volume_types import ListStorage
 from scheduler.testing.hypervisor_memory import no_fault
-from tests.scheduler.lifecycle.world import GIB, memory_engine
+from tests.scheduler.lifecycle.world import GIB, MIB, memory_engine
 from tests.scheduler.spanning import SpanningCloud, ring_world, spanning_cloud
 
 ALL = ("h1-local", "h2-local", "h3-local")
@@ -204,3 +206,32 @@ async def test_a_conversion_that_fails_releases_its_stores(autojump_clock, fails
         move = servers.MigrateServer("web", "demo", "h2") if fails == "migrate" else volumes.MoveVolume("data", "demo")
         assert "it breaks" in (await cloud.attempt(replace(move, storage="ring"))).error
         assert claimed_gib(cloud) == {"h1-local": 2}
+
+
+async def test_a_volume_does_not_leave_the_ring_to_be_attached(cloud: SpanningCloud) -> None:
+    """A host whose disk service is down is no reason to keep one copy only."""
+    await cloud.create("web")
+    await cloud.new_volume("data", storage="ring")
+    cloud.pool.srs[RING_SR] = replace(cloud.pool.srs[RING_SR], hosts=frozenset({"h2", "h3"}))
+    await cloud.look()
+    with pytest.raises(ServiceError, match="does not reach the ring"):
+        await cloud.ask(volumes.AttachVolume("data", "demo", "web", bring=True))
+
+
+async def test_a_detached_volume_is_converted_both_ways(cloud: SpanningCloud) -> None:
+    """It keeps its zone, and the list of storage shows the room that is left on the ring."""
+
+    async def replace_disk(disk_id: str, by_disk_id: str) -> None:
+        old, new = cloud.pool.disk_of(disk_id), cloud.pool.disk_of(by_disk_id)
+        del cloud.pool.disks[old.uuid]
+        cloud.pool.disks[new.uuid] = replace(new, disk_id=disk_id)
+
+    cloud.controller.tools.pools.hypervisor("hosts").backups = SimpleNamespace(replace_disk=replace_disk)
+    await cloud.do(volumes.CreateVolume("data", "demo", 4 * MIB, zone="z2"))
+    for storage, where in (("ring", ALL), ("local", ("h2-local",))):
+        await cloud.do(volumes.MoveVolume("data", "demo", storage=storage))
+        assert places(cloud) == {"data": where}
+        assert tuple(claimed_gib(cloud)) == where
+        assert [each.free_bytes for each in await cloud.ask(ListStorage()) if each.id == RING_SR] == [
+            40 * GIB - 4 * MIB
+        ]

@@ -6,10 +6,13 @@ It shares no code with `scheduler.placement` beyond the types: usage is summed f
 
 from __future__ import annotations
 
+from itertools import combinations
+
 import numpy as np
 import xxhash
 
 from ring.ring import NO_DEVICE, Ring
+from scheduler.drivers.replication import RING_SR
 from scheduler.placement.claim import Claim, Role
 from scheduler.placement.request import Disk, Nearness, Policy, ServerRequest
 from scheduler.placement.resources import Host, Sr
@@ -143,6 +146,7 @@ class NaivePlacement:
         """Whether an SR takes such disks at all."""
         return (
             sr.is_open
+            and sr.sr_id != RING_SR
             and (disk.volume_type is None or disk.volume_type in sr.volume_types)
             and (sr.disk_bytes_max is None or disk.size_bytes <= sr.disk_bytes_max)
         )
@@ -159,8 +163,19 @@ class NaivePlacement:
     def free(self, sr: Sr) -> int:
         """Bytes that may be given out still."""
         whole = int(sr.size_bytes * sr.over_subscription) if sr.thin else sr.size_bytes
-        taken = sum(disk.size_bytes for claim in self.claims for disk in claim.disks if disk.sr_id == sr.sr_id)
+        disks = [disk for claim in self.claims for disk in claim.disks]
+        taken = sum(disk.size_bytes for disk in disks if sr.sr_id in (disk.copies or [disk.sr_id]))
         return max(0, whole - sr.foreign_bytes) - taken
+
+    def store_sets(self, size_bytes: int) -> list[tuple[Sr, ...]]:
+        """All ways to put three copies in three zones, with two in open stores."""
+        stores = [sr for sr in self.srs if sr.is_store and self.free(sr) >= size_bytes]
+        return [
+            three
+            for three in combinations(stores, 3)
+            if len({sr.zone for sr in three}) == 3 and sum(sr.is_open for sr in three) >= 2
+            if any(sr.sr_id == RING_SR and sr.is_open for sr in self.srs)
+        ]
 
     def score(self, request: ServerRequest, host: Host, settings: PlacementSettings) -> float:
         """The sum of what all weighers say, in their order."""

@@ -9,15 +9,28 @@ from hypothesis import Phase, given, seed, settings
 from hypothesis import strategies as st
 
 from scheduler.booking import batch_for
+from scheduler.drivers.replication import RING
 from scheduler.errors import ClaimStateError, Conflict, NoValidHost, NoValidSr
 from scheduler.placement import filters, reasons, weighers
 from scheduler.placement.claim import Role
+from scheduler.placement.copies import place_copy
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.place import explain, place, place_volume
 from scheduler.placement.request import Disk, Membership, Nearness, Policy, ServerRequest, VolumeRequest
+from scheduler.placement.resources import ring_room
 from scheduler.placement.settings import PlacementSettings
 from tests.scheduler.placement.naive import NaivePlacement
-from tests.scheduler.placement.worlds import GIB, claims_of, clouds, flavor, host, inventory_of, requests, sr
+from tests.scheduler.placement.worlds import (
+    GIB,
+    claims_of,
+    clouds,
+    flavor,
+    host,
+    inventory_of,
+    requests,
+    ring_clouds,
+    sr,
+)
 
 ANY_SETTINGS = st.builds(
     PlacementSettings,
@@ -75,6 +88,51 @@ def compare(data) -> None:
 def test_fast_is_plain(data):
     """What arrays and masks choose is what filtering, weighing and sorting every host chooses, alternates and SRs too."""
     compare(data)
+
+
+@settings(max_examples=40, deadline=None)
+@given(ring_clouds(), st.lists(st.lists(st.sampled_from([1, 3, 8]), min_size=1, max_size=2), min_size=1, max_size=4))
+def test_copies_go_to_the_best_of_all_sets_of_stores(cloud, servers):
+    """A server's disks share three stores if any three would do, with as many open ones and regions as there can be."""
+    hosts, srs = cloud
+    hosts = [replace(each, maintenance=False) for each in hosts]
+    claims = claims_of(hosts, srs)
+    inventory = inventory_of(hosts, srs, claims)
+    for number, sizes in enumerate(servers):
+        naive = NaivePlacement(hosts, srs, list(claims.all()), 3, {})
+        sets = {tuple(sorted(each.sr_id for each in three)): three for three in naive.store_sets(sum(sizes) * GIB)}
+        disks = tuple(Disk(f"d{number}-{index}", gib * GIB, storage=RING) for index, gib in enumerate(sizes))
+        request = ServerRequest(f"s{number}", "p", flavor(512, 1), disks=disks)
+        placement = explain(inventory, request).placement
+        if placement is None:
+            assert not sets
+            continue
+        if sets:
+            (copies,) = {disk.copies for disk in placement.chosen.disks}
+            ranks = {
+                key: (sum(s.is_open for s in three), len({s.zone[0] for s in three})) for key, three in sets.items()
+            }
+            assert ranks[copies] == max(ranks.values())
+        inventory.apply(claims.commit(batch_for(inventory, request, placement.chosen, f"k{number}")))
+        inventory.check()
+
+
+def test_a_new_copy_needs_a_host_in_service_in_a_further_zone():
+    """Each refusal says why, and room that is promised counts as taken."""
+    hosts = [host(number, zone=zone, maintenance=number == 4) for number, zone in enumerate((1, 2, 3, 1, 4, 3))]
+    srs = [sr(number, (number,), zone=each.zone[1], is_store=True) for number, each in enumerate(hosts)]
+    inventory, kept = Inventory(hosts, srs), ["sr0", "sr1"]
+    assert place_copy(inventory, GIB, kept, excluded=["sr2"]) == "sr5"
+    with pytest.raises(NoValidSr, match="no other host has 1024 MiB free"):
+        place_copy(inventory, GIB, kept, excluded=["sr2"], taken={"sr5": 100 * GIB})
+    with pytest.raises(NoValidSr, match="needs one in service outside the zones"):
+        place_copy(inventory, GIB, kept, excluded=["sr2", "sr5"])
+
+
+@pytest.mark.parametrize(("free", "room"), [((9, 9), 0), ((5, 7, 9), 5), ((3, 3, 3, 3), 4), ((2, 2, 90, 90), 4)])
+def test_the_ring_has_room_for_what_fits_in_three_zones(free, room):
+    """No zone holds more than one copy of a disk."""
+    assert ring_room(free) == room
 
 
 _steps, _contributions, _ring_hosts = filters.steps, weighers.contributions, Inventory.ring_hosts

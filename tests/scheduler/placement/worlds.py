@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from hypothesis import strategies as st
 
 from ring.topology import Device
+from scheduler.drivers.replication import RING_SR
 from scheduler.placement.claim import HostLimit, SrLimit
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.request import Disk, Flavor, Membership, Nearness, Policy, ServerRequest
@@ -120,6 +123,21 @@ def crowded_clouds(draw) -> tuple[list[Host], list[Sr]]:
     return hosts, srs
 
 
+@st.composite
+def ring_clouds(draw) -> tuple[list[Host], list[Sr]]:
+    """Three to six hosts with one or two small stores each, of which some are away, and the ring as the last SR."""
+    zones = draw(st.lists(st.sampled_from([(1, 1), (1, 2), (1, 3), (2, 1), (3, 1)]), min_size=3, max_size=6))
+    hosts, srs = [], []
+    for number, (region, zone) in enumerate(zones):
+        live = not draw(SELDOM)
+        hosts.append(host(number, region=region, zone=zone, live=live, maintenance=draw(SELDOM)))
+        for gib in draw(st.lists(st.sampled_from([4, 10, 20]), min_size=1, max_size=2)):
+            place = {"region": region, "zone": zone, "shared": False, "enabled": live}
+            srs.append(sr(len(srs), (number,) if live else (), gib=gib, is_store=True, **place))
+    ring = sr(len(srs), tuple(number for number, each in enumerate(hosts) if each.live), shared=True)
+    return hosts, [*srs, replace(ring, sr_id=RING_SR)]
+
+
 def requests(hosts: list[Host], srs: list[Sr], server_ids: st.SearchStrategy[str]) -> st.SearchStrategy[ServerRequest]:
     """Requests of every kind that fit a cloud, most of them small."""
     some_trait = st.frozensets(st.sampled_from(TRAITS), max_size=1)
@@ -146,7 +164,7 @@ def requests(hosts: list[Host], srs: list[Sr], server_ids: st.SearchStrategy[str
                     draw(st.sampled_from(Nearness)) if volume else Nearness.HOST,
                     volume,
                     draw(st.sampled_from([None, *IMAGES])),
-                    seldom(draw, None, st.sampled_from([each.sr_id for each in srs])),
+                    seldom(draw, None, st.sampled_from([each.sr_id for each in srs if each.sr_id != RING_SR])),
                     draw(st.booleans()),
                 )
             )
