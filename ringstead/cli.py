@@ -201,7 +201,7 @@ def _complete_if_asked() -> None:
 
 
 @cli.command()
-@click.argument("service", type=_SERVICE)
+@click.argument("service", type=ImportedChoice("ringstead.settings.config", "SERVICES"))
 @click.option(
     "--config", "config_path", type=click.Path(path_type=Path), required=True, metavar="FILE", help="Its settings."
 )
@@ -209,10 +209,10 @@ def serve(service: str, config_path: Path) -> None:
     """Run one service of one node."""
     from ringstead.processes.life import PARENT_VARIABLE
     from ringstead.services.run import run_service
-    from ringstead.settings.config import config_class_of
+    from ringstead.settings.config import SERVICES
     from ringstead.settings.config_file import load
 
-    read_settings = partial(load, config_class_of(service), config_path)
+    read_settings = partial(load, SERVICES[service], config_path)
     config = read_settings()
     if PARENT_VARIABLE not in os.environ:  # a supervisor has checked its folder already
         from ringstead.one_machine.copies import check_served_folder
@@ -221,7 +221,7 @@ def serve(service: str, config_path: Path) -> None:
         # The settings of a copy may still name the original's key.
         for folder in (config_path.resolve().parent.parent, config.cluster_key_file.resolve().parent):
             check_served_folder(DataDirectory(folder))
-    sys.exit(run_service(config, read_settings))
+    sys.exit(run_service(config, read_settings, service))
 
 
 @cli.command()

@@ -100,6 +100,8 @@ def check_host(settings: NodeSettings) -> HostCheck:
             f"the user {user.pw_name} must share disks with QEMU: run `usermod -aG {_group(group)} {user.pw_name}`"
         )
     _check_folder(config.data_dir, qemu_user, group)
+    if not is_xen:
+        config.check_nbd_socket()
     return HostCheck(found["hypervisor"], found["version"], config.data_dir, config.bridges, user.pw_uid, group)
 
 

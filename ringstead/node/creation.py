@@ -35,7 +35,7 @@ from ringstead.node.launch import hand_over
 from ringstead.node.location import default_state
 from ringstead.node.planning import first_ring
 from ringstead.node.record import Disk, Member, Place, Record
-from ringstead.node.run import check_compute_port, check_port, first_user_file
+from ringstead.node.run import check_compute_port, check_port, check_ring_port, first_user_file
 from ringstead.node.settings import ASSIGNED, WORKERS_MAX, NodeSettings, merged, settings_of
 from ringstead.node.state import Node
 from ringstead.node.tokens import SECRET_BYTES, Token
@@ -230,6 +230,7 @@ def _check_host(settings: NodeSettings, place: Place) -> HostCheck | None:
     if (port := compute_port(place.port)) in (settings.config.port, settings.config.api_port):
         raise UsageError(f"a host needs the port {port} for its agent; choose another --node-port")
     check_compute_port(place)
+    check_ring_port(settings, place)
     found = check_host(settings)
     if (found.folder / "host.json").exists():
         raise UsageError(f"{found.folder} is left from an earlier host; move it away")

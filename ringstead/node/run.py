@@ -20,8 +20,9 @@ import trio
 
 from ringstead.errors import ClusterBusy, ClusterDown, ConfigError, RingsteadError, ServiceFailed
 from ringstead.node.certificates import RENEW_AFTER, is_due, issue_date
-from ringstead.node.hosts import compute_port
+from ringstead.node.hosts import compute_address, compute_port
 from ringstead.node.record import Place
+from ringstead.node.settings import NodeSettings
 from ringstead.node.state import AGENT, COMPUTE, Node
 from ringstead.one_machine import up
 from ringstead.one_machine.copies import check_node_folder, note_home
@@ -34,6 +35,7 @@ from ringstead.processes.sockets import is_port_free
 from ringstead.processes.supervisor import ServiceSpec, Supervisor
 from ringstead.rings.in_force import load_ring
 from ringstead.settings.cluster_key import write_private
+from ringstead.settings.config import RING_DISKS, split_port
 from storage_node.polling import next_poll
 
 LOOK_S: Final = 1.0
@@ -135,23 +137,41 @@ def check_compute_port(place: Place) -> None:
     check_port(place.address, port, "--node-port")
 
 
+def check_ring_port(settings: NodeSettings, place: Place) -> None:
+    """Raises RingsteadError unless a host's disk service can listen."""
+    if not (address := settings.compute(listen=compute_address(place)).ring_address):
+        return
+    host, port = split_port(address)
+    option = "--set compute.ring_listen=IP:PORT"
+    taken = (settings.config.port, settings.config.api_port)
+    if port > 65535 or port in taken or (host == place.address and place.port <= port <= compute_port(place.port)):
+        raise ConfigError(f"a host's disk service cannot have the port {port}; {option} chooses another")
+    check_port(host, port, option)
+
+
 def _specs(node: Node, shape: Shape) -> list[ServiceSpec]:
     """Simulated pools run only where the node has inherited them from `ringstead up`."""
     simulated = bool(shape.xen_port and node.settings.tables.get("controller", {}).get("simulator"))
     specs = [spec for spec in up.service_specs(node.directory, shape) if simulated or spec.kind != "xensim"]
     if node.settings.config.run_compute:
-        serve = (
-            sys.executable,
-            "-m",
-            "ringstead",
-            "serve",
-            COMPUTE,
-            "--config",
-            str(node.directory.config_file(COMPUTE)),
-        )
-        specs.append(ServiceSpec(COMPUTE, COMPUTE, serve, node.directory.logs_dir / f"{COMPUTE}.err", optional=True))
+        specs.append(_host_spec(node, COMPUTE))
+        if node.compute().ring_address:  # first to start and last to stop, because guests wait while it is down
+            specs.insert(0, _host_spec(node, RING_DISKS))
     command = (sys.executable, "-m", "ringstead", "node", "agent", str(node.settings.file))
     return [*specs, ServiceSpec(AGENT, AGENT, command, node.directory.logs_dir / f"{AGENT}.err")]
+
+
+def _host_spec(node: Node, service: str) -> ServiceSpec:
+    command = (
+        sys.executable,
+        "-m",
+        "ringstead",
+        "serve",
+        service,
+        "--config",
+        str(node.directory.config_file(COMPUTE)),
+    )
+    return ServiceSpec(service, service, command, node.directory.logs_dir / f"{service}.err", optional=True)
 
 
 class _Running:

@@ -28,7 +28,7 @@ import structlog
 import trio
 
 from ring.moves import moving_dir
-from ringstead.errors import ClusterBusy, RingsteadError, ServiceFailed, UsageError
+from ringstead.errors import ClusterBusy, ClusterDown, RingsteadError, ServiceFailed, UsageError
 from ringstead.one_machine.copies import lock_owner, note_home, settle_in
 from ringstead.one_machine.growth import follow_rings, ring_devices, storage_names
 from ringstead.one_machine.hosts.entering import children_inside
@@ -48,12 +48,13 @@ from ringstead.one_machine.layout import (
 )
 from ringstead.one_machine.openrc import with_openstack
 from ringstead.processes import liveness, logs
-from ringstead.processes.control import Answer, serve_control
+from ringstead.processes.control import Answer, ask, control_path, serve_control
 from ringstead.processes.fork_server import ForkServer
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
 from ringstead.processes.sockets import is_port_free, local_url
-from ringstead.processes.supervisor import ServiceSpec, Supervised, Supervisor
+from ringstead.processes.supervisor import STOP_S, ServiceSpec, Supervised, Supervisor
 from ringstead.settings.cluster_key import copy_file, is_copy, write_private
+from ringstead.settings.config import RING_DISKS
 from ringstead.settings.isolation import service_runs
 
 log = structlog.get_logger("ringstead.up")
@@ -206,12 +207,22 @@ def _host_specs(directory: DataDirectory) -> list[ServiceSpec]:
     folder, logs_dir = HostsFolder(directory.path), directory.logs_dir
     command = (sys.executable, "-m", "ringstead.one_machine.hosts.service", str(directory.path.resolve()))
     specs = [ServiceSpec(HOSTS, HOSTS, command, logs_dir / f"{HOSTS}.err", stop_s=SHUT_DOWN_S)]
-    for number in folder.numbers:
-        settings = directory.config_file(f"compute-{number}").resolve()
-        agent = (sys.executable, "-m", "ringstead", "serve", "compute", "--config", str(settings))
-        within = None if folder.is_session else partial(children_inside, folder.host(number))
-        specs.append(ServiceSpec(settings.stem, "compute", agent, logs_dir / f"{settings.stem}.err", within=within))
+    # A session is one host, and disks on the ring need three.
+    for kind in ("compute",) if folder.is_session else (RING_DISKS, "compute"):
+        for number in folder.numbers:
+            name, settings = f"{kind}-{number}", directory.config_file(f"compute-{number}").resolve()
+            serve = (sys.executable, "-m", "ringstead", "serve", kind, "--config", str(settings))
+            within = None if folder.is_session else partial(children_inside, folder.host(number))
+            before = partial(_shut_down_guests, directory) if kind == RING_DISKS else None
+            specs.append(ServiceSpec(name, kind, serve, logs_dir / f"{name}.err", within=within, before_stop=before))
     return specs
+
+
+async def _shut_down_guests(directory: DataDirectory) -> None:
+    """While they still have their disks on the ring. Only the first call waits for them."""
+    with contextlib.suppress(ClusterDown):
+        path = control_path(directory.run_dir, HOSTS)
+        await trio.to_thread.run_sync(ask, path, "shut_down_guests", SHUT_DOWN_S + STOP_S, abandon_on_cancel=True)
 
 
 def _simulator_command(directory: DataDirectory, shape: Shape) -> tuple[str, ...]:

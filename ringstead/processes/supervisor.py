@@ -22,7 +22,7 @@ import contextlib
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum
@@ -76,6 +76,8 @@ class ServiceSpec:
     """How much longer than others it may take to stop."""
     within: Callable[[], AbstractContextManager[Sequence[str]]] | None = field(default=None, compare=False)
     """Puts it into another PID namespace. Entered around each start, it gives words to put before the command."""
+    before_stop: Callable[[], Awaitable[None]] | None = field(default=None, compare=False)
+    """When everything stops, this is awaited before the services of its kind do. It raises nothing."""
 
 
 @dataclass(frozen=True)
@@ -356,6 +358,9 @@ class Supervisor:
     async def _stop_all(self) -> None:
         for kind in reversed(self._kinds):
             members = self._of_kind(kind)
+            for service in members:
+                if service.spec.before_stop is not None:
+                    await service.spec.before_stop()
             for service in members:
                 service.stop()
             with trio.move_on_after(STOP_S + max((each.spec.stop_s for each in members), default=0)) as scope:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from ringstead.errors import ConfigError, RingsteadError
@@ -19,6 +20,7 @@ from ringstead.processes.file_limit import raise_file_limit
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle, take_ready_pipe, tie_to_supervisor
 from ringstead.settings.cluster_key import is_copy
 from ringstead.settings.config import (
+    RING_DISKS,
     ApiConfig,
     ComputeConfig,
     ControllerConfig,
@@ -32,14 +34,24 @@ from ringstead.settings.isolation import PROMOTE, isolated, service_runs
 Ready = Callable[[], None]
 
 
-def run_service(config: ServiceConfig, read_settings: Callable[[], ServiceConfig] | None = None) -> int:
-    """Run one service until it is told to stop; -> the exit code. `read_settings` reads `config` again from its file."""
+def run_service(
+    config: ServiceConfig, read_settings: Callable[[], ServiceConfig] | None = None, service: str = ""
+) -> int:
+    """Run one service until it is told to stop; -> the exit code. `read_settings` reads `config` again from its file.
+
+    `service` is needed only for one that reads another's settings.
+    """
+    service = service or config.service
+    if service == RING_DISKS:
+        assert isinstance(config, ComputeConfig)
+        name = config.ring_title
+        config = replace(config, name=name, log_file=config.log_file and config.log_file.with_name(f"{name}.log"))
 
     async def main(stop: Stop, ready: Ready) -> None:
-        if not service_runs(config.service, in_copy=is_copy(config.cluster_key_file)):
-            raise ConfigError(f"this cluster is a copy, so no {config.service} runs here; {PROMOTE}")
+        if not service_runs(service, in_copy=is_copy(config.cluster_key_file)):
+            raise ConfigError(f"this cluster is a copy, so no {service} runs here; {PROMOTE}")
         with isolated(config.cluster_key_file):
-            await _SERVICES[config.service](config, stop, ready)
+            await _SERVICES[service](config, stop, ready)
 
     return run_process(config, main, read_settings)
 
@@ -172,11 +184,18 @@ async def _run_compute(config: ComputeConfig, stop: Stop, ready: Ready) -> None:
     await run_compute(config, stop, ready)
 
 
+async def _run_ring_disks(config: ComputeConfig, stop: Stop, ready: Ready) -> None:
+    from ringstead.services.ring_disks import run_ring_disks
+
+    await run_ring_disks(config, stop, ready)
+
+
 _SERVICES: dict[str, Callable[[Any, Stop, Ready], Awaitable[None]]] = {
     "api": _run_api,
     "compute": _run_compute,
     "controller": _run_controller,
     "daemons": _run_daemons,
     "proxy": _run_proxy,
+    RING_DISKS: _run_ring_disks,
     "storage": _run_storage,
 }

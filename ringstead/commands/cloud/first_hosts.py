@@ -1,7 +1,7 @@
 """What `ringstead up --hypervisor libvirt` asks of its controller: `python -m ringstead.commands.cloud.first_hosts DATA`.
 
-It waits for the hosts, gives them their shared storage once, and removes the simulated pools of a cluster that had some.
-It prints one JSON object: `notes` for the operator, and whether pools are still `simulated`.
+It waits for the hosts and the storage `ring`, gives them their shared storage once, and removes the simulated pools of a
+cluster that had some. It prints one JSON object: `notes` for the operator, and whether pools are still `simulated`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import json
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,14 +18,19 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.errors import RingsteadError
 from ringstead.one_machine.hosts.folder import SHARED_INSIDE, HostsFolder
 from ringstead.one_machine.layout import DataDirectory, Shape, is_simulated, load_shape
+from scheduler.drivers.replication import COPIES, RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.drivers.table import is_own_nodes
 from scheduler.service.hosts import DisableHost, ListHosts
 from scheduler.service.pools import ListPools, PoolDetails, RemovePool
 from scheduler.service.storage import AddStorage
+from storage_node.device.files.old_format import format_of
+from storage_node.errors import DeviceError
 
 WAIT_S: Final = 180.0
 POLL_S: Final = 0.3
+RING_WAIT_S: Final = 30.0
+RING_FORMAT: Final = 4
 
 
 def _await_hosts(controller: Controller, count: int) -> PoolDetails:
@@ -38,6 +44,25 @@ def _await_hosts(controller: Controller, count: int) -> PoolDetails:
                     return pool
         threading.Event().wait(POLL_S)
     raise RingsteadError(f"not all hosts answer after {WAIT_S:.0f} s; logs/controller.log says why")
+
+
+def _await_ring(controller: Controller, directory: DataDirectory, pool: PoolDetails) -> list[str]:
+    """Until all hosts have the storage `ring`, if this cluster can have it. Returns notes for the operator."""
+    assert pool.inventory is not None
+    hosts = pool.inventory.hosts
+    if len({host.zone for host in hosts}) < COPIES:
+        return []
+    for device in directory.devices_dir.iterdir():
+        with suppress(DeviceError, OSError):  # `status` reports such a device
+            if format_of(device) < RING_FORMAT:
+                return []
+    deadline = time.monotonic() + RING_WAIT_S
+    while time.monotonic() < deadline:
+        srs = [sr for each in controller.call(ListPools()) if each.inventory for sr in each.inventory.srs]
+        if any(sr.uuid == RING_SR and len(sr.hosts) == len(hosts) for sr in srs):
+            return []
+        threading.Event().wait(POLL_S)
+    return ["the storage `ring` is not ready yet; `ringstead status` says why"]
 
 
 def _add_shared_storage(controller: Controller, folder: HostsFolder, pool: PoolDetails) -> None:
@@ -75,6 +100,7 @@ def prepare(data: Path) -> dict[str, object]:
     notes = [f"the simulated pools {', '.join(staying)} stay until their servers and volumes are deleted"] * bool(
         staying
     )
+    notes += _await_ring(controller, DataDirectory(data), pool)
     if any(host.hypervisor == "emulation" for host in pool.inventory.hosts):
         notes.append("KVM cannot be used here, so guests are emulated, which is slow")
     return {"notes": notes, "simulated": bool(staying)}

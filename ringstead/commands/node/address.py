@@ -26,7 +26,7 @@ from ringstead.one_machine import up
 from ringstead.processes.file_limit import raise_file_limit
 from ringstead.processes.life import Stop
 from ringstead.rings.in_force import load_ring
-from ringstead.settings.config import StorageConfig
+from ringstead.settings.config import StorageConfig, split_port
 
 
 @click.command("set-address")
@@ -94,6 +94,8 @@ def _check(node: Node, moved: Node) -> None:
         check_port(place.address, port, "`node set-address` with another address")
     if node.settings.config.run_compute:
         check_port(place.address, compute_port(place.port), "`node set-address` with another address")
+        if (ring := moved.compute().ring_address) != node.compute().ring_address:
+            check_port(*split_port(ring), "`node set-address` with another address")
 
 
 async def _store(node: Node, changes: Mapping[str, str], wait_s: int, *, serve: bool) -> list[Member]:

@@ -17,7 +17,7 @@ from ringstead.commands.node.session import this_node
 from ringstead.errors import ConfigError, UsageError
 from ringstead.node import launch
 from ringstead.node.compute import check_host, host_report, with_compute
-from ringstead.node.run import check_compute_port
+from ringstead.node.run import check_compute_port, check_ring_port
 from ringstead.node.settings import NodeSettings, merged, settings_of
 from ringstead.node.state import Node
 from ringstead.settings.cluster_key import write_private
@@ -42,6 +42,11 @@ def add_compute(bridges: Sequence[str], assignments: Sequence[str]) -> None:
     found = check_host(settings)
     if not node.settings.config.run_compute:
         check_compute_port(node.member.place)
+    if (
+        not node.settings.config.run_compute
+        or replace(node, settings=settings).compute().ring_address != node.compute().ring_address
+    ):
+        check_ring_port(settings, node.member.place)
     found.make_folder()
     _apply(node, text, settings)
     click.echo(f"{node.member} is a host.\n{found.text}")

@@ -1,6 +1,6 @@
 """The hosts in a one-machine cluster's folder, and their settings.
 
-    config/compute-N.toml   each agent's settings, made once and then the operator's to edit
+    config/compute-N.toml   the settings of each agent and its disk service, made once and then the operator's to edit
     hosts/hosts.toml        the controller's list of them
     hosts/host-N/compute/   a host's servers and local disks
     hosts/host-N/system/    its libvirt's own files

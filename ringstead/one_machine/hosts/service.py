@@ -1,10 +1,13 @@
 """The service `hosts` of a one-machine cluster: `python -m ringstead.one_machine.hosts.service DATA`.
 
-It stands for the machines: it boots the hosts, and starts their daemons again when they die. The compute agents are
-services of their own. When it is asked to stop, it shuts the guests down first. When it is killed, the hosts lose power.
+It stands for the machines: it boots the hosts, and starts their daemons again when they die. The compute agents and disk
+services run apart from it. When it is asked to stop, it shuts the guests down first. When it is killed, the hosts
+lose power.
 
-Invariant: the controller has stopped before the guests do. Its records still say that they run, so it starts them again
-when it sees that their hosts have booted.
+Invariants:
+- The controller has stopped before the guests do. Its records still say that they run, so it starts them again when it sees
+  that their hosts have booted.
+- The guests have stopped before the disk services do, so they can write what they have cached.
 """
 
 from __future__ import annotations
@@ -136,24 +139,31 @@ async def _run(folder: HostsFolder, ready: Callable[[], None], stop: Stop) -> No
         await tend()
         return {"on": [host.name for host in machines.hosts if host.is_on]}
 
+    async def shut_down(_: Mapping[str, Any]) -> Answer:
+        """Shut all guests down, once."""
+        with trio.move_on_after(SHUT_DOWN_S) as scope:
+            async with trio.open_nursery() as nursery:
+                while with_guests:
+                    nursery.start_soon(shut_down_guests, with_guests.pop())
+        if scope.cancelled_caught:
+            log.warning("guests did not shut down, and lose their power", waited_s=SHUT_DOWN_S)
+        return {}
+
     tending = trio.Lock()
     with ExitStack() as stack:
         machines = Machines(folder, stack)
+        with_guests = list(machines.hosts)
         await tend()
         async with trio.open_nursery() as nursery:
-            await nursery.start(serve_control, control_path(folder.data / "run", HOSTS), {"power": power})
+            operations = {"power": power, "shut_down_guests": shut_down}
+            await nursery.start(serve_control, control_path(folder.data / "run", HOSTS), operations)
             ready()
             while not stop.asked:
                 await tend()
                 with trio.move_on_after(TEND_S):
                     await stop.wait()
             nursery.cancel_scope.cancel()
-        with trio.move_on_after(SHUT_DOWN_S) as scope:
-            async with trio.open_nursery() as nursery:
-                for host in machines.hosts:
-                    nursery.start_soon(shut_down_guests, host)
-        if scope.cancelled_caught:
-            log.warning("guests did not shut down, and lose their power", waited_s=SHUT_DOWN_S)
+        await shut_down({})
 
 
 def main(data: Path) -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import socket
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from ring.text import toml_document
-from ringstead.errors import RingsteadError
+from ringstead.errors import ConfigError, RingsteadError
 from ringstead.node.addresses import at_address
 from ringstead.node.approval import Survey
 from ringstead.node.compute import with_compute
@@ -17,7 +19,10 @@ from ringstead.node.pending import pending_changes
 from ringstead.node.planning import first_ring, plan_change
 from ringstead.node.protocol import Report
 from ringstead.node.record import NewDisk, Place, Record
+from ringstead.node.run import check_ring_port
 from ringstead.node.settings import inheritable, settings_of
+from ringstead.node.state import Node
+from ringstead.settings.cluster_key import make_cluster_key
 
 RECORD = (
     Record(3).with_node(Place("192.0.2.1", 6200, 1, 1), [NewDisk("a", 1)]).with_node(Place("192.0.2.2", 7200, 1, 2), [])
@@ -83,3 +88,38 @@ def test_editing_node_toml_keeps_the_rest(top: str, table: str) -> None:
     assert toml_document(after) == {**rest, "run_compute": True}
     assert after.startswith("# note\n")
     assert toml_document(with_compute(after, runs=False, table={})) == rest
+
+
+def host_with(folder: Path, address: str = "192.0.2.2", **table: str) -> Node:
+    document = {"state_dir": str(folder), "run_compute": True, "compute": {"libvirt_uri": "qemu:///system", **table}}
+    return Node(settings_of(folder / "node.toml", document), at_address(HOST, address))
+
+
+def test_the_disk_service_listens_beside_the_agent_unless_it_is_given_an_address(tmp_path: Path) -> None:
+    """It follows the node's address, and Xen has none. The node's certificate is valid for a separate address too."""
+    assert host_with(tmp_path).compute().ring_address == "192.0.2.2:7301"
+    assert host_with(tmp_path, "2001:db8::2").compute().ring_address == "[2001:db8::2]:7301"
+    assert host_with(tmp_path, libvirt_uri="xen:///system").compute().ring_address == ""
+    node = host_with(tmp_path, ring_listen="198.51.100.2:9000")
+    assert node.compute().ring_address == "198.51.100.2:9000"
+    make_cluster_key(node.directory.key_file)
+    node.write_certificates()
+    extensions = x509.load_pem_x509_certificate(node.tls.node.read_bytes()).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(name.value) for name in names] == ["192.0.2.2", "198.51.100.2"]
+
+
+@pytest.mark.parametrize("address", ["198.51.100.2", "0.0.0.0:6301", "[::]:6301", "storage.example:6301", "10.0.0.1:0"])
+def test_other_hosts_must_be_able_to_dial_the_disk_service(tmp_path: Path, address: str) -> None:
+    """The message shows a valid address."""
+    with pytest.raises(ConfigError, match=r"ring_listen: .* write it like 198\.51\.100\.11:6301"):
+        host_with(tmp_path, ring_listen=address)
+
+
+def test_the_disk_service_needs_a_port_of_its_own(tmp_path: Path) -> None:
+    """Neither another program's, nor one that the node will use."""
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        for port in (other.getsockname()[1], 7250, 7300, 8080):
+            node = host_with(tmp_path, "127.0.0.1", ring_listen=f"127.0.0.1:{port}")
+            with pytest.raises(RingsteadError, match=rf"port {port}\b.*--set compute\.ring_listen=IP:PORT chooses"):
+                check_ring_port(node.settings, node.member.place)

@@ -36,10 +36,12 @@ def test_the_folder_remembers_its_hosts(
     open_directory(directory, {"hypervisor": "libvirt"})
     shape, _ = open_directory(directory, {})
     kinds = [spec.kind for spec in service_specs(directory, shape)]
-    assert kinds[kinds.index("hosts") :] == ["hosts", *["compute"] * len(zones), "controller"]
+    disk_services = ["ring-disks"] * (0 if uid else 3)
+    assert kinds[kinds.index("hosts") :] == ["hosts", *disk_services, *["compute"] * len(zones), "controller"]
     assert "xensim" not in kinds
     agents = [load(ComputeConfig, path) for path in sorted(directory.config_dir.glob("compute-*"))]
     assert [(agent.zone, agent.bridges) for agent in agents] == [(zone, (network,)) for zone in zones]
+    assert [agent.ring_address for agent in agents] == ([""] if uid else [f"10.231.0.1{zone}:6301" for zone in zones])
     folder, controller = HostsFolder(directory.path), load(ControllerConfig, directory.config_file("controller"))
     assert read_hosts(controller.hosts_file) == {agent.host_name: agent.address for agent in agents}
     assert controller_settings(controller).self_service.ssh_keys == (folder.public_key_file.read_text().strip(),)

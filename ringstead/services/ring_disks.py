@@ -1,0 +1,28 @@
+"""The service `ring-disks`: this host's copies of disks on the ring, and the disks that its guests use.
+
+It is a process of its own, so that guests keep their disks while the agent restarts. It reads the agent's settings file,
+so an upgraded host needs no new file, and an earlier release finds none that it would refuse. It imports neither libvirt
+nor the object store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ringstead.errors import ConfigError
+from ringstead.processes.life import Stop
+from ringstead.services.compute import serve_host
+from ringstead.settings.config import ComputeConfig
+from scheduler.libvirt.ring_disks.service import serve
+from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
+
+
+async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], None]) -> None:
+    """Serve until told to stop. Raises RingsteadError if it cannot begin."""
+    if not config.ring_address:
+        raise ConfigError("this host has no disk service; it needs QEMU, and the setting `listen` or `ring_listen`")
+    config.check_nbd_socket()
+    settings = DiskServiceSettings(
+        config.host, config.data_dir, config.ring_address, config.nbd_socket, config.boot_file
+    )
+    await serve_host(config, serve, settings, stop, ready)
