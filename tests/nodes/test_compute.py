@@ -20,9 +20,9 @@ from ringstead.one_machine.hosts.mounts import QEMU_ID
 from ringstead.settings.config import NETWORK_SOCKET
 from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
 from tests.support import bmcs
-from tests.support.guest import demo_image, idle_disk
+from tests.support.guest import IDLE_READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
-from tests.support.releases import SECOND_RELEASE, source_of
+from tests.support.releases import LAST_RELEASE, SECOND_RELEASE, source_of
 from tests.support.service_user import STRANGER, add_service_user
 from tests.support.sizes import full_size_only
 
@@ -234,3 +234,46 @@ def test_unprivileged_hosts_carry_an_overlay_through_their_network_agents() -> N
         run(one, "server", "migrate", "web", "--host", target, "--wait")
         has_network = ["ringstead-network-" in host.run("ip", "netns").stdout for host in hosts.hosts]
         assert has_network == [name == target for name in ("n1", "n2", "n3")]
+
+
+def test_upgraded_hosts_keep_disks_on_the_ring() -> None:
+    """They start the disk service by themselves, and can go back before `finish`. One then moves to a separate address."""
+    with TestHosts(3, agents=False) as hosts:
+        one, two, three = hosts.hosts
+        old = source_of(LAST_RELEASE, hosts.folder / "old")
+        for uid, host in enumerate(hosts.hosts, 64901):
+            add_service_user(host, uid)
+        (disk := hosts.folder / "disk").mkdir()
+        common = ("--workers", "1", "--allow-folders", "--compute", *HOST)
+        tokens = tokens_in(
+            run(one, "node", "init", "--address", one.address, "--zone", "z1", *common, *QUICK, disk, source=old)
+        )
+        for token, host, zone in zip(tokens, (two, three), ("z2", "z3"), strict=True):
+            run(host, "node", "join", token, "--address", host.address, "--zone", zone, *common, source=old)
+        for host, before, after in (
+            (three, old, None),
+            (three, None, old),
+            *((each, old, None) for each in hosts.hosts),
+        ):
+            run(host, "node", "stop", source=before)
+            run(host, "node", "start", source=after)
+        run(one, "upgrade", "finish")
+        two.run("ip", "address", "add", "10.231.0.99/16", "dev", BRIDGE)
+        assert "cannot listen at 10.231.0.98" in run(
+            two, "node", "add-compute", "--set", "compute.ring_listen=10.231.0.98:7000", code=1
+        )
+        run(two, "node", "add-compute", "--set", "compute.ring_listen=10.231.0.99:7000")
+
+        until(lambda: "ring" in run(one, "volume", "storage", "list").split(), 3.0)
+        (idle := hosts.folder / "idle.raw").write_bytes(idle_disk())
+        run(one, "image", "create", "idle", idle, "--format", "raw")
+        run(one, "flavor", "create", "idle", "--memory", "64M", "--vcpus", "1", "--disk", "16M")
+        run(one, "server", "create", "web", "--flavor", "idle", "--image", "idle", "--storage", "ring", "--wait")
+        until(lambda: IDLE_READY.decode().strip() in run(one, "server", "log", "web"))
+        run(one, "server", "show", "web")
+        for address in (f"{one.address}:6301", "10.231.0.99:7000"):
+            tls = hosts.run_in_switch(
+                "openssl", "s_client", "-brief", "-connect", address, check=False, errors="replace"
+            )
+            assert "TLSv1.3" in tls.stderr
+        assert two.run(*STRANGER, "test", "-w", "/var/lib/ringstead-compute/ring-nbd.sock", check=False).returncode == 1
