@@ -92,6 +92,7 @@ class Chooser(Protocol):
         *,
         excluded: Collection[str] = (),
         host_id: str | None = None,
+        beside: Collection[str] = (),
         taken: Mapping[str, int] | None = None,
     ) -> str:
         """The store for a copy on the ring that replaces another; nothing is claimed. NoValidSr."""

@@ -4,7 +4,7 @@ Problem: a disk on the ring takes its size in three stores, and must survive the
 then, and disks must still be created.
 
 Idea: the ring is one SR without room of its own. Stores are chosen one at a time, each in a further zone. The best store
-answers, is on a host that is not being emptied, is in a further region, has the server's other disks, is on the server's
+answers, is on a host that is in service, is in a further region, has the server's other disks, is on the server's
 host, and has most room, in that order. One of the three may be away; the disk service fills it when it returns.
 
 A disk that names no storage goes on the ring only if that is the cluster's default. If the ring is then full, the request
@@ -98,7 +98,7 @@ def place_copy(
 ) -> str:
     """The best store for a copy that replaces another. NoValidSr with the reason if there is none.
 
-    It answers, its host is not in maintenance, and it shares no zone with the stores `kept`. `host_id` is the host of the
+    It answers, its host is in service, and it shares no zone with the stores `kept`. `host_id` is the host of the
     disk's server, `beside` are stores to prefer, and `taken` the bytes by SR that are promised but not claimed yet.
     """
     chosen = [inventory.sr_index[sr_id] for sr_id in kept if sr_id in inventory.sr_index]
@@ -107,7 +107,7 @@ def place_copy(
         for index in _in_further_zones(inventory, inventory.stores, chosen)
         if inventory.srs[index].sr_id not in excluded
         and inventory.sr_is_open(index)
-        and not _is_leaving(inventory, index)
+        and not _is_closed(inventory, index)
     ]
     if not usable:
         message = "no other host can take the copy: it needs one in service outside the zones of the other copies"
@@ -170,7 +170,7 @@ def _best(
         sr = inventory.srs[index]
         return (
             not inventory.sr_is_open(index),
-            _is_leaving(inventory, index),
+            _is_closed(inventory, index),
             sr.device.region in regions,
             sr.sr_id not in beside,
             host_id not in sr.host_ids,
@@ -193,9 +193,10 @@ def _free(inventory: Inventory, index: int, taken: Mapping[str, int]) -> int:
     return int(inventory.sr_free[index]) - taken.get(inventory.srs[index].sr_id, 0)
 
 
-def _is_leaving(inventory: Inventory, index: int) -> bool:
-    """Whether the store's host is in maintenance, so that its copies are being moved away."""
-    return any(inventory.hosts[host].maintenance for host in inventory.reached_by(index))
+def _is_closed(inventory: Inventory, index: int) -> bool:
+    """Whether the store's host is disabled, or is being emptied."""
+    hosts = (inventory.hosts[host] for host in inventory.reached_by(index))
+    return any(host.maintenance or not host.enabled for host in hosts)
 
 
 def _mib(size_bytes: int) -> int:

@@ -58,9 +58,13 @@ async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
 def choose_store(
     tools: Tools, group: Group, kept: Collection[str], avoided: Collection[str], taken: Mapping[str, int]
 ) -> str:
-    """See `Choose`. Blocks."""
-    host_id = group.host_id or None
-    return tools.chooser.place_copy(group.size_bytes, kept, excluded=avoided, host_id=host_id, taken=taken)
+    """See `Choose`. A copy stays on its host if that has another store. Blocks."""
+    srs = tools.chooser.srs()
+    hosts = {host for sr in srs if sr.sr_id in group.replication.stores for host in sr.host_ids}
+    beside = {sr.sr_id for sr in srs if sr.is_store and sr.host_ids & hosts}
+    return tools.chooser.place_copy(
+        group.size_bytes, kept, excluded=avoided, host_id=group.host_id or None, beside=beside, taken=taken
+    )
 
 
 class _Keeper:

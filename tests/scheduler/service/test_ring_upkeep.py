@@ -22,6 +22,7 @@ from scheduler.service import hosts
 from scheduler.service.disk_safety import ShowRingHealth
 from scheduler.service.errors import ServiceError
 from scheduler.service.fencing import EvacuateServer, ShowHostFencing
+from scheduler.service.ring_upkeep import ShowRingUpkeep
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.spanning import SpanningCloud, ring_world
 from tests.support.command_line import call
@@ -223,3 +224,18 @@ async def test_the_operators_commands(memory_path: Path, monkeypatch: pytest.Mon
         assert "is lost, even if it was flushed" in await run("recover data --project demo --yes")
         _, disk_id, first, *new = driver.calls[-1]
         assert (disk_id, first, sorted(new)) == (volume, f"{kept}-local", [f"{host}-local" for host in spare])
+
+
+async def test_a_disabled_host_gets_no_copy(autojump_clock) -> None:
+    """The replacement waits, with the reason, until it is enabled."""
+    async with ring_cloud(4) as (cloud, driver):
+        await cloud.ask(hosts.DisableHost("h1"))
+        await cloud.new_volume("data", storage="ring")
+        driver.stored = RingSettings(replace_after_s=10)
+        cloud.pool.kill_host("h4")
+        await trio.sleep(30)
+        [waiting] = (await cloud.ask(ShowRingUpkeep())).replacements
+        assert waiting.obstacle.startswith("no other host can take the copy")
+        await cloud.ask(hosts.EnableHost("h1"))
+        await trio.sleep(20)
+        assert await hosts_of(cloud, "data") == {"h1", "h2", "h3"}
