@@ -21,7 +21,7 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images 
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user sim check check-shell check-javascript docs lock clean bench
+.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user sim check check-shell check-javascript docs lock clean bench bench-disks
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
@@ -45,6 +45,7 @@ help:
 	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
 	@echo "make docs            the pages on settings and commands, from the code"
 	@echo "make bench [ARGS=…]  the benchmarks"
+	@echo "make bench-disks [ARGS=…]  disks on the ring beside Ceph RBD; installs fio and Ceph; for root"
 	@echo "make clients         the clients of the first steps, aws and swift, in the virtual environment"
 	@echo "make setup           the virtual environment, from the lock file (the others do it)"
 	@echo "make extensions      the C extensions, in place (the others do it)"
@@ -248,14 +249,14 @@ s3-tests-checkout: build/s3-tests/$(S3_TESTS_COMMIT)
 
 # Only the full size needs these programs, so `.ci/install` leaves them out.
 apt-install = { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
-.PHONY: ceph clang debootstrap ipmitool iperf3 ping wirefilter
+.PHONY: ceph clang debootstrap fio ipmitool iperf3 ping wirefilter
 clang:
 	@ls "$$(clang -print-runtime-dir)"/*fuzzer* >/dev/null 2>&1 || $(call apt-install,clang libclang-rt-dev)
 
 ping:
 	@command -v ping >/dev/null || $(call apt-install,iputils-ping)
 
-debootstrap iperf3 ipmitool:
+debootstrap fio iperf3 ipmitool:
 	@command -v $@ >/dev/null || $(call apt-install,$@)
 
 wirefilter:
@@ -294,6 +295,9 @@ docs: $(STAMP)
 
 bench: $(DEV_STAMP)
 	$(BIN)/python -m bench $(ARGS)
+
+bench-disks: $(DEV_STAMP) programs ceph fio
+	$(BIN)/python -m bench.disks $(ARGS)
 
 # The first lock holds everything; the others take their versions from it.
 LOCK := $(BIN)/pip-compile --quiet --allow-unsafe --generate-hashes --no-emit-index-url --no-emit-find-links \

@@ -42,6 +42,7 @@ debug osd = 0
 debug bluestore = 0
 debug rocksdb = 0
 debug rgw = 0
+{settings}
 [mon.a]
 mon data = {folder}/mon.a
 [osd]
@@ -57,49 +58,44 @@ rgw enable ops log = false
 """
 
 
-class Ceph(System):
-    """Ceph RGW."""
+class Rados(System):
+    """The monitor and the OSDs. `settings` are further lines for the section `global`."""
 
-    name = "ceph-rgw"
+    name = "ceph"
     answers_when = "3 of 3 OSDs have it in their synced write-ahead log"
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, settings: str = "") -> None:
         super().__init__(folder)
-        for name in ("ceph-mon", "ceph-osd", "radosgw", "radosgw-admin", "ceph", "ceph-authtool", "monmaptool"):
+        for name in ("ceph-mon", "ceph-osd", "ceph", "ceph-authtool", "monmaptool"):
             program(name)
-        self._conf = folder / "ceph.conf"
+        self._settings = settings
+        self.conf = folder / "ceph.conf"
         self._mon_port = free_port()
         self._osds: dict[int, subprocess.Popen[bytes]] = {}
 
     @property
     def version(self) -> str:
         """As `ceph --version` says."""
-        return self._run("ceph", "--version").split()[2]
+        return self.run("ceph", "--version").split()[2]
 
     def start(self) -> None:
         """See System."""
-        fresh = not self._conf.exists()
+        fresh = not self.conf.exists()
         if fresh:
             self._make_monitor()
-        self.spawn([program("ceph-mon"), "-f", "-i", "a", "-c", str(self._conf)], "mon")
+        self.spawn([program("ceph-mon"), "-f", "-i", "a", "-c", str(self.conf)], "mon")
         if fresh:
             for number in range(OSD_COUNT):
                 self._make_osd(number)
         for number in range(OSD_COUNT):
             self._start_osd(number)
         self._wait_for_osds()
-        self.spawn([program("radosgw"), "-f", "-n", "client.rgw.bench", "-c", str(self._conf)], "rgw")
-        self.wait_http("/", (200, 403, 404))
-        if fresh:
-            self._make_user()
-        self.swift = swift_token(f"{self.base_url}/auth/v1.0", "bench:swift", SECRET_KEY)
-        self.s3 = S3Access(ACCESS_KEY, SECRET_KEY, "default")
 
     def kill_node(self) -> None:
         """One OSD."""
         self.kill_one(self._osds.pop(0))
         # What the monitor would find out by itself in twenty seconds.
-        self._run("ceph", "osd", "down", "0")
+        self.run("ceph", "osd", "down", "0")
 
     def revive_node(self) -> None:
         """See System."""
@@ -110,17 +106,22 @@ class Ceph(System):
 
     def _make_monitor(self) -> None:
         fsid = str(uuid.uuid4())
-        self._conf.write_text(
+        self.conf.write_text(
             _CONF.format(
-                fsid=fsid, mon_port=self._mon_port, folder=self.folder, port=self.port, osd_bytes=OSD_BYTES
+                fsid=fsid,
+                mon_port=self._mon_port,
+                folder=self.folder,
+                port=self.port,
+                osd_bytes=OSD_BYTES,
+                settings=self._settings,
             ).lstrip()
         )
         self._make_keys()
         monmap = self.folder / "monmap"
         address = f"[v2:127.0.0.1:{self._mon_port}/0]"
-        self._run("monmaptool", "--create", "--fsid", fsid, "--addv", "a", address, str(monmap), bare=True)
+        self.run("monmaptool", "--create", "--fsid", fsid, "--addv", "a", address, str(monmap), bare=True)
         (self.folder / "mon.a").mkdir()
-        self._run("ceph-mon", "--mkfs", "-i", "a", "--monmap", str(monmap), "--keyring", str(self.folder / "keyring"))
+        self.run("ceph-mon", "--mkfs", "-i", "a", "--monmap", str(monmap), "--keyring", str(self.folder / "keyring"))
 
     def _make_keys(self) -> None:
         """One keyring with everybody's key: the monitor takes it in when it is made, the others read theirs there."""
@@ -128,36 +129,59 @@ class Ceph(System):
         keyring = str(self.folder / "keyring")
         create = ["--create-keyring"]
         for name in ("mon.", "client.admin", "client.rgw.bench", *(f"osd.{number}" for number in range(OSD_COUNT))):
-            self._run("ceph-authtool", *create, keyring, "--gen-key", "-n", name, *allowed, bare=True)
+            self.run("ceph-authtool", *create, keyring, "--gen-key", "-n", name, *allowed, bare=True)
             create = []
 
     def _make_osd(self, number: int) -> None:
         osd_uuid = str(uuid.uuid4())
         (self.folder / f"osd.{number}").mkdir()
-        self._run("ceph", "osd", "new", osd_uuid, str(number))
-        self._run("ceph-osd", "--mkfs", "-i", str(number), "--osd-uuid", osd_uuid)
+        self.run("ceph", "osd", "new", osd_uuid, str(number))
+        self.run("ceph-osd", "--mkfs", "-i", str(number), "--osd-uuid", osd_uuid)
 
     def _start_osd(self, number: int) -> None:
-        command = [program("ceph-osd"), "-f", "-i", str(number), "-c", str(self._conf)]
+        command = [program("ceph-osd"), "-f", "-i", str(number), "-c", str(self.conf)]
         self._osds[number] = self.spawn(command, f"osd-{number}")
 
     def _wait_for_osds(self) -> None:
         deadline_s = time.monotonic() + READY_TIMEOUT_S
-        while f"{OSD_COUNT} up" not in self._run("ceph", "osd", "stat"):
+        while f"{OSD_COUNT} up" not in self.run("ceph", "osd", "stat"):
             if time.monotonic() > deadline_s:
                 raise SystemFailed(f"the OSDs do not come up: see {self.folder}")
             wait_s(0.5)
 
-    def _make_user(self) -> None:
-        admin = ("radosgw-admin", "-n", "client.rgw.bench")
-        keys = ("--access-key", ACCESS_KEY, "--secret-key", SECRET_KEY)
-        self._run(*admin, "user", "create", "--uid=bench", "--display-name=bench", "--max-buckets=0", *keys)
-        self._run(*admin, "subuser", "create", "--uid=bench", "--subuser=bench:swift", "--access=full")
-        self._run(*admin, "key", "create", "--subuser=bench:swift", "--key-type=swift", f"--secret-key={SECRET_KEY}")
-
-    def _run(self, name: str, *arguments: str, bare: bool = False) -> str:
-        command = [program(name), *arguments] + ([] if bare else ["-c", str(self._conf)])
+    def run(self, name: str, *arguments: str, bare: bool = False) -> str:
+        """What one of Ceph's programs prints; with `bare`, it gets no configuration. Raises SystemFailed."""
+        command = [program(name), *arguments] + ([] if bare else ["-c", str(self.conf)])
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=READY_TIMEOUT_S)
         if done.returncode:
             raise SystemFailed(f"{' '.join(command)}: {done.stderr[-2000:]}")
         return done.stdout
+
+
+class Ceph(Rados):
+    """Ceph RGW."""
+
+    name = "ceph-rgw"
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        for name in ("radosgw", "radosgw-admin"):
+            program(name)
+
+    def start(self) -> None:
+        """See System."""
+        fresh = not self.conf.exists()
+        super().start()
+        self.spawn([program("radosgw"), "-f", "-n", "client.rgw.bench", "-c", str(self.conf)], "rgw")
+        self.wait_http("/", (200, 403, 404))
+        if fresh:
+            self._make_user()
+        self.swift = swift_token(f"{self.base_url}/auth/v1.0", "bench:swift", SECRET_KEY)
+        self.s3 = S3Access(ACCESS_KEY, SECRET_KEY, "default")
+
+    def _make_user(self) -> None:
+        admin = ("radosgw-admin", "-n", "client.rgw.bench")
+        keys = ("--access-key", ACCESS_KEY, "--secret-key", SECRET_KEY)
+        self.run(*admin, "user", "create", "--uid=bench", "--display-name=bench", "--max-buckets=0", *keys)
+        self.run(*admin, "subuser", "create", "--uid=bench", "--subuser=bench:swift", "--access=full")
+        self.run(*admin, "key", "create", "--subuser=bench:swift", "--key-type=swift", f"--secret-key={SECRET_KEY}")

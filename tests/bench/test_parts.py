@@ -76,3 +76,16 @@ def test_project_networks() -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert len(re.findall(r"^TCP.*: \d+ % .* hand-made [0-9.]+ Gbit/s", done.stdout, re.MULTILINE)) == 2, done.stderr
     assert re.findall(r"beside (\d) unrelated networks: allow \d+ ms", done.stdout) == ["0", "2"], done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@needs_hosts
+@full_size_only
+def test_disks_on_the_ring() -> None:
+    """Every system has a rate in every case, and repairs end. A busy machine may miss a target."""
+    command = [sys.executable, "-m", "bench.disks", "--rounds", "1", "--seconds", "0.2"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
+    assert len(re.findall(r"^.{30}( +[1-9][0-9,]*){5}$", done.stdout, re.MULTILINE)) == 8, done.stderr
+    assert re.search(r"^catching up after .* MiB \(target: at most 200; met\)$", done.stdout, re.MULTILINE), done.stderr
+    assert len(re.findall(r"^100 idle disks, host ", done.stdout, re.MULTILINE)) == 6, done.stderr

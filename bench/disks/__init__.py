@@ -1,0 +1,1 @@
+"""The benchmark of disks on the ring: `python -m bench.disks`."""

@@ -1,0 +1,116 @@
+"""Disks on the ring beside Ceph RBD with three copies and one local copy; the cost of repairs and of idle disks.
+
+    python -m bench.disks
+    python -m bench.disks --systems ring --cases flush --rounds 1 --seconds 10
+
+`make bench-disks` installs what it needs, and runs it. `catch-up` needs root. Exits with 1 if a target is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import statistics
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+from bench.disks import rates, upkeep
+from bench.disks.stores import STORES, DiskStore, Ring
+from bench.disks.upkeep import Figure
+from bench.endings import unwind_on_signals
+from bench.measure import say
+from bench.systems.base import NotInstalled, SystemFailed, program
+from ringstead.errors import ServiceFailed
+
+CASES: Final = (*rates.CASES, *upkeep.CASES)
+
+
+def ratios(case: rates.Case, found: Mapping[str, Sequence[float]]) -> list[Figure]:
+    """Our median over Ceph's, for each pair that was measured."""
+    pairs = ("ring", "ceph", case.target), ("ring-tls", "ceph-secure", case.encrypted_target)
+    medians = {name: statistics.median(each) for name, each in found.items()}
+    return [
+        Figure(f"{case.title}, {ours}", medians[ours] / medians[theirs], f"times {theirs}", at_least=target)
+        for ours, theirs, target in pairs
+        if ours in found and theirs in found
+    ]
+
+
+def compare(folder: Path, cases: Sequence[rates.Case], arguments: argparse.Namespace) -> list[Figure]:
+    """Print the table of rates, and return the ratios."""
+    stores: dict[str, DiskStore] = {}
+    with ExitStack() as stack:
+        for name in (each for each in STORES if each in arguments.systems):
+            say(f"starting {name}")
+            store = stores[name] = stack.enter_context(STORES[name](folder / name))
+            if isinstance(store, Ring):
+                say(
+                    "  pids: "
+                    + ", ".join(f"{host.name} {host.pid}" for host in store.hosts.all)
+                    + "; a holds the disks"
+                )
+            if any(case.start is not rates.Start.THIN for case in cases):
+                rates.add_full_disk(store)
+        results = {case: rates.measure(stores, case, arguments.rounds, arguments.seconds) for case in cases}
+    print(f"{'requests a second':30}" + "".join(f"{name:>12}" for name in stores))
+    for case, found in results.items():
+        print(f"{case.title:30}" + "".join(f"{statistics.median(each):12,.0f}" for each in found.values()))
+    return [figure for case, found in results.items() for figure in ratios(case, found)]
+
+
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.disks", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--systems", nargs="+", choices=STORES, default=STORES, metavar="NAME", help=", ".join(STORES))
+    parser.add_argument("--cases", nargs="+", choices=CASES, default=CASES, metavar="NAME", help=", ".join(CASES))
+    parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
+    parser.add_argument("--seconds", type=float, default=1.5, help="of each run; default: %(default)s")
+    parser.add_argument("--folder", type=Path, help="where the data goes; it needs 25 GB")
+    arguments = parser.parse_args()
+    if arguments.rounds < 1 or not 0.1 <= arguments.seconds <= 3600:
+        parser.error("give at least one round, and 0.1 to 3600 seconds")
+    if arguments.folder and not arguments.folder.is_dir():
+        parser.error(f"there is no folder {arguments.folder}")
+    if "catch-up" in arguments.cases and os.geteuid() != 0:
+        parser.error("the case catch-up needs root; choose others with --cases")
+    return arguments
+
+
+def main() -> int:
+    """Measure once."""
+    arguments, figures = _arguments(), []
+
+    def show(found: Sequence[Figure]) -> None:
+        figures.extend(found)
+        print(*found, sep="\n", flush=True)
+
+    program("fio")
+    unwind_on_signals()
+    with tempfile.TemporaryDirectory(prefix="rs-", dir=arguments.folder) as temporary:
+        folder = Path(temporary).resolve()
+        if cases := [case for name, case in rates.CASES.items() if name in arguments.cases]:
+            (folder / "rates").mkdir()
+            show(compare(folder / "rates", cases, arguments))
+            shutil.rmtree(folder / "rates")
+        for name in (each for each in upkeep.CASES if each in arguments.cases):
+            say(f"measuring {name}")
+            show(list(upkeep.CASES[name](folder / name, arguments.rounds, arguments.seconds)))
+            shutil.rmtree(folder / name)
+    if missed := sum(not figure.is_met for figure in figures):
+        print(f"targets MISSED: {missed}")
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except NotInstalled as error:
+        sys.exit(f"{error}; `make bench-disks` installs it")
+    except (SystemFailed, ServiceFailed) as error:
+        sys.exit(str(error))
