@@ -211,7 +211,7 @@ class SrReport:
     disks: tuple[Disk, ...] = ()
     foreign: tuple[DiskFacts, ...] = ()
     problem: str = ""
-    """Why this host cannot use it. Then the report says nothing about its disks."""
+    """Why this host cannot use it. Then the report says nothing about its disks, except that the ring lists some."""
     caches_images: bool = False
     broken_layers: tuple[str, ...] = ()
     """Damaged or missing files, because of which no layer is deleted or merged."""

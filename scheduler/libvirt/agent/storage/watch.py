@@ -19,7 +19,7 @@ import trio
 
 from scheduler.drivers.hypervisor import SrFacts
 from scheduler.libvirt.agent.storage.base import Storage
-from scheduler.libvirt.model import SrReport
+from scheduler.libvirt.model import Disk, SrReport
 
 ANSWER_S_MAX: Final = 10.0
 SLOW_FAILURE_S: Final = 3.0
@@ -45,6 +45,8 @@ class _Reader:
     """Set when the present reading ends."""
     facts: SrFacts | None = None
     problem: str = ""
+    disks: tuple[Disk, ...] = ()
+    """Those that the last reading listed in spite of its problem. The ring is slow to give such a list."""
 
 
 class Watch:
@@ -95,7 +97,7 @@ class Watch:
             except Exception as error:  # an error in a system task would end the agent
                 log.exception("a storage's report failed", storage=storage.name)
                 reading.report = _failed(storage, reader, f"its report failed ({error!r}); see the host's log")
-            reader.facts = reading.report.facts
+            reader.facts, reader.disks = reading.report.facts, reading.report.disks if reading.report.problem else ()
             self._note(storage, reader, reading.report.problem)
             took_s = trio.current_time() - (reader.deadline - ANSWER_S_MAX)
             reader.has_timed_out = bool(reader.problem) and took_s >= SLOW_FAILURE_S
@@ -113,4 +115,4 @@ class Watch:
 
 def _failed(storage: Storage, reader: _Reader, problem: str) -> SrReport:
     facts = reader.facts or SrFacts(storage.uuid, storage.name, "", storage.shared, 0, 0, 0, frozenset())
-    return SrReport(facts, problem=problem)
+    return SrReport(facts, reader.disks, problem=problem)
