@@ -40,6 +40,24 @@ def idle_disk(size_bytes: int = 1 << 20) -> bytes:
     return ((_IDLE_CODE.ljust(0x3A, b"\0") + IDLE_READY).ljust(510, b"\0") + b"\x55\xaa").ljust(size_bytes, b"\0")
 
 
+_WRITING_CODE = bytes.fromhex(
+    "31c0 8ed8 88d3"  # keep the boot drive's number
+    "ff06487c be407c b80043 88da cd13"  # have the BIOS write this sector to the next one; the request is at 0x7c40
+    "b02e 7302 b045 baf803 ee"  # write "." to the serial port, or "E" after an error
+    "fb f4 ebe4"  # halt until the next timer tick
+)
+_WRITE_REQUEST = bytes.fromhex("1000 0100 007c 0000")
+
+
+def writing_sector(number: int = 0) -> bytes:
+    """Sector 0 boots on BIOS, and then writes sectors 1, 2, … of its disk, 18 a second, each with what this returns.
+
+    It prints "." on the serial console for each, or "E" if the write has failed.
+    """
+    request = _WRITE_REQUEST + number.to_bytes(8, "little")
+    return (_WRITING_CODE.ljust(0x40, b"\0") + request).ljust(510, b"\0") + b"\x55\xaa"
+
+
 def built(name: str) -> Path:
     """The path of something in build/. A git worktree that lacks it uses that of its main checkout."""
     own, link = ROOT / "build" / name, ROOT / ".git"

@@ -53,9 +53,9 @@ class History:
         """On local or shared storage."""
         uuid, self.sr = await place_of(self.pool, self.host)
         if shared:
-            if not any(sr.type == "nfs" for sr in (await self.pool.inventory()).srs):
+            if not any(sr.shared for sr in (await self.pool.inventory()).srs):
                 await self.pool.storages.add(StorageSpec("shared", StorageKind.SHARED, path=str(self.hosts.shared)))
-            self.sr = next(sr.uuid for sr in (await self.pool.inventory()).srs if sr.type == "nfs")
+            self.sr = next(sr.uuid for sr in (await self.pool.inventory()).srs if sr.shared)
         await self.pool.create_server(idle_spec("s1", self.sr, disks=(DiskSpec("d", "d", 16 * MIB, self.sr),)), uuid)
         await self.start()
 

@@ -20,6 +20,7 @@ from scheduler.drivers.hypervisor import (
     ServerSpec,
     VmFacts,
 )
+from scheduler.drivers.replication import RING_SR
 from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported
 from tests.support.waiting import TIMEOUT_S
@@ -51,9 +52,10 @@ class Rig(ABC):
     async def survey(self) -> None:
         """Learn the uuids of hosts, SRs and the network."""
         inventory = await self.pool.inventory(fresh=True)
-        self.here, self.there = (host.uuid for host in inventory.hosts)
+        self.here, self.there, *_ = (host.uuid for host in inventory.hosts)
         self.local = {host: sr.uuid for sr in inventory.srs if not sr.shared for host in sr.hosts}
         self.shared = next(sr.uuid for sr in inventory.srs if sr.shared)
+        self.default = self.shared if self.shared == RING_SR else self.local[self.here]
         self.network = inventory.networks[0].uuid
         self.traits = inventory.traits
 
@@ -84,9 +86,9 @@ class Rig(ABC):
                 await trio.sleep(0.02)
 
     def disk_spec(self, disk_id: str, content: bytes = b"", sr: str = "") -> DiskSpec:
-        """A disk that begins with `content`, on the first host's own SR by default."""
+        """A disk that begins with `content`, by default on the first host's own SR, or on the ring if there is one."""
         image = Image(padded(content, MIB)) if content else None
-        return DiskSpec(disk_id, f"disk {disk_id}", DISK_BYTES, sr or self.local[self.here], image)
+        return DiskSpec(disk_id, f"disk {disk_id}", DISK_BYTES, sr or self.default, image)
 
     def spec(self, server_id: str = "s1", *, sr: str = "", **changes: Any) -> ServerSpec:
         """A small server whose root disk, `ID-root`, begins with `root`."""

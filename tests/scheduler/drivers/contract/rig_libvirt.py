@@ -11,15 +11,18 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from urllib.parse import quote
 
 import trio
 
 from scheduler.drivers.hypervisor import PowerState
+from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.storage.layers import Entry
+from scheduler.libvirt.calls.ring import ChangeRingDisk, ExportRingDisk
 from scheduler.libvirt.driver import LibvirtPool
-from scheduler.libvirt.model import Vm
+from scheduler.libvirt.model import Disk, Vm
 from tests.scheduler.drivers.contract.rig import MEMORY_BYTES, Rig, Stranger, padded
 from tests.support.hosts import TestHosts
 
@@ -63,7 +66,20 @@ class LibvirtRig(Rig):
                 if disk.disk_id == disk_id and disk.plugged:
                     self.hosts[vm.host == self.there].qemu_io(vm.uuid, ord(disk.device[-1]) - ord("a"), command)
                     return
-        await trio.run_process(["qemu-io", "-f", "qcow2", "-c", command, self.top_of(disk_id)])
+        if (disk := self.pool.hosts.view.disks[disk_id]).sr == RING_SR:
+            await self._write_on_ring(disk, command)
+        else:
+            await trio.run_process(["qemu-io", "-f", "qcow2", "-c", command, self.top_of(disk_id)])
+
+    async def _write_on_ring(self, disk: Disk, command: str) -> None:
+        """Only a guest writes to a finished disk there, so a free volume is attached to an imaginary one."""
+        held = disk if disk.holder else replace(disk, holder=self.here, attached_to="writer")
+        service = self.hosts[held.holder == self.there].disk_service
+        await service.call(ChangeRingDisk(disk, held))
+        export = await service.call(ExportRingDisk(disk.disk_id, held.attached_to))
+        address = f"nbd+unix:///{quote(export.name)}?socket={export.socket}"
+        await trio.run_process(["qemu-io", "-f", "raw", "-c", command, address])
+        await service.call(ChangeRingDisk(held, disk))
 
     def define(self, devices: str, *, name: str = "theirs", uuid: str = STRANGER, machine: str = "pc") -> None:
         """A foreign domain on the first host."""

@@ -54,7 +54,7 @@ async def test_disks_of_one_image_are_independent(rig: Rig) -> None:
 async def test_a_copy_outlives_its_source(rig: Rig, same_sr: bool) -> None:
     """It may be larger, and later writes to the source do not reach it."""
     await rig.volume("v1", b"old")
-    spec = rig.disk_spec("v2", sr="" if same_sr else rig.shared)
+    spec = rig.disk_spec("v2", sr="" if same_sr else rig.local[rig.there] if rig.default == rig.shared else rig.shared)
     await rig.pool.create_disk(replace(spec, copy_of="v1", size_bytes=2 * DISK_BYTES))
     await rig.write("v1", b"new")
     await rig.pool.delete_disk("v1")

@@ -60,6 +60,7 @@ async def test_snapshots_move_with_their_server(rig: Rig, runs: bool) -> None:
     assert await rig.holds("s1-root") == b"root"
 
 
+@pytest.mark.needs("local_disks")
 async def test_a_move_that_cannot_work_changes_nothing(rig: Rig) -> None:
     """A disk that the other host does not reach, a disabled host and a missing server are each told."""
     await rig.running()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -9,18 +10,28 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+import trio
+
 from scheduler.drivers.nbd import NbdClient
-from scheduler.drivers.storage import StorageSpec
+from scheduler.drivers.replication import RING, RING_SR
+from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.agent.added_storage import KINDS
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.ring import _open, _tell
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import Storage, opened
 from scheduler.libvirt.agent.storage.network import NetworkStorage
+from scheduler.libvirt.agent.storage.ring import RingStorage
+from scheduler.libvirt.agent.volumes import open_local_storage
+from scheduler.libvirt.calls.ring import RingConfig, Store
 from scheduler.libvirt.calls.storage import ProbeStorage
 from scheduler.libvirt.definitions import Definition
-from scheduler.libvirt.model import Disk
-from scheduler.libvirt.wire import Access
+from scheduler.libvirt.model import Disk, local_sr
+from scheduler.libvirt.ring_disks.service import serve
+from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
+from scheduler.libvirt.wire import Access, first_error
+from tests.support.cluster import free_port
 
 MIB = 1 << 20
 
@@ -73,6 +84,34 @@ async def added(folder: Path, spec: StorageSpec) -> AsyncIterator[Site]:
                 await storage.close()
 
 
+class RingSite(Site):
+    """The ring, with the disk services of the hosts `a`, `b` and `c` in this process."""
+
+    def open(self, host: str = "a") -> Any:
+        """The storage on that host."""
+        return _open(self.host(host), RingConfig())
+
+
+@asynccontextmanager
+async def ring(folder: Path) -> AsyncIterator[Site]:
+    """Each host has one store."""
+    site = RingSite(folder, Definition("", StorageSpec(RING, StorageKind.SHARED), sr=RING_SR))
+    hosts = [site.host(name) for name in "abc"]
+    stores = tuple(
+        Store(local_sr(host.uuid), host.uuid, host.name, (1, zone), f"127.0.0.1:{free_port()}")
+        for zone, host in enumerate(hosts, 1)
+    )
+    with tempfile.TemporaryDirectory(dir="/tmp") as sockets, first_error():  # a socket's path must be short
+        async with trio.open_nursery() as nursery:
+            for host, store in zip(hosts, stores, strict=True):
+                await open_local_storage(host)
+                settings = DiskServiceSettings(host.name, host.settings.folder, store.address, Path(sockets, host.name))
+                await nursery.start(serve, settings, host.access)
+                await _tell(host, _open(host, RingConfig(stores)))
+            yield site
+            nursery.cancel_scope.cancel()
+
+
 @asynccontextmanager
 async def connected(storage: Storage, disk_id: str, *, writable: bool = False) -> AsyncIterator[NbdClient]:
     """QEMU has the disk open."""
@@ -87,7 +126,11 @@ async def connected(storage: Storage, disk_id: str, *, writable: bool = False) -
 
 async def write(storage: Storage, disk_id: str, *values: int) -> None:
     """One MiB of each value, from the start. Zeros are left out."""
-    if any(values):
+    if isinstance(storage, RingStorage) and not (await storage.find(disk_id)).unfinished:  # only a guest may write
+        await storage.change(disk_id, lambda disk: replace(disk, unfinished=True))
+        await write(storage, disk_id, *values)
+        await storage.change(disk_id, lambda disk: replace(disk, unfinished=False))
+    elif any(values):
         async with connected(storage, disk_id, writable=True) as client:
             for index, value in enumerate(values):
                 if value:

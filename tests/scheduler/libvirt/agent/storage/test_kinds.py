@@ -1,4 +1,4 @@
-"""The promises of `Storage`, on a shared directory, on real tgt and on real Ceph."""
+"""The promises of `Storage`, on a shared directory, on the ring, on real tgt and on real Ceph."""
 
 from __future__ import annotations
 
@@ -19,9 +19,11 @@ from scheduler.libvirt.agent import backups, snapshots, volumes
 from scheduler.libvirt.agent.storage.content import Content
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.network import NetworkStorage
+from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.calls.backups import SnapshotTogether, WantedSnapshot
 from scheduler.libvirt.calls.disks import MakeDisk, SnapshotDisk
-from tests.scheduler.libvirt.agent.storage.kinds import MIB, Site, added, content, write
+from scheduler.libvirt.calls.ring import SnapshotRingDisk
+from tests.scheduler.libvirt.agent.storage.kinds import MIB, Site, added, content, ring, write
 from tests.support.sizes import full_size_only
 from tests.support.storage_servers import Ceph, Tgt, needs_tgt
 
@@ -30,9 +32,9 @@ pytestmark = pytest.mark.cluster
 
 @dataclass
 class Backend:
-    """`new` makes an empty storage; `leftovers` lists what a catalog does not know."""
+    """`new` makes an empty storage, unless it is the ring; `leftovers` lists what a catalog does not know."""
 
-    new: Callable[[Path], StorageSpec]
+    new: Callable[[Path], StorageSpec] | None
     leftovers: Callable[[StorageSpec], list[str]] = lambda spec: []
 
 
@@ -40,6 +42,7 @@ class Backend:
     scope="module",
     params=[
         "directory",
+        "ring",
         pytest.param("iscsi", marks=needs_tgt),
         pytest.param("iscsi-4096", marks=[full_size_only, needs_tgt]),
         pytest.param("ceph", marks=full_size_only),
@@ -51,6 +54,8 @@ def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
             lambda folder: StorageSpec("nfs", StorageKind.SHARED, path=str(folder)),
             lambda spec: [path.name for path in Path(spec.path, "layers").iterdir()],
         )
+    elif request.param == "ring":
+        yield Backend(None)
     elif request.param == "ceph":
         with Ceph() as ceph:
             yield Backend(lambda folder: ceph.new_pool(), lambda spec: ceph.contents(spec.ceph_pool))
@@ -63,8 +68,7 @@ def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
 async def site(backend: Backend, tmp_path: Path) -> AsyncIterator[Site]:
     """Deleting all disks afterwards gives all space back."""
     (tmp_path / "export").mkdir()
-    spec = backend.new(tmp_path / "export")
-    async with added(tmp_path, spec) as made:
+    async with ring(tmp_path) if backend.new is None else added(tmp_path, backend.new(tmp_path / "export")) as made:
         yield made
         storage = made.open()
         for disk in (await storage.report()).disks:
@@ -72,7 +76,7 @@ async def site(backend: Backend, tmp_path: Path) -> AsyncIterator[Site]:
         if isinstance(storage, NetworkStorage):
             await storage.tend()
             assert (await storage._catalog()).places == []
-        assert backend.leftovers(spec) == []
+        assert backend.leftovers(made.definition.spec) == []
 
 
 async def test_a_new_disk_is_unfinished_and_reads_as_zeros(site: Site) -> None:
@@ -86,7 +90,8 @@ async def test_a_new_disk_is_unfinished_and_reads_as_zeros(site: Site) -> None:
     assert await content(there, "new") == [0, 0, 0]
     report = await there.report()
     assert ([disk.disk_id for disk in report.disks], report.problem) == (["new"], "")
-    assert (report.facts.uuid, report.facts.shared, report.facts.size_bytes > 0) == (site.definition.sr, True, True)
+    assert (report.facts.uuid, report.facts.shared) == (site.definition.sr, True)
+    assert (report.facts.size_bytes > 0) is not isinstance(there, RingStorage)
     with pytest.raises(TryAgain):
         await there.create(site.record("new", 1))
 
@@ -196,11 +201,12 @@ async def test_a_stalled_snapshot_leaves_the_one_that_another_host_has_taken(sit
     host, here, there = site.host("a"), site.open("a"), site.open("b")
     host.storages[here.uuid] = here
     disk = await site.make(here, "d", 1)
-    record = getattr(here, last_step := "push" if isinstance(here, Directory) else "_commit")
+    record = getattr(here, last_step := {Directory: "push", RingStorage: "call"}.get(type(here), "_commit"))
 
-    async def record_late(*given: Any, **named: Any) -> None:
-        await there.snapshot(disk, site.record("s", 1, snapshot_of="d"), None)
-        await record(*given, **named)
+    async def record_late(*given: Any, **named: Any) -> Any:
+        if last_step != "call" or isinstance(given[0], SnapshotRingDisk):
+            await there.snapshot(disk, site.record("s", 1, snapshot_of="d"), None)
+        return await record(*given, **named)
 
     setattr(here, last_step, record_late)
     if is_backup:
@@ -238,15 +244,15 @@ def crash_at(storage: Any, step: int) -> None:
         commit = storage.folder.commit
         storage.folder.commit = lambda *given, **named: (pass_step(), commit(*given, **named), pass_step())
         return
-    store = storage._store
+    store = getattr(storage, name := "call" if isinstance(storage, RingStorage) else "_store")
 
-    async def crashing(*given: Any) -> bool:
+    async def crashing(*given: Any) -> Any:
         pass_step()
         stored = await store(*given)
         pass_step()
         return stored
 
-    storage._store = crashing
+    setattr(storage, name, crashing)
 
 
 async def _create(site: Site, storage: Any) -> None:
