@@ -98,7 +98,9 @@ async def _grow(step: Step, call: ring.GrowRingDisk) -> None:
 
 async def _snapshot(step: Step, call: ring.SnapshotRingDisk) -> None:
     def frozen(layout: Layout) -> Layout:
-        if layout.find(call.snapshot.disk_id) is not None:
+        if (found := layout.find(call.snapshot.disk_id)) is not None:
+            if found.disk.uuid != call.snapshot.uuid:
+                raise TryAgain(f"storage ring has a disk {call.snapshot.disk_id} already")
             return layout
         return layout.with_snapshot(layout.as_seen(call.seen), call.snapshot)
 

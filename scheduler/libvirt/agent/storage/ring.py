@@ -49,7 +49,6 @@ RECONNECT_S: Final = 10
 """How long QEMU holds requests back while it has no connection."""
 RECONNECT_LIBVIRT: Final = 9_002_000
 """The first version of libvirt that passes that on."""
-CHANGE_ATTEMPTS: Final = 5
 RESIZE_S_MAX: Final = 60.0
 RESIZE_RETRY_S: Final = 0.02
 
@@ -99,15 +98,16 @@ class RingStorage:
 
     async def change(self, disk_id: str, change: Callable[[Disk], Disk]) -> Disk:
         """See `Storage.change`. `change` is called again if another host came first."""
-        for _ in range(CHANGE_ATTEMPTS):
-            seen = await self._get(disk_id)
-            if (disk := change(seen)) != seen:
-                try:
-                    await self.call(ChangeRingDisk(seen, disk))
-                except TryAgain:
-                    continue
-            return disk
-        raise TryAgain(f"another host keeps changing disk {seen.name}")
+        seen = await self._get(disk_id)
+        while (disk := change(seen)) != seen:
+            try:
+                await self.call(ChangeRingDisk(seen, disk))
+                break
+            except TryAgain:
+                before, seen = seen, await self._get(disk_id)
+                if seen == before:
+                    raise
+        return disk
 
     async def create(self, disk: Disk) -> None:
         """See `Storage.create`."""
