@@ -101,16 +101,16 @@ async def test_changes_from_several_hosts_at_once_all_count_once(site: Site) -> 
     storages = [site.open(name) for name in "abc"]
     await site.make(storages[0], "d", 0)
 
-    async def count(storage: Any) -> None:
+    async def count(storage: Any, name: str) -> None:
         for _ in range(8):
-            await storage.change("d", lambda disk: replace(disk, epoch=disk.epoch + 1))
+            await storage.change("d", lambda disk: replace(disk, name=name, epoch=disk.epoch + 1))
 
     def refuse(disk: Any) -> Any:
         raise WrongState("no")
 
     async with trio.open_nursery() as nursery:
-        for storage in storages:
-            nursery.start_soon(count, storage)
+        for storage, name in zip(storages, "abc", strict=True):
+            nursery.start_soon(count, storage, name)
     with pytest.raises(WrongState):
         await storages[0].change("d", refuse)
     with pytest.raises(Gone):
@@ -151,7 +151,8 @@ async def test_a_replacement_takes_the_id_and_the_place(site: Site) -> None:
     storage = site.open()
     old, new = await site.make(storage, "d", 1), await site.make(storage, "new", 2, 2)
     await storage.snapshot(old, snapshot := site.record("s", 1, snapshot_of="d"), None)
-    held = await site.open("b").change("d", lambda disk: replace(disk, holder="b", attached_to="server"))
+    other = site.host("b").uuid
+    held = await site.open("b").change("d", lambda disk: replace(disk, holder=other, attached_to="server"))
     with pytest.raises(TryAgain):
         await storage.revert(old, snapshot)
     for _ in range(2):
@@ -222,7 +223,7 @@ async def test_a_disk_that_was_taken_since_the_caller_looked_is_not_replaced(sit
     """Its space would go to other disks while a guest writes to it."""
     storage = site.open()
     seen, _ = await site.make(storage, "d", 0), await site.make(storage, "new", 0)
-    held = await storage.change("d", lambda disk: replace(disk, holder="b"))
+    held = await storage.change("d", lambda disk: replace(disk, holder=site.host("b").uuid))
     with pytest.raises(TryAgain):
         await storage.replace("d", "new", seen)
     assert await storage.find("d") == held
