@@ -23,7 +23,7 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.agent.connection import IO_ERROR
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.ring import ring_slots
+from scheduler.libvirt.agent.ring import ring_of, ring_slots
 from scheduler.libvirt.agent.takeover import cut_dispossessed
 from scheduler.libvirt.model import Vm
 
@@ -52,7 +52,8 @@ async def resume_stalled(host: Host) -> None:
         while True:
             change = host.next_change
             with suppress(HypervisorError):
-                if vms := [vm for vm in host.vms if ring_slots(vm) and not vm.is_arriving_at(host.uuid)]:
+                vms = [vm for vm in host.vms if ring_slots(vm) and not vm.is_arriving_at(host.uuid)]
+                if vms and ring_of(host) is not None:
                     stalled = await host.libvirt.call(_stalled, host.libvirt.connection)
                     for server_id in {vm.server_id for vm in vms if vm.uuid in stalled} - tended:
                         tended.add(server_id)
@@ -94,13 +95,14 @@ async def _tend(host: Host, server_id: str) -> None:
 
 
 async def _has_disks(host: Host, vm: Vm) -> bool:
-    """Whether all its disks on the ring answer, and this host holds them."""
+    """Whether all its disks on the ring answer, and this host holds them. They may answer while the ring's report hangs."""
     for slot in ring_slots(vm):
         try:
-            disk = await host.disk(slot.sr, slot.disk_id)
+            disk = await host.storages[slot.sr].find(slot.disk_id)
         except HypervisorError:
             return False
-        if (disk.holder, disk.attached_to) != (host.uuid, vm.server_id):
-            await cut_dispossessed(host, vm)
+        if disk is None or (disk.holder, disk.attached_to) != (host.uuid, vm.server_id):
+            if disk is not None and vm.move is None:
+                await cut_dispossessed(host, vm)
             return False
     return True

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, replace
+from typing import Any
 
 import pytest
 import trio
 
-from scheduler.drivers.hypervisor import DiskSpec, HypervisorError, Migration, PowerAction, PowerState, TryAgain
+from scheduler.drivers.hypervisor import DiskSpec, HypervisorError, Migration, NextSr, PowerAction, PowerState, TryAgain
 from scheduler.drivers.replication import COPIES, RING_SR
+from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.calls.disks import MakeDisk
 from scheduler.libvirt.calls.ring import FindRingDisk, GrowRingDisk
 from scheduler.libvirt.calls.takeover import TakeOver
@@ -21,6 +23,7 @@ from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported
 from tests.support.guest import writing_sector
 from tests.support.hosts import CLUSTER, TestHost, TestHosts, needs_hosts
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
@@ -39,10 +42,10 @@ class Site:
     written: int = 0
     """Sectors that the guest is known to have written."""
 
-    async def start(self, sr: str = RING_SR) -> None:
+    async def start(self, sr: str = RING_SR, **changes: Any) -> None:
         """The server `s1` on the first host."""
         root = DiskSpec("s1-root", "root", 4 * MIB, sr, Image(writing_sector()))
-        await self.pool.create_server(idle_spec("s1", sr, root=root), self.uuids[0])
+        await self.pool.create_server(idle_spec("s1", sr, root=root, **changes), self.uuids[0])
         await self.pool.power("s1", PowerAction.START, self.uuids[0])
         await self.writes(self.hosts[0])
 
@@ -140,6 +143,7 @@ async def test_a_guest_sees_no_error_when_the_disk_service_is_killed(site: Site)
     await site.has_every_write()
 
 
+@full_size_only
 async def test_a_guest_that_its_user_has_paused_stays_so_and_can_move(site: Site) -> None:
     """Its QEMU has not noticed that the disk service has restarted."""
     await site.start()
@@ -154,12 +158,19 @@ async def test_a_guest_that_its_user_has_paused_stays_so_and_can_move(site: Site
     await site.has_every_write()
 
 
+@full_size_only
 async def test_a_guest_waits_while_two_copies_are_away(site: Site) -> None:
-    """It goes on by itself when one is back."""
+    """No other host can take it over meanwhile. It goes on by itself when one is back."""
     await site.start()
     for host in site.hosts.hosts[1:]:
         host.kill_disk_service()
     assert await site.power() is PowerState.RUNNING
+    before = len(site.console(site.hosts[0]))
+    with pytest.raises(NextSr):
+        await site.hosts[0].disk_service.call(FindRingDisk("s1-root"))
+    with pytest.raises(NextSr):
+        await site.hosts[1].agent.call(TakeOver(replace(site.pool.hosts.view.vms["s1"].vm, epoch=1), (site.uuids[0],)))
+    assert len(site.console(site.hosts[0])) <= before + 1
     site.hosts[1].start_disk_service()
     await site.writes(site.hosts[0])
     site.hosts[2].start_disk_service()
@@ -168,11 +179,12 @@ async def test_a_guest_waits_while_two_copies_are_away(site: Site) -> None:
 
 
 async def test_disks_grow_under_a_guest(site: Site) -> None:
-    """A busy one and an idle one. A repetition finishes a growth of which QEMU has not heard."""
+    """A busy one, and an idle one with limits. A repetition finishes a growth of which QEMU has not heard."""
     host = site.hosts[0]
-    await site.start()
+    await site.start(cd=DiskSpec("s1-root-iso", "cd", MIB, RING_SR, Image(bytes(MIB))))
     await site.pool.create_disk(DiskSpec("v1", "v1", MIB, RING_SR))
     await site.pool.attach_disk("s1", "v1")
+    await site.pool.limits.set("v1", DiskLimits(iops=100))
     await site.pool.resize_disk("s1-root", 8 * MIB)
     await site.writes(host)
     await host.disk_service.call(GrowRingDisk(await host.disk_service.call(FindRingDisk("v1")), 8 * MIB))
@@ -203,6 +215,21 @@ async def test_a_writing_guest_moves_to_the_ring_on_it_and_off_it(site: Site) ->
     await pool.revert_server("s1", "snap")
     site.written = 2
     await site.has_every_write()
+
+
+async def test_a_snapshot_has_a_disk_on_the_ring_and_a_local_one(site: Site) -> None:
+    """The guest is paused for it, and goes on."""
+    host = site.hosts[0]
+    await site.start(disks=(DiskSpec("d", "d", MIB, site.local[0]),))
+    write_through_qemu(host, "s1", 1, 0, MIB, 1)
+    await site.pool.snapshot_server("s1", "snap", "before")
+    assert host.virsh("domstate", "--reason", DOMAIN) == "running (unpaused)"
+    written = len(site.console(host))
+    write_through_qemu(host, "s1", 1, 0, MIB, 2)
+    await site.writes(host)
+    await site.pool.revert_server("s1", "snap")
+    assert await exported(site.pool, "d") == b"\1" * MIB
+    assert 3 < len((await exported(site.pool, "s1-root")).rstrip(b"\0")) // SECTOR_BYTES <= written + 2
 
 
 async def test_a_host_that_still_runs_a_server_that_was_taken_over_destroys_it(site: Site) -> None:
@@ -247,6 +274,7 @@ async def test_the_target_of_a_move_does_not_resume_a_guest_that_was_restarted_m
     await site.has_every_write()
 
 
+@full_size_only
 async def test_changes_are_exact_across_stops_snapshots_growth_and_moves(site: Site) -> None:
     """Only the first backup is read whole, and the one after a revert."""
     history = History(site.hosts, site.pool)
