@@ -1,0 +1,231 @@
+"""Disk services as real processes with TLS, which are killed, frozen, cut off, or out of space.
+
+A kill leaves the page cache alone. Lost and torn writes are the simulator's part.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import os
+import shutil
+import subprocess
+import tempfile
+from collections import defaultdict
+from itertools import count, product
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+
+from bench.disks.hosts import MIB, SERVER, WAIT_S, all_current, three_hosts
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.replication import CopyState
+from scheduler.libvirt.calls import ring
+from tests.scheduler.libvirt.ring_disks.checking_guest import (
+    BLOCK_COUNT,
+    DISK_BYTES,
+    Guest,
+    check_between,
+    read_versions,
+)
+from tests.support import namespaces
+from tests.support.sizes import FULL_SIZE
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+KINDS = list(product(("kill", "freeze", "cut"), ("copy", "writer", "takeover", "all")))
+"""What happens, and to whom. `takeover` hits the writer's host too, and another host takes the disk meanwhile."""
+USUAL_FAULTS = [("freeze", "copy"), ("cut", "takeover"), ("kill", "all"), ("kill", "copy"), ("freeze", "takeover")]
+PAUSE_S_MAX = 5.0
+FULL = "its file system is full"
+
+
+@pytest.fixture
+def folder(tmp_path):
+    """With a short path, for sockets. The services' logs are kept in `tmp_path`."""
+    if reason := namespaces.missing():
+        pytest.skip(reason)
+    with tempfile.TemporaryDirectory(prefix="rs-", dir="/tmp") as made:
+        yield Path(made)
+        logs = [shutil.copy(log, tmp_path / f"{log.parent.name}.log") for log in Path(made).glob("*/service.log")]
+    assert not [log for log in logs if "Traceback" in log.read_text()]
+
+
+async def eventually(condition, what):
+    with trio.move_on_after(WAIT_S):
+        while not condition():
+            await trio.sleep(0.02)
+    assert condition(), f"waited in vain until {what}"
+
+
+async def persist(attempt):
+    """Repeat a call while faults keep it from succeeding."""
+    deadline_s = trio.current_time() + WAIT_S
+    while True:
+        try:
+            return await attempt()
+        except (HypervisorError, OSError):
+            if trio.current_time() > deadline_s:
+                raise
+        await trio.sleep(0.1)
+
+
+class FaultRun:
+    """One disk, its guest, and the faults."""
+
+    def __init__(self, hosts, random, nursery):
+        self.hosts, self.holder, self._random, self._nursery = hosts, hosts.all[0], random, nursery
+        self.pauses_s = defaultdict(list)
+        self.snapshot_count = 0
+        self.is_ending = False
+        self._versions = count(1)
+        self._acknowledged_s, self._pause_s = trio.current_time(), 0.0
+
+    async def start_guest(self):
+        """On the holder. Returns the versions that it finds."""
+        found = await persist(self.read)
+        export = await persist(lambda: self.holder.call(ring.ExportRingDisk("disk", SERVER)))
+        self.guest = Guest(export, found, self._versions, self._random, self._acknowledged)
+        self._nursery.start_soon(self.guest.run)
+        return found
+
+    async def read(self, disk_id="disk", server_id=SERVER):
+        async with self.holder.open(disk_id, server_id) as client:
+            return await read_versions(client)
+
+    def _acknowledged(self):
+        now_s = trio.current_time()
+        self._acknowledged_s, self._pause_s = now_s, max(self._pause_s, now_s - self._acknowledged_s)
+
+    async def progress(self):
+        """Wait for more flushes than can have been in flight."""
+        wanted = self.guest.flush_count + 10
+        await eventually(lambda: self.guest.flush_count >= wanted, "the guest goes on")
+
+    async def take_snapshots(self):
+        """Each must have what was flushed before it, and nothing that was written after it. Two exist at most."""
+        while not self.is_ending:
+            name, lowest = f"snapshot-{self.snapshot_count}", self.guest.flushed
+            await persist(lambda: self.holder.snapshot(name))  # noqa: B023
+            highest = [next(self._versions)] * BLOCK_COUNT
+            await trio.sleep(self._random.uniform(0, 2))
+            check_between(lowest, await persist(lambda: self.read(name, "")), highest, name)  # noqa: B023
+            await self.delete(f"snapshot-{self.snapshot_count - 1}")
+            self.snapshot_count += 1
+        await self.delete(f"snapshot-{self.snapshot_count - 1}")
+
+    async def delete(self, disk_id):
+        await persist(lambda: self.holder.call(ring.DeleteRingDisk(disk_id)))
+
+    async def fault(self, action, target):
+        """Cause it, and heal it. The next one may come before the repair has ended."""
+        random, old = self._random, self.guest
+        other = random.choice([host for host in self.hosts.all if host is not self.holder])
+        victims = {"copy": [other], "all": self.hosts.all}.get(target, [self.holder])
+        with trio.move_on_after(random.choice((0.2, 2.0)) if FULL_SIZE else 5.0) as waiting:
+            await self.holder.until(all_current)
+        self._pause_s = 0.0
+        for host in victims:
+            {"kill": host.kill, "freeze": host.freeze, "cut": lambda: self.hosts.cut(host)}[action]()  # noqa: B023
+        if target == "takeover":
+            found = await self._take_over(other)
+        if target in ("copy", "takeover"):
+            await self.progress()
+        else:  # the guest has to wait; a few of these outlast the hosts' patience with each other
+            await trio.sleep(random.choices((0.0, 0.5, 3.5), (3, 3, 1))[0])
+        async with trio.open_nursery() as nursery:
+            for host in victims:
+                nursery.start_soon(self._heal, action, host)
+        if target == "takeover":
+            refusal_count = old.refusal_count
+            await eventually(lambda: old.refusal_count > refusal_count, "the old guest is refused")
+            old.scope.cancel()
+            check_between(old.flushed, found, old.sent, "after a takeover")
+        await self.progress()
+        is_during_repair = target == "copy" and waiting.cancelled_caught
+        self.pauses_s[f"{action} {target}{' during a repair' * is_during_repair}"].append(self._pause_s)
+
+    async def _take_over(self, host):
+        self.guest.is_being_replaced = True
+        await persist(lambda: host.change(holder=host.name))
+        self.guest.is_replaced, self.holder = True, host
+        return await self.start_guest()
+
+    async def _heal(self, action, host):
+        if action == "kill":
+            await host.start()
+        elif action == "freeze":
+            host.freeze(is_frozen=False)
+        else:
+            self.hosts.cut(host, is_cut=False)
+
+    def report(self):
+        """Only the loss of one of three current copies has a bound. The other pauses include the fault's own length."""
+        lines = [f"{self.snapshot_count} snapshots; the longest pause of the guest:"]
+        for kind, pauses_s in sorted(self.pauses_s.items()):
+            bound = f"; the bound is {PAUSE_S_MAX:.0f} s" * kind.endswith("copy")
+            lines.append(f"  {kind:28}{max(pauses_s):5.1f} s in {len(pauses_s)} faults{bound}")
+        return "\n".join(lines)
+
+
+@pytest.mark.timeout(3600)
+async def test_no_flushed_block_is_lost(folder, capsys):
+    """Nor does an old holder write after a takeover, and after healing all copies are equal."""
+    print("seed", seed := int.from_bytes(os.urandom(4), "big"))
+    random = Random(seed)
+    faults = random.sample(KINDS * 17, 200) if FULL_SIZE else USUAL_FAULTS
+    with three_hosts(folder, tls=True, apart=True) as hosts:
+        await hosts.start()
+        await hosts.all[0].create(size_bytes=DISK_BYTES)
+        async with trio.open_nursery() as guests:
+            run = FaultRun(hosts, Random(seed), guests)
+            await run.start_guest()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(run.take_snapshots)
+                for number, fault in enumerate(faults):
+                    print(f"{trio.current_time() % 10000:.1f} s: fault {number} on holder {run.holder.name}:", *fault)
+                    await run.fault(*fault)
+                run.is_ending = True
+            run.guest.scope.cancel()
+        with capsys.disabled():
+            print(f"\n{len(faults)} faults, {run.report()}")
+        check_between(run.guest.written, await run.read(), run.guest.sent, "at the end")
+        await run.holder.until(all_current)
+        await eventually(lambda: all(len(host.files()) == 1 for host in hosts.all), "the layers are merged")
+        first, *others = (host.files()[0] for host in hosts.all)
+        assert all(filecmp.cmp(first, other, shallow=False) for other in others)
+
+
+@pytest.fixture
+def small_store(folder):
+    """Host c's storage directory is a file system of 8 MiB."""
+    (directory := folder / "c/disks").mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "ringstead-test", directory], check=True)
+    yield
+    subprocess.run(["umount", "--lazy", directory], check=True)
+
+
+async def test_a_full_copy_fails_and_catches_up(folder, small_store):
+    """The guest goes on, a disk can be deleted although the store is full, and the room lets the other copy catch up."""
+    data = os.urandom(5 * MIB)
+
+    def is_full(replication):
+        return (replication.copies[2].state, replication.copies[2].problem) == (CopyState.FAILED, FULL)
+
+    with three_hosts(folder, tls=True) as hosts:
+        await hosts.start()
+        a, _, c = hosts.all
+        for name in ("other", "disk"):
+            await a.create(name)
+        async with a.open("other") as other, a.open() as disk:
+            for guest, offset in ((other, 0), (disk, 0), (other, len(data))):
+                await guest.write(offset, data)
+                await guest.flush()
+                assert await guest.read(offset, len(data)) == data
+            await a.until(is_full)
+            await a.until(is_full, "other")
+            await a.call(ring.DeleteRingDisk("other"))
+            await a.until(all_current)
+        await eventually(lambda: all(len(host.files()) == 1 for host in hosts.all), "the deleted disk's files are gone")
+        assert c.files()[0].read_bytes() == data
