@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
+import signal
 import statistics
 import sys
 import tempfile
@@ -22,10 +23,12 @@ from typing import Final
 from bench.disks import rates, upkeep
 from bench.disks.stores import STORES, DiskStore, Ring
 from bench.disks.upkeep import Figure
-from bench.endings import unwind_on_signals
+from bench.endings import SIGNALS
 from bench.measure import say
 from bench.systems.base import NotInstalled, SystemFailed, program
 from ringstead.errors import ServiceFailed
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.libvirt.wire import first_error
 
 CASES: Final = (*rates.CASES, *upkeep.CASES)
 
@@ -82,6 +85,13 @@ def _arguments() -> argparse.Namespace:
     return arguments
 
 
+def _interrupt_on_signals() -> None:
+    """`unwind_on_signals` would raise inside trio's scheduler. KeyboardInterrupt is the one exception that trio expects."""
+    for number in SIGNALS:
+        signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
 def main() -> int:
     """Measure once."""
     arguments, figures = _arguments(), []
@@ -91,7 +101,7 @@ def main() -> int:
         print(*found, sep="\n", flush=True)
 
     program("fio")
-    unwind_on_signals()
+    _interrupt_on_signals()
     with tempfile.TemporaryDirectory(prefix="rs-", dir=arguments.folder) as temporary:
         folder = Path(temporary).resolve()
         if cases := [case for name, case in rates.CASES.items() if name in arguments.cases]:
@@ -109,8 +119,11 @@ def main() -> int:
 
 if __name__ == "__main__":
     try:
-        sys.exit(main())
+        with first_error():
+            sys.exit(main())
+    except (KeyboardInterrupt, BaseExceptionGroup):  # `first_error` leaves only groups of interrupts
+        sys.exit(128 + signal.SIGINT)
     except NotInstalled as error:
         sys.exit(f"{error}; `make bench-disks` installs it")
-    except (SystemFailed, ServiceFailed) as error:
+    except (SystemFailed, ServiceFailed, HypervisorError) as error:
         sys.exit(str(error))

@@ -26,7 +26,7 @@ _MISSED_COUNT: Final = 100
 _DATA_MIB: Final = 16
 """Around each missed write."""
 _GUEST_BYTES: Final = 256 * MIB
-_IDLE_COUNT: Final = 100
+_IDLE_COUNT, _AT_ONCE = 100, 20
 _SETTLE_S, _IDLE_S = 5.0, 10.0
 
 
@@ -135,11 +135,18 @@ async def _idle(hosts: Hosts) -> list[Figure]:
     holder, figures = hosts.all[0], []
     empty = [usage_of([host.pid]).pss_bytes for host in hosts.all]
     async with AsyncExitStack() as stack:
-        for number in range(_IDLE_COUNT):
-            await holder.create(f"disk-{number}", 10 * _GIB)
-            guest = await stack.enter_async_context(holder.open(f"disk-{number}"))
+
+        async def add(name: str) -> None:
+            await holder.create(name, 10 * _GIB)
+            guest = await stack.enter_async_context(holder.open(name))
             await guest.write(0, os.urandom(MIB))
             await guest.flush()
+
+        for first in range(0, _IDLE_COUNT, _AT_ONCE):
+            async with trio.open_nursery() as nursery:
+                for number in range(first, first + _AT_ONCE):
+                    nursery.start_soon(add, f"disk-{number}")
+            say(f"{first + _AT_ONCE} disks are connected")
         await trio.sleep(_SETTLE_S)
         before = [activity_of(host.pid).cpu_s for host in hosts.all]
         await trio.sleep(_IDLE_S)
