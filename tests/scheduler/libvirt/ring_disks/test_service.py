@@ -8,13 +8,14 @@ import subprocess
 import pytest
 import trio
 
+from bench.disks.hosts import MIB, all_current
 from scheduler.drivers.hypervisor import NextSr, Refused, TryAgain, Unreachable, WrongState
 from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.blocks import allocated_blocks
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import upkeep, writer
-from tests.scheduler.libvirt.ring_disks.services import MIB, all_current, services
+from tests.scheduler.libvirt.ring_disks.services import services
 
 DATA = random.Random(1).randbytes(MIB)
 OTHER = random.Random(2).randbytes(MIB)
