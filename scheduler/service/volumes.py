@@ -181,7 +181,7 @@ class ListVolumes(Request[tuple[VolumeDetails, ...]]):
 
 
 def _judged(volume: VolumeDetails, view: SafetyView) -> VolumeDetails:
-    """`dataclasses.replace` would double the time of a long list."""
+    """Without `dataclasses.replace`, which is slow in a long list."""
     record = volume.record
     return VolumeDetails(
         record, volume.zone, volume.pool, volume.server, volume.snapshots, volume.task, view.of_volume(record)
