@@ -127,12 +127,13 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
         f"  the other zones {enough} for them: {room['needed_memory_mib']}M and "
         f"{count_text(room['needed_vcpus'], 'vCPU')} needed, {room['free_memory_mib']}M and {room['free_vcpus']} free"
     )
-    click.echo("volumes")
+    ring = compute.get("ring_disks")
+    click.echo("volumes outside the ring" if ring else "volumes")
     size_bytes = sum(each["size_bytes"] for each in compute["volumes"])
     click.echo(
         f"  {len(compute['volumes'])} would be unreachable" + (f", {short_size_text(size_bytes)}" if size_bytes else "")
     )
-    if ring := compute.get("ring_disks"):
+    if ring:
         click.echo("ring disks")
         for line in ring["lines"] or ["none has a copy there"]:
             click.echo(f"  {line}")

@@ -86,9 +86,11 @@ def judge(copies: Sequence[Copy] | None, *, shared: bool = True, host: str = "",
         return _SHARED if shared else _LOCAL
     states, needed = [copy.state for copy in members(copies)], majority(copies)
     current, wanted = states.count(CURRENT), max(COPIES, len(states))
-    count = f"{current} of {wanted} copies {'is' if current == 1 else 'are'} current"
+    count = f"{current} of {wanted} copies are current"
     if current + states.count(UNKNOWN) < needed:
-        return DiskSafety(Safety.STALLED, False, f"{count}, so reads and writes wait", tuple(copies), damage)
+        return DiskSafety(
+            Safety.STALLED, False, "too few copies are current, so reads and writes wait", tuple(copies), damage
+        )
     if current < needed:
         return DiskSafety(Safety.UNKNOWN, None, "too few hosts answer to tell its state", tuple(copies), damage)
     if damage:

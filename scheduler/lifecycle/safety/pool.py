@@ -18,9 +18,9 @@ class PoolDisks:
         self.inventory, self.problem = inventory, problem
         self.hosts = {host.uuid: host for host in inventory.hosts}
         self.ring = next((sr for sr in inventory.srs if sr.type == RING), None)
-        live = {host.uuid for host in inventory.hosts if host.live and not problem}
-        self.is_stale = self.ring is None or not live & self.ring.hosts
-        """No host that answers reports the ring, so what the inventory says of copies is old."""
+        self._live = {host.uuid for host in inventory.hosts if host.live and not problem}
+        self.is_stale = self.ring is None or not self._live & self.ring.hosts
+        """No host that answers can list the ring, so what the inventory says of copies may be old."""
         self._srs = {sr.uuid: sr for sr in inventory.srs}
         self._disks = {disk.disk_id: disk for disk in inventory.disks if disk.disk_id}
         self._foreign = {disk.uuid: disk for disk in inventory.disks if not disk.disk_id}
@@ -77,7 +77,7 @@ class PoolDisks:
         states = [(copy.sr, copy.state.value, copy.progress, copy.problem) for copy in replication.copies]
         key = (name, replication.damage, incoming, *states)
         if key not in self._alike:
-            copies = [self._copy(copy) for copy in replication.copies]
+            copies = sorted(map(self._copy, replication.copies), key=lambda copy: copy.zone)
             copies += [replace(self._copy(incoming), incoming=True)] if incoming else []
             self._alike[key] = judge(copies, host=name, damage=replication.damage)
         return self._alike[key]
@@ -87,7 +87,9 @@ class PoolDisks:
         host = self.hosts.get(min(sr.hosts, default="")) if sr else None
         state = facts.state.value
         if self.is_stale:
-            state = UNKNOWN
+            # A host that has lost two zones can't list all disks. But it reports their copies as away, and is believed
+            # if the controller has lost them too.
+            state = AWAY if state == AWAY and self._live and not (host and host.live) else UNKNOWN
         elif state == CURRENT and not (host and host.live):
             state = AWAY if host and host.fenced else UNKNOWN
         return Copy(

@@ -28,6 +28,7 @@ from scheduler.lifecycle.safety.disks import (
 from scheduler.lifecycle.safety.pool import PoolDisks
 
 NAMES_MAX: Final = 4
+RECOVER: Final = "ringstead volume ring recover"
 RING_STATES: Final = (Safety.SAFE, Safety.DEGRADED, Safety.STALLED, Safety.DAMAGED, Safety.UNKNOWN)
 
 
@@ -63,7 +64,7 @@ class RingHealth:
     """The state of all disks on the ring."""
 
     known: bool
-    """False if nothing recent is known about them."""
+    """False if no host that answers can list them all."""
     disks: Mapping[str, int] = field(default_factory=dict)
     """How many are in each state of `Safety`."""
     troubles: tuple[Trouble, ...] = ()
@@ -104,8 +105,11 @@ def ring_health(pool: PoolDisks, disks: Sequence[RingDisk]) -> RingHealth:
     counts = Counter(disk.safety.state for disk in disks)
     by_state = {state.value: counts[state] for state in RING_STATES}
     if pool.is_stale:
-        text = "the state of the ring disks is unknown: no host that answers reports them"
-        return RingHealth(False, by_state, (Trouble(Safety.UNKNOWN, text, "see `ringstead host list`"),))
+        troubles = [each for each in _troubles(disks) if each.state is not Safety.UNKNOWN]
+        if counts[Safety.UNKNOWN] or not disks:
+            text = f"the state of the ring disks is unknown ({next(iter(pool.ring.problems), 'no host reports them')})"
+            troubles.append(Trouble(Safety.UNKNOWN, text, "see `ringstead host list`"))
+        return RingHealth(False, by_state, tuple(troubles))
     copies = [copy for disk in disks for copy in disk.safety.copies]
     repairs = [copy.progress or 0.0 for copy in copies if copy.state == BEHIND]
     remedy = "its guests on the ring may be paused, so run `ringstead status` there"
@@ -177,7 +181,9 @@ def _troubles(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
 
     if found := those(Safety.STALLED):
         text = f"{_disks(len(found), 'has', 'have')} no majority of current copies, so guests wait ({_titles(found)})"
-        yield Trouble(Safety.STALLED, text, _remedy(found))
+        yield Trouble(
+            Safety.STALLED, text, f"{_remedy(found)}; if two copies are lost for good, see `{RECOVER} --help`"
+        )
     if found := [disk for disk in disks if disk.safety.damage]:
         text = f"a scrub could not repair the disk of {_titles(found)} ({found[0].safety.damage})"
         yield Trouble(Safety.DAMAGED, text, "check the data in the guest, or restore a backup")
@@ -205,9 +211,11 @@ def _failures(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
 
 
 def _remedy(disks: Sequence[RingDisk]) -> str:
+    """For disks in one state. An unknown copy of a stalled disk may be the one that still works."""
     copies, steps = _members(disks), []
-    if any(copy.state in (AWAY, UNKNOWN) for copy in copies):
-        steps.append(f"bring back {_listed(_hosts(copies, AWAY, UNKNOWN)) or 'the hosts that are down'}")
+    absent = (AWAY,) if disks[0].safety.state is Safety.STALLED else (AWAY, UNKNOWN)
+    if any(copy.state in absent for copy in copies):
+        steps.append(f"bring back {_listed(_hosts(copies, *absent)) or 'the hosts that are down'}")
     if failed := _hosts(copies, FAILED):
         steps.append(f"repair the storage of {_listed(failed)}")
     if behind := [copy.progress or 0.0 for disk in disks for copy in disk.safety.copies if copy.state == BEHIND]:

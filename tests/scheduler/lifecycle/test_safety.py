@@ -9,7 +9,7 @@ import pytest
 
 from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts
-from scheduler.drivers.replication import CopyFacts, CopyState
+from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
 from scheduler.lifecycle.safety.disks import Copy, Safety, judge, worst
 from scheduler.service.disk_safety import ShowRingHealth
 from scheduler.service.errors import ServiceError
@@ -86,7 +86,7 @@ async def test_each_trouble_says_what_to_do(autojump_clock):
         await change_disk(cloud, "data", damage="3 blocks differ")
         stalled, damaged, failed = await lines()
         assert "no majority of current copies, so guests wait" in stalled
-        assert stalled.endswith("repair the storage of h2, or wait for the repair (40% done)")
+        assert "repair the storage of h2, or wait for the repair (40% done)" in stalled
         assert damaged.startswith("a scrub could not repair the disk of volume data (3 blocks differ)")
         assert failed.startswith("2 copies have failed in h2-local (No space left on device); make room")
 
@@ -99,6 +99,18 @@ async def test_what_silent_hosts_last_reported_is_not_shown_as_safe(autojump_clo
             health = await cloud.ask(ShowRingHealth())
             assert (await cloud.volume("data")).safety.state is state
             assert ([each.state for each in health.troubles], health.known) == ([state], host != "h1")
+
+
+async def test_disks_are_stalled_when_the_last_host_cannot_list_them_all(autojump_clock):
+    """It has lost two zones, and so has the controller."""
+    async with ring_cloud() as cloud:
+        cloud.pool.srs[RING_SR] = replace(cloud.pool.srs[RING_SR], hosts=frozenset({"h2", "h3"}))
+        for host in ("h2", "h3"):
+            await set_copies(cloud, host, CopyState.AWAY)
+        await silence(cloud, "h2", "h3")
+        (trouble,) = (await cloud.ask(ShowRingHealth())).troubles
+        assert trouble.state is Safety.STALLED
+        assert trouble.remedy.startswith("bring back h2 and h3")
 
 
 async def test_a_pool_that_stops_answering_makes_its_disks_unknown(autojump_clock):
