@@ -17,6 +17,7 @@ from typing import TypeAlias
 from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import HostFacts, PoolInventory
+from scheduler.drivers.replication import RING
 from scheduler.drivers.table import is_own_nodes
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.placement.resources import Zone, zone_name
@@ -49,7 +50,9 @@ def reported_zones(pool: PoolRecord, inventory: PoolInventory, before: ZonesById
     for sr in inventory.srs:
         last = before.get(sr.uuid, ())
         zones = {hosts[uuid] for uuid in sr.hosts if uuid in hosts}
-        zones |= silent.intersection(last) if sr.shared else set()
+        # A host that answers still can't use the ring while two other zones are down.
+        kept = set(hosts.values()) if sr.type == RING else silent if sr.shared else set()
+        zones |= kept.intersection(last)
         found[sr.uuid] = tuple(sorted(zones or last or [min(hosts.values())]))
     return found
 

@@ -102,7 +102,7 @@ async def test_what_silent_hosts_last_reported_is_not_shown_as_safe(autojump_clo
 
 
 async def test_disks_are_stalled_when_the_last_host_cannot_list_them_all(autojump_clock):
-    """It has lost two zones, and so has the controller."""
+    """It has lost two zones, and so has the controller. A volume keeps its zone meanwhile."""
     async with ring_cloud() as cloud:
         cloud.pool.srs[RING_SR] = replace(cloud.pool.srs[RING_SR], hosts=frozenset({"h2", "h3"}))
         for host in ("h2", "h3"):
@@ -111,6 +111,7 @@ async def test_disks_are_stalled_when_the_last_host_cannot_list_them_all(autojum
         (trouble,) = (await cloud.ask(ShowRingHealth())).troubles
         assert trouble.state is Safety.STALLED
         assert trouble.remedy.startswith("bring back h2 and h3")
+        assert (await cloud.volume("data")).zone == "r1z1"
 
 
 async def test_a_pool_that_stops_answering_makes_its_disks_unknown(autojump_clock):
