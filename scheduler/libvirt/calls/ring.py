@@ -1,8 +1,8 @@
 """Calls about disks on the ring. A host's disk service answers them; see `scheduler.libvirt.ring_disks`.
 
 The agent calls its own host's service, which passes a change on to the host that holds the disk. Unless a call says
-otherwise, it can be repeated. It raises Gone for a missing disk, NextSr while too few copies answer, and TryAgain if the disk
-has changed. After Unreachable it may still take effect. `seen` is the record on which the caller has decided.
+otherwise, it can be repeated. It raises Gone for a missing disk, NextSr while too few copies answer, and TryAgain if the
+disk has changed. After Unreachable it may still take effect. `seen` is the record on which the caller has decided.
 """
 
 from __future__ import annotations
