@@ -129,9 +129,10 @@ class ProcessHost(Host):
 
     def _spawn(self, ready: int) -> subprocess.Popen[bytes]:
         inside = ["nsenter", f"--target={self.namespaces.pid}", "--net"] if self.namespaces else []
+        python = ["setpriv", "--pdeathsig=KILL", sys.executable]  # so that it ends with a run that is killed
         with self.log.open("ab") as log:
             return subprocess.Popen(
-                [*inside, sys.executable, "-m", "ringstead", "serve", RING_DISKS, "--config", self._settings],
+                [*inside, *python, "-m", "ringstead", "serve", RING_DISKS, "--config", self._settings],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

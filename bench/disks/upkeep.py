@@ -26,7 +26,7 @@ _MISSED_COUNT: Final = 100
 _DATA_MIB: Final = 16
 """Around each missed write."""
 _GUEST_BYTES: Final = 256 * MIB
-_IDLE_COUNT, _AT_ONCE = 100, 20
+_IDLE_COUNT, _AT_ONCE = 100, 4
 _SETTLE_S, _IDLE_S = 5.0, 10.0
 
 
@@ -146,7 +146,8 @@ async def _idle(hosts: Hosts) -> list[Figure]:
             async with trio.open_nursery() as nursery:
                 for number in range(first, first + _AT_ONCE):
                     nursery.start_soon(add, f"disk-{number}")
-            say(f"{first + _AT_ONCE} disks are connected")
+            if (count := first + _AT_ONCE) % 20 == 0:
+                say(f"{count} disks are connected")
         await trio.sleep(_SETTLE_S)
         before = [activity_of(host.pid).cpu_s for host in hosts.all]
         await trio.sleep(_IDLE_S)

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import tempfile
 from collections import defaultdict
+from datetime import UTC, datetime
 from itertools import count, product
 from pathlib import Path
 from random import Random
@@ -36,7 +37,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 KINDS = list(product(("kill", "freeze", "cut"), ("copy", "writer", "takeover", "all")))
 """What happens, and to whom. `takeover` hits the writer's host too, and another host takes the disk meanwhile."""
-USUAL_FAULTS = [("freeze", "copy"), ("cut", "takeover"), ("kill", "all"), ("kill", "copy"), ("freeze", "takeover")]
+USUAL_FAULTS = [("freeze", "copy"), ("cut", "takeover"), ("kill", "all"), ("freeze", "takeover")]
 PAUSE_S_MAX = 5.0
 FULL = "its file system is full"
 
@@ -123,16 +124,17 @@ class FaultRun:
         random, old = self._random, self.guest
         other = random.choice([host for host in self.hosts.all if host is not self.holder])
         victims = {"copy": [other], "all": self.hosts.all}.get(target, [self.holder])
-        with trio.move_on_after(random.choice((0.2, 2.0)) if FULL_SIZE else 5.0) as waiting:
+        with trio.move_on_after(self._repair_s_max(target)) as waiting:
             await self.holder.until(all_current)
         self._pause_s = 0.0
         for host in victims:
             {"kill": host.kill, "freeze": host.freeze, "cut": lambda: self.hosts.cut(host)}[action]()  # noqa: B023
         if target == "takeover":
             found = await self._take_over(other)
-        if target in ("copy", "takeover"):
+        is_during_repair = target == "copy" and waiting.cancelled_caught
+        if target in ("copy", "takeover") and not is_during_repair:
             await self.progress()
-        else:  # the guest has to wait; a few of these outlast the hosts' patience with each other
+        else:  # the guest may have to wait; a few of these outlast the hosts' patience with each other
             await trio.sleep(random.choices((0.0, 0.5, 3.5), (3, 3, 1))[0])
         async with trio.open_nursery() as nursery:
             for host in victims:
@@ -143,8 +145,14 @@ class FaultRun:
             old.scope.cancel()
             check_between(old.flushed, found, old.sent, "after a takeover")
         await self.progress()
-        is_during_repair = target == "copy" and waiting.cancelled_caught
         self.pauses_s[f"{action} {target}{' during a repair' * is_during_repair}"].append(self._pause_s)
+        print(f"hit {''.join(host.name for host in victims)}, paused {self._pause_s:.1f} s")
+
+    def _repair_s_max(self, target):
+        """How long to wait for three current copies first. The bound on the pause holds only then."""
+        if target != "copy":
+            return 0.0
+        return self._random.choice((0.2, 6.0)) if FULL_SIZE else WAIT_S
 
     async def _take_over(self, host):
         self.guest.is_being_replaced = True
@@ -170,7 +178,7 @@ class FaultRun:
 
 
 @pytest.mark.timeout(3600)
-async def test_no_flushed_block_is_lost(folder, capsys):
+async def test_no_flushed_block_is_lost(folder, request):
     """Nor does an old holder write after a takeover, and after healing all copies are equal."""
     print("seed", seed := int.from_bytes(os.urandom(4), "big"))
     random = Random(seed)
@@ -184,11 +192,11 @@ async def test_no_flushed_block_is_lost(folder, capsys):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(run.take_snapshots)
                 for number, fault in enumerate(faults):
-                    print(f"{trio.current_time() % 10000:.1f} s: fault {number} on holder {run.holder.name}:", *fault)
+                    print(f"{datetime.now(UTC):%T} fault {number}, holder {run.holder.name}:", *fault, end=", ")
                     await run.fault(*fault)
                 run.is_ending = True
             run.guest.scope.cancel()
-        with capsys.disabled():
+        with request.getfixturevalue("capsys").disabled():  # asked for earlier, it would hide the progress from `-s`
             print(f"\n{len(faults)} faults, {run.report()}")
         check_between(run.guest.written, await run.read(), run.guest.sent, "at the end")
         await run.holder.until(all_current)
