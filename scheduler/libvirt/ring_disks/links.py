@@ -27,6 +27,8 @@ LAG_S_MAX: Final = 3.0
 CONNECT_S_MAX: Final = 5.0
 _PATIENCE_S: Final = 10.0, 160.0
 """For a copy that is needed. Each time that it runs out it doubles, so a slow disk gets through in the end."""
+_FORGET_S: Final = 600.0
+"""After so long the patience starts again, or the outages of months would add up to a pause of minutes."""
 _REST_S: Final = 1.0, 60.0
 """How long a copy that has failed is left out. It doubles while failures follow each other."""
 
@@ -43,7 +45,16 @@ class Failures:
 
     def __init__(self) -> None:
         self._by_store: dict[str, _Failure] = {}
-        self.patience_s = _PATIENCE_S[0]
+        self._patience_s, self._ran_out_s = _PATIENCE_S[0], 0.0
+
+    @property
+    def patience_s(self) -> float:
+        """How long to wait for a copy that is needed."""
+        return self._patience_s if trio.current_time() < self._ran_out_s + _FORGET_S else _PATIENCE_S[0]
+
+    def ran_out(self, patience_s: float) -> None:
+        """A needed copy was silent for that long."""
+        self._patience_s, self._ran_out_s = min(2 * patience_s, _PATIENCE_S[1]), trio.current_time()
 
     def note(self, store: str, reason: str) -> None:
         """Leave that copy out for a while."""
@@ -131,7 +142,7 @@ class Links:
         patience_s = self.failures.patience_s
         for link in quiet:
             if self._silent[link] * TICK_S >= patience_s:
-                self.failures.patience_s = min(2 * patience_s, _PATIENCE_S[1])
+                self.failures.ran_out(patience_s)
                 link.fail(f"it has not answered for {patience_s:.0f} s")
             elif (self._lagging[link] + 1) * TICK_S >= LAG_S_MAX and link.store not in self.needed:
                 link.fail(f"it has not answered for {LAG_S_MAX:.0f} s")
