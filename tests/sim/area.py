@@ -77,5 +77,7 @@ class Area:
     numbers: Numbers = ()
     """Constants that only this area replaces."""
     canaries: tuple[Canary, ...] = ()
-    main: Callable[[World], Awaitable[None]] | None = None
-    """Instead of `workload`: a run without a store. It raises Violation."""
+    main: Callable[[World, float, tuple[str, ...] | None, float], Awaitable[None]] | None = None
+    """Instead of `workload`: a run without a store. It raises Violation.
+
+    It gets the seconds of work, the plan's kinds of fault (None: no faults), and the seconds that healing may take."""

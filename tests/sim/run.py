@@ -92,15 +92,17 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
     area = area_named(plan.area)
     world = World(seed, echo, plan.focus)
     with world.deterministic(area.numbers), ExitStack() as stack:
-        main = area.main
-        if main is None:
+        if area.main is not None:
+            kinds = plan.kinds if plan.faults else None
+            main = partial(area.main, world, plan.busy_s or area.busy_s, kinds, plan.heal_s)
+        else:
             random = world.stream("shape")
             gap_s = world.stream("bursts").choice(BURST_GAPS_S)
             drawn = vars(area.shape(replace(Shape.draw(random), burst_gap_s=gap_s), random))
             cluster = area.cluster(world, Shape(**{name: world.choice(name, value) for name, value in drawn.items()}))
             stack.callback(cluster.remove)
             stack.enter_context(one_round_writes(cluster))
-            main = partial(_run_cluster, cluster, area, plan)
+            main = partial(_run_cluster, cluster, area, plan, world)
         try:
             world.run(_run, world, main)
         except KeyboardInterrupt:
@@ -136,11 +138,11 @@ def find_canary(area: str, canary: Canary) -> Result | None:
     return None
 
 
-async def _run(world: World, main: Callable[[World], Awaitable[None]]) -> None:
+async def _run(world: World, main: Callable[[], Awaitable[None]]) -> None:
     async with trio.open_nursery() as nursery:
         world.nursery = nursery
         try:
-            await main(world)
+            await main()
         except trio.Cancelled:
             raise
         except BaseException as error:

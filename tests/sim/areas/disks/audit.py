@@ -1,0 +1,70 @@
+"""Checks on what the copies store. They find a broken rule at once, where a lost write would need several faults to meet."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import combinations
+
+from scheduler.libvirt.ring_disks.copy import Copy, file_name
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
+from scheduler.libvirt.ring_disks.messages import region_key
+from scheduler.libvirt.ring_disks.quorum import has_quorum, is_majority
+from scheduler.libvirt.ring_disks.record import Record, Status
+from tests.sim.areas.disks.model import ROT
+from tests.sim.areas.disks.storage import ZEROS, CopyFolder
+from tests.sim.world import Violation
+
+
+class Audit:
+    """Methods raise Violation."""
+
+    def __init__(self) -> None:
+        self._last: dict[str, Status] = {}
+        """By the identity of a copy's folder."""
+        self._joined: defaultdict[tuple[str, int], set[str]] = defaultdict(set)
+        """By replica set and epoch: the stores."""
+        self._promised: defaultdict[tuple[str, int], dict[str, Status]] = defaultdict(dict)
+        """The same, each with its status at the promise."""
+
+    def see(self, identity: str, status: Status) -> None:
+        """A copy has answered requests."""
+        last, self._last[identity] = self._last.get(identity, status), status
+        joined = self._joined[status.group, status.joined]
+        if status.record is not None and status.joined and not joined:
+            _check_votes(self._promised[status.group, status.joined], status.record)
+        joined.add(status.store)
+        self._promised[status.group, status.promised].setdefault(status.store, status)
+        if status.promised < last.promised:
+            raise Violation(f"{status.store} has forgotten that it promised epoch {last.promised}")
+        if last.record is None or status.record is None or last.joined != status.joined:
+            return
+        old, new = set(last.record.members), set(status.record.members)
+        is_next = status.record.version == last.record.version + 1
+        if (
+            is_next
+            and old != new
+            and (len(old ^ new) > 1 or not is_majority(joined, old) or not is_majority(joined, new))
+        ):
+            raise Violation(f"the members go from {sorted(old)} to {sorted(new)}, while {sorted(joined)} are current")
+
+
+def _check_votes(promised: dict[str, Status], record: Record) -> None:
+    filled = [store for store, each in promised.items() if each.record is not None]
+    voters = [store for store in filled if not promised[store].is_restored]
+    if record.version and not has_quorum(voters, record) and not set(record.members) <= set(filled):
+        raise Violation(f"an epoch begins with the votes of {voters}, among the members {record.members}")
+
+
+def check_stamps(copies: list[tuple[Copy, CopyFolder]]) -> None:
+    """Where two copies of a set have equal stamps, they have equal data. Raises Violation."""
+    for (first, ours), (second, theirs) in combinations(copies, 2):
+        records = [each.status.record for each in (first, second) if each.status.record is not None]
+        for file in sorted(frozenset.intersection(*(each.layout.files for each in records))) if records else ():
+            name = file_name(file)
+            one, other = (each.files[name].cached if name in each.files else {} for each in (ours, theirs))
+            for sector in sorted({sector for sector, _ in one.items() ^ other.items()}):
+                key = region_key(file, sector * SECTOR_BYTES // first._geometry.region_bytes)
+                values = {one.get(sector, ZEROS), other.get(sector, ZEROS)}
+                has_equal_stamps = first._stamps.values.get(key, 0) == second._stamps.values.get(key, 0)
+                if has_equal_stamps and len(values) > 1 and not any(value.endswith(ROT[-4:]) for value in values):
+                    raise Violation(f"{first.store} and {second.store} differ in sector {sector} of {name}, unnoticed")

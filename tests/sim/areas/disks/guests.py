@@ -1,0 +1,264 @@
+"""NBD clients. A guest has several requests in flight. As QEMU does, it sends them again after a reconnect or an error."""
+
+from __future__ import annotations
+
+import errno
+import math
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+
+import trio
+
+from scheduler.libvirt.ring_disks import nbd
+from scheduler.libvirt.ring_disks.calls import Opening
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
+from scheduler.libvirt.ring_disks.link import Signal
+from scheduler.libvirt.ring_disks.quorum import has_quorum
+from tests.sim.areas.disks.hosts import Host, Service
+from tests.sim.areas.disks.model import Content, Reading, Write, now, sector_data
+from tests.sim.areas.disks.network import End
+from tests.sim.world import Violation
+
+WAIT_S_MAX = 5.0
+DEPTH_MAX = 8
+_LOOK_S = 0.5
+_NAMES = {nbd._READ: "read", nbd._WRITE: "write", nbd._TRIM: "trim", nbd._FLUSH: "flush"}
+
+
+@dataclass(eq=False)
+class Request:
+    """The last three fields belong to its latest attempt."""
+
+    kind: int
+    sectors: range
+    made_s: float
+    value: int = 0
+    syncs: bool = False
+    write: Write | None = None
+    reading: Reading | None = None
+    covered: list[Write] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        sectors = f" {self.sectors.start}-{self.sectors[-1]}" if self.sectors else ""
+        return f"{_NAMES[self.kind]}{sectors}{f' = {self.value}' if self.value else ''}{' FUA' * self.syncs}"
+
+
+class Client:
+    """A guest's QEMU, or a tool. It runs until `stop`, or until its host loses power."""
+
+    def __init__(self, host: Host, opening: Opening, content: Content) -> None:
+        self.host, self.opening, self.content = host, opening, content
+        self._world, self._ring, self._boot = host.world, host.ring, host.boot
+        self.name = f"{'guest' if opening.server_id else 'tool'} {self._world.next_number()} on {host.name}"
+        self._random = self._world.stream(self.name)
+        self.sector_count = 0
+        self.is_paused = True
+        """Whether it makes no requests by itself."""
+        self.is_checked = True
+        """False once the disk may be gone, or another host's."""
+        self._replaced = math.inf
+        self._move_count = 0
+        self._cookies = count(1)
+        self._unsent: list[Request] = []
+        self._sent: dict[int, Request] = {}
+        self._writes: list[Write] = []
+        self._unflushed: list[Write] = []
+        self._with_spare: set[Write] = set()
+        """Those that three copies have acknowledged, so that one may lose its cache."""
+        self._end: End | None = None
+        self._service: Service = host.service
+        self._changed, self._scope = Signal(), trio.CancelScope()
+        self._ring.nursery.start_soon(self._run)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has neither been stopped nor lost power."""
+        return not self._scope.cancel_called and self.host.boot == self._boot
+
+    def stop(self) -> None:
+        """As a kill does."""
+        self._scope.cancel()
+        if self._end is not None:
+            self._end.close()
+        self._changed.notify()
+
+    def expect_move(self) -> None:
+        """Another host may take the disk from now on. The old writer may then still read from its own copy."""
+        self._move_count += 1
+        self.is_checked = False
+
+    def replaced(self) -> None:
+        """Another host has taken the disk."""
+        self._replaced = now()
+        for write in self._writes:
+            write.end()
+
+    def resumed(self) -> None:
+        """The disk has come back."""
+        self._replaced, self.is_checked, self.is_paused = math.inf, True, False
+
+    async def _until(self, condition: Callable[[], object]) -> bool:
+        await self._changed.until(lambda: condition() or not self.is_running)
+        return self.is_running
+
+    async def _drain(self) -> bool:
+        return await self._until(lambda: self.sector_count and not self._sent and not self._unsent)
+
+    async def flush(self) -> bool:
+        """Pause, finish all requests, and flush. False if it has stopped instead."""
+        self.is_paused = True
+        if await self._drain():
+            self._make(nbd._FLUSH, range(0))
+        return await self._drain()
+
+    async def read_all(self) -> bool:
+        """False if it has stopped instead."""
+        if await self._until(lambda: self.sector_count):
+            for start in range(0, self.sector_count, 24):
+                self._make(nbd._READ, range(start, min(start + 24, self.sector_count)))
+        return await self._drain()
+
+    # ------------------------------------------------------------------------------------------------------- requests
+
+    async def _run(self) -> None:
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch)
+                if self.opening.server_id:
+                    nursery.start_soon(self._work)
+                while self.is_running:
+                    with suppress(OSError):
+                        await self._converse()
+                    await trio.sleep(0.5)
+                self.stop()
+
+    async def _work(self) -> None:
+        random = self._random
+        flushes, gap_s = random.choice((0, 1, 3)), self._world.choice("request gap", random.choice((0.05, 0.2, 0.6)))
+        while True:
+            await trio.sleep(random.expovariate(1 / gap_s) if random.random() < 0.98 else 5.0)
+            if self.is_paused or not self.sector_count:
+                continue
+            if self._unsent and self._end is not None and not self._end.is_closed:  # an error has paused it
+                continue
+            near = random.randrange(self.sector_count)
+            for _ in range(min(random.choice((1, 1, 2, 4, 6)), DEPTH_MAX - len(self._sent) - len(self._unsent))):
+                start = random.choice((near, random.randrange(self.sector_count)))
+                (kind,) = random.choices((nbd._READ, nbd._WRITE, nbd._TRIM, nbd._FLUSH), (5, 6, 1, flushes))
+                end = min(start + random.choice((8, 20) if kind == nbd._READ else (1, 2, 3, 9, 18)), self.sector_count)
+                self._make(kind, range(0) if kind == nbd._FLUSH else range(start, end), random.random() < flushes / 10)
+
+    def _make(self, kind: int, sectors: range, syncs: bool = False) -> None:
+        value = self._world.next_number() if kind == nbd._WRITE else 0
+        self._unsent.append(Request(kind, sectors, self._world.now_s, value, syncs and kind in (nbd._WRITE, nbd._TRIM)))
+        self._send()
+
+    def _send(self) -> None:
+        if (end := self._end) is None or end.is_closed or not self.is_running:
+            return
+        unsent, self._unsent = self._unsent, []
+        for request in unsent:
+            kind, sectors = request.kind, request.sectors
+            self._world.note(f"{self.name}: {request}")
+            if kind == nbd._READ:
+                request.reading = Reading(self.content, sectors)
+            elif kind == nbd._FLUSH:
+                request.covered = list(self._unflushed)
+            else:
+                request.write = self._begin_write(request)
+            self._sent[cookie := next(self._cookies)] = request
+            offset, length = sectors.start * SECTOR_BYTES, len(sectors) * SECTOR_BYTES
+            end.send(nbd._REQUEST.pack(nbd._REQUEST_MAGIC, request.syncs, kind, cookie, offset, length))
+            if kind == nbd._WRITE:
+                end.send(b"".join(sector_data(request.value, sector) for sector in sectors))
+
+    def _begin_write(self, request: Request) -> Write:
+        service, losses, move_count = self._service, self._ring.cache_losses, self._move_count
+        loss_count, was_checked, write = len(losses), self.is_checked, Write(request.value, request.sectors)
+        had_spare = len(self._ring.current(self.opening.group)[1]) > 2
+
+        def may_be_lost() -> bool:
+            has_writer = service.alive and self.is_running and was_checked and move_count == self._move_count
+            return not has_writer and len(set(losses[loss_count:])) > (had_spare and write in self._with_spare)
+
+        write.may_be_lost = may_be_lost
+        write.is_decided = lambda: not service.alive or self._replaced < math.inf
+        if self._replaced == math.inf:
+            self.content.begin(write)
+            self._writes.append(write)
+        return write
+
+    async def _converse(self) -> None:
+        """One connection. Raises OSError."""
+        service, writes = self.host.service, list[Write]()
+        if not service.is_listening:
+            return
+        end, theirs = self._ring.wires.pair(self.host.name, self.host.name)
+
+        def ended() -> None:
+            for write in writes:
+                write.end()
+
+        service.node.nursery.start_soon(service.serve_nbd, theirs, self.opening, ended)
+        try:
+            end.send(struct.pack(">I8sII", nbd._FIXED_NEWSTYLE | nbd._NO_ZEROES, b"IHAVEOPT", nbd._EXPORT_NAME, 0))
+            self.sector_count = struct.unpack(">18xQ2x", await end.receive_exactly(28))[0] // SECTOR_BYTES
+            for write in self._writes:
+                write.end()
+            self._end, self._service, self._writes = end, service, writes
+            self._changed.notify()
+            self._send()
+            while True:
+                _, error, cookie = nbd._REPLY.unpack(await end.receive_exactly(nbd._REPLY.size))
+                request = self._sent[cookie]
+                has_data = request.kind == nbd._READ and not error
+                data = await end.receive_exactly(len(request.sectors) * SECTOR_BYTES) if has_data else b""
+                self._answered(self._sent.pop(cookie), error, data)
+                self._changed.notify()
+        finally:
+            end.close()
+            self._unsent, self._sent = [*self._sent.values(), *self._unsent], {}
+
+    def _answered(self, request: Request, error: int, data: bytes) -> None:
+        world, write = self._world, request.write
+        world.note(f"{self.name}: {request}: {errno.errorcode.get(error, 'done')}")
+        world.counts[f"guests: {_NAMES[request.kind]}{' fails' * bool(error)}"] += 1
+        if write is not None:
+            write.end()
+        if error:
+            self._unsent.append(request)
+            world.timeline.at(world.now_s + 2.0, self._send)
+        elif write is not None:
+            if not write.begun:
+                raise Violation(f"{self.name} gets a {request} acknowledged after a takeover")
+            if self._replaced == math.inf:
+                write.acknowledged = now()
+                self._unflushed.append(write)
+                if len(self._ring.current(self.opening.group)[1]) > 2:
+                    self._with_spare.add(write)
+                self.content.flushed([write] * request.syncs)
+        elif request.reading is not None:
+            if self.is_checked:
+                request.reading.check(data, self.name)
+        elif self._replaced == math.inf:
+            self.content.flushed(request.covered)
+            self._unflushed = [each for each in self._unflushed if each not in request.covered]
+
+    async def _watch(self) -> None:
+        """No request may wait long while a majority of the copies is current and free of faults."""
+        ring, fine_since_s = self._ring, dict[str, float]()
+        while self.is_running:
+            await trio.sleep(_LOOK_S)
+            now_s, (record, current) = self._world.now_s, ring.current(self.opening.group)
+            is_served = self.is_checked and not self.is_paused and not ring.troubled[self.host.name]
+            is_served &= not any(ring.slow[each] for each in current)
+            fine = [each for each in current if is_served and not ring.troubled[each] and not ring.ailing[each]]
+            fine_since_s = {store: fine_since_s.get(store, now_s) for store in fine}
+            steady = [store for store in fine if fine_since_s[store] < now_s - WAIT_S_MAX]
+            for request in (*self._sent.values(), *self._unsent):
+                if request.made_s < now_s - WAIT_S_MAX and record is not None and has_quorum(steady, record):
+                    raise Violation(f"{self.name} has waited {WAIT_S_MAX} s for a {request}, though {steady} are fine")
+        self.stop()

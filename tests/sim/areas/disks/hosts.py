@@ -1,0 +1,292 @@
+"""Hosts and their disk services: what `service.py` and `network.py` of the product do, without sockets and threads."""
+
+from __future__ import annotations
+
+import errno
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError, Progress, Unreachable
+from scheduler.libvirt import wire
+from scheduler.libvirt.calls import ring
+from scheduler.libvirt.ring_disks import handlers, messages, nbd, session
+from scheduler.libvirt.ring_disks.calls import Opening
+from scheduler.libvirt.ring_disks.exports import Export
+from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks.node import Machine, Node
+from scheduler.libvirt.ring_disks.quorum import newest
+from scheduler.libvirt.ring_disks.record import Record, Status
+from scheduler.libvirt.ring_disks.upkeep import Upkeep
+from tests.sim.areas.disks.audit import Audit, check_stamps
+from tests.sim.areas.disks.network import OUTSIDE, End, Wires
+from tests.sim.areas.disks.storage import Directory, SimFolder, failure
+from tests.sim.timeline import GRID_S
+from tests.sim.world import BASE_US, Killed, Process, World
+
+GEOMETRY = Geometry(grain_bytes=512, block_bytes=1024, page_bytes=4096, region_bytes=8192)
+ZONES = {"a": 0, "b": 1, "c": 2, "d": 2, "e": 0}
+HEARTBEAT_S = 1.0
+
+
+class Ring:
+    """All hosts. A host's name is also its uuid, its address and the uuid of its store."""
+
+    def __init__(
+        self, world: World, nursery: trio.Nursery, names: str, repair_bytes_per_s: int, scrub_every_s: float
+    ) -> None:
+        """`nursery` is for guests and controllers."""
+        self.world, self.nursery, self.wires = world, nursery, Wires(world)
+        stores = tuple(ring.Store(name, name, name, (1, ZONES[name]), name) for name in names)
+        self.config = ring.RingConfig(stores, repair_bytes_per_s, scrub_every_s)
+        self.cache_losses: list[str] = []
+        """The host, for each time that one may have lost writes that were not synced."""
+        self.troubled: Counter[str] = Counter()
+        """By host: how many faults now affect its process or its network."""
+        self.ailing: Counter[str] = Counter()
+        """The same for its storage."""
+        self.slow: Counter[str] = Counter()
+        """The same for faults that let it answer late. A write is as slow as the slowest current copy."""
+        self.comparisons: Counter[str] = Counter()
+        """By replica set: how often a copy was asked for checksums."""
+        self.audit = Audit()
+        self.hosts = {name: Host(self, name) for name in names}
+
+    def statuses(self, group: str) -> list[Status]:
+        """Of the copies that running services have read."""
+        stores = (host.service.node.stores.get(name) for name, host in self.hosts.items() if host.service.alive)
+        return [store.status(group) for store in stores if store is not None and not store.problem]
+
+    def current(self, group: str) -> tuple[Record | None, list[str]]:
+        """The newest record that running services have, and the copies that have joined its epoch."""
+        statuses = [each for each in self.statuses(group) if each.votes]
+        if (best := newest(statuses)) is None:
+            return None, []
+        return best.record, [each.store for each in statuses if each.joined == best.joined and not each.problem]
+
+    async def watch_stamps(self) -> None:
+        """Until cancelled. Raises Violation."""
+        while True:
+            await trio.sleep(0.5)
+            by_group = defaultdict(list)
+            for host in (each for each in self.hosts.values() if each.service.alive):
+                for store in host.service.node.stores.values():
+                    for group, copy in store._copies.items():
+                        by_group[group].append((copy, host.directory.copies[group]))
+            for copies in by_group.values():
+                check_stamps(copies)
+
+    async def connect(self, source: str, target: str) -> tuple[End, End, Service]:
+        """Both ends, and the service at the second. Raises OSError."""
+        wires = self.wires
+        with trio.move_on_after(wire.CONNECT_S):
+            await wires.changed.until(lambda: wires.passes(source, target) and wires.passes(target, source))
+            await trio.sleep(wires.delay_s(source, target))
+            if not (service := self.hosts[target].service).is_listening:
+                raise failure(errno.ECONNREFUSED)
+            return *wires.pair(source, target), service
+        raise failure(errno.ETIMEDOUT)
+
+    async def call(
+        self, source: str, target: str, call: wire.Call[Any], heartbeat: Progress = lambda done: None
+    ) -> Any:
+        """As `wire.Agent.call`."""
+        kind, table = type(call), handlers.FOR_AGENT if source == OUTSIDE else handlers.FOR_PEERS
+        try:
+            ours, theirs, service = await self.connect(source, target)
+            try:
+                service.node.nursery.start_soon(service.answer, theirs, kind, table[kind])
+                ours.send(wire.pack(call))
+                with trio.fail_after(wire.SILENCE_S) as scope:
+                    while (message := await ours.next()) == "heartbeat":
+                        scope.relative_deadline = wire.SILENCE_S
+                        heartbeat(0.0)
+            finally:
+                ours.close()
+        except (OSError, trio.TooSlowError) as error:
+            raise Unreachable(f"host {target} does not answer: {error}", wire.NO_ANSWER) from error
+        is_answer, body = message
+        if not is_answer:
+            raise wire._unpack_error(body)
+        return wire.unpack(body, wire.answer_type(kind))
+
+
+class Host:
+    """One machine. Its guests outlive its disk service, but not its power."""
+
+    def __init__(self, ring_: Ring, name: str) -> None:
+        self.ring, self.name, self.world = ring_, name, ring_.world
+        self.directory = Directory(self.world.stream(f"storage {name}"), partial(ring_.cache_losses.append, name))
+        self.boot = 0
+        self.has_power = True
+        self.clock_error_s = self.disk_delay_s = self.frozen_until_s = 0.0
+        self.fuse: tuple[int, Callable[[], None]] | None = None
+        """After so many steps of file operations, this function is called."""
+        self.service = Service(self)
+
+    def start(self) -> None:
+        """Whatever is not running."""
+        if not self.has_power:
+            self.has_power = True
+            self.ring.wires.stopped.remove(self.name)
+            self.ring.wires.resume()
+        if not self.service.alive:
+            self.service = Service(self)
+
+    def kill(self, *, power_too: bool = False) -> None:
+        """The disk service dies at once."""
+        wires = self.ring.wires
+        self.service.alive = False
+        self.service.scope.cancel()
+        for end in [each for each in wires.ends if each.host == self.name]:
+            end.lose() if power_too else end.close()
+        if power_too and self.has_power:
+            self.has_power = False
+            self.boot += 1
+            wires.stopped.append(self.name)
+            self.directory.lose_power()
+
+
+class Service(Process):
+    """One run of a host's disk service. It is also that node's `Network`."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host.world, host.name, host)
+        self.host, self._ring = host, host.ring
+        self._nursery: trio.Nursery | None = None
+        self.clients: dict[nbd.Connection, trio.CancelScope] = {}
+        machine = Machine(
+            self,
+            lambda sr, path: SimFolder(host.directory, self._step),
+            self._blocking,
+            lambda function: self.world.timeline.soon(partial(self._unless_dead, function)),
+            f"boot {host.boot}",
+            self.random,
+            lambda: BASE_US / 1e6 + self.world.now_s + host.clock_error_s,
+            GEOMETRY,
+        )
+        self.node = Node(host.name, machine, self.world.nursery)
+        self.world.start(self, self._run)
+
+    @property
+    def is_listening(self) -> bool:
+        """Whether it takes connections."""
+        return self.alive and self._nursery is not None
+
+    async def _run(self) -> None:
+        async with trio.open_nursery() as self._nursery:
+            self.node.nursery = self._nursery
+            await handlers.configure(self.node, ring.Configure(self.name, self._ring.config, ((self.name, ""),)))
+            await Upkeep(self.node).run()
+
+    def _step(self) -> None:
+        self.check_alive()
+        if (fuse := self.host.fuse) is not None:
+            self.host.fuse = (fuse[0] - 1, fuse[1]) if fuse[0] else None
+            if not fuse[0]:
+                fuse[1]()
+                self.check_alive()
+
+    def _unless_dead(self, function: Callable[[], None]) -> None:
+        if self.alive:
+            with suppress(Killed):
+                function()
+
+    def _disk_due_s(self) -> float:
+        wait_s = self.random.random() * self.host.disk_delay_s + GRID_S * (self.random.random() < 0.2)
+        return max(self.world.now_s + wait_s, self.host.frozen_until_s)
+
+    async def _blocking(self, function: Callable[[], Any]) -> Any:
+        await trio.sleep_until(self._disk_due_s())
+        self.check_alive()
+        return function()
+
+    # ---------------------------------------------------------------------------------------------------------- calls
+
+    async def call(self, name: str, address: str, call: wire.Call[Any], heartbeat: Progress) -> Any:
+        self.check_alive()
+        return await self._ring.call(self.name, address, call, heartbeat)
+
+    async def answer(self, end: End, kind: type[wire.Call[Any]], handler: Callable[[Node, Any], Any]) -> None:
+        """Any error but a HypervisorError ends the run."""
+
+        def beat() -> None:
+            if not end.is_closed:
+                end.send("heartbeat")
+                self.world.timeline.at(self.world.now_s + HEARTBEAT_S, beat)
+
+        with suppress(OSError), trio.CancelScope() as scope:
+            call = wire.unpack(await end.next(), kind)
+            if kind.cancellable:
+                end.on_arrival = scope.cancel
+            self.world.timeline.at(self.world.now_s + HEARTBEAT_S, beat)
+            try:
+                with wire.first_error():
+                    result = await handler(self.node, call)
+                end.send((True, wire.pack(result, None if result is None else wire.answer_type(kind))))
+            except HypervisorError as error:
+                end.send((False, wire.pack_error(error)))
+        end.finish()
+
+    # --------------------------------------------------------------------------------------------------------- copies
+
+    async def connect(self, address: str) -> End:
+        self.check_alive()
+        ours, theirs, service = await self._ring.connect(self.name, address or self.name)
+        service._serve_copy(theirs)
+        return ours
+
+    def _serve_copy(self, end: End) -> None:
+        served = session.Session(lambda sr: self.node.stores.get(sr), end.send)
+        rest, is_due = b"", False
+
+        def arrived() -> None:
+            nonlocal is_due
+            if not is_due:
+                is_due = True
+                self.world.timeline.at(self._disk_due_s(), self._unless_dead, feed)
+
+        def feed() -> None:
+            nonlocal rest, is_due
+            data, end.inbox, is_due = b"".join([rest, *end.inbox]), [], False
+            count = self.random.randint(0, len(data)) if self.random.random() < 0.1 else len(data)
+            requests, used, _ = session.parse(memoryview(data)[:count])
+            rest = data[used:]
+            self._ring.comparisons[served._hello.group] += sum(each[0] == messages.DIGESTS for each in requests)
+            self._audit(served._hello.group)
+            goes_on = served.handle(requests)
+            self._audit(served._hello.group)
+            if goes_on and count < len(data):
+                arrived()
+            elif not goes_on or end.has_ended:
+                served.close()
+                end.finish()
+
+        end.on_arrival = arrived
+
+    def _audit(self, group: str) -> None:
+        store, folder = self.node.stores.get(self.name), self.host.directory.copies.get(group)
+        if store is not None and folder is not None and not (status := store.status(group)).problem and status.promised:
+            self._ring.audit.see(folder.identity, status)
+
+    # --------------------------------------------------------------------------------------------------------- guests
+
+    async def serve_nbd(self, end: End, opening: Opening, ended: Callable[[], None]) -> None:
+        """Serve one client."""
+
+        async def find(name: str) -> Export:
+            export = Export(self.node, opening)
+            await export.begin()
+            return export
+
+        client = nbd.Connection(end, find)  # type: ignore[arg-type]
+        try:
+            with trio.CancelScope() as self.clients[client]:
+                await client.run()
+        finally:
+            del self.clients[client]
+            ended()
