@@ -7,7 +7,8 @@ controller that is new, or whose database was restored, may know nothing of a si
 Idea: the list starts from the stores that the hosts were last told. Reports update it and add to it.
 
 Invariant: a store leaves the list only if no disk names it, and either the list of disks is complete or the operator has
-removed the store or its host.
+removed the store or its host. A disk that has lost all its copies keeps no store of a removed host: the list of disks would
+never be complete again.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from scheduler.drivers.replication import COPIES
+from scheduler.drivers.replication import COPIES, CopyState, Replication
 from scheduler.libvirt.calls.ring import RING_SR, Store
 from scheduler.libvirt.definitions import removed_srs
 from scheduler.libvirt.view import View
@@ -37,7 +38,7 @@ def wanted_stores(
 ) -> tuple[Store, ...]:
     """`told` has the stores of the hosts' configurations. `members` has the names of the cluster's hosts, and `closed` the
     uuids of those that are disabled or being emptied."""
-    named, removed = named_stores(view), removed_srs(view.definitions)
+    removed = removed_srs(view.definitions)
     is_complete = any(map(view.is_live, view.reach.get(RING_SR, ())))
     known = {store.sr: store for store in sorted(told, key=lambda store: (store.host, store.address))}
     listed = set(known)
@@ -52,6 +53,19 @@ def wanted_stores(
     # With only two zones, a new disk needs the third one's store even while that is away.
     can_drop = is_complete and len({known[sr].zone for sr in working & view.stores}) >= COPIES
 
+    left = {
+        sr
+        for sr, store in known.items()
+        if store.host_name not in members or answering.get(store.host_name, store.host) != store.host
+    }
+    silent = known.keys() - left - working
+
+    def may_exist(disk: Replication) -> bool:
+        return any(copy.state is not CopyState.AWAY or copy.sr in silent for copy in disk.copies)
+
+    disks = (disk.replication for disk in view.copies if disk.replication)
+    named = {sr for disk in disks for sr in disk.stores if sr not in left or may_exist(disk)}
+
     def is_needed(store: Store) -> bool:
         if store.sr in named:
             return True
@@ -59,8 +73,7 @@ def wanted_stores(
             return False
         if store.sr in working:  # a former store stays, so that its service deletes the copies that have moved
             return store.sr in view.stores or store.sr in listed
-        has_left = store.host_name not in members or answering.get(store.host_name, store.host) != store.host
-        return store.sr in listed and not can_drop and not has_left
+        return store.sr in listed and not can_drop and store.sr not in left
 
     def accepts(store: Store) -> bool:
         is_open = store.sr in working and view.hosts[store.host].report.host.enabled and store.host not in closed

@@ -90,6 +90,17 @@ def test_a_new_controller_keeps_the_stores_of_hosts_that_it_never_saw():
     assert accepting(told_by(*blind, before=ALL, members=MEMBERS[:3])).keys() == set(map(store, (1, 2, 3)))
 
 
+def test_a_disk_without_any_copy_keeps_no_store_of_a_removed_host():
+    """It does while one of its copies answers, or lies on a host that may return."""
+
+    def told(away, members):
+        hosts = (host(n, disk("web", 1, 2, 3, away=away), ring_problem="two zones") for n in {1, 2, 3, 4} - set(away))
+        return accepting(told_by(*hosts, before=ALL, members=members)).keys()
+
+    assert told((1, 2, 3), ["h4"]) == {store(4)}
+    assert told((1, 2), ["h3", "h4"]) == told((1, 2, 3), ["h3", "h4"]) == set(map(store, (1, 2, 3, 4)))
+
+
 def test_a_restored_database_does_not_bring_back_an_old_address():
     """What the hosts were told of a silent host is newer than its report."""
     web, moved = disk("web", 1, 2, 3), [replace(each, address="new:1") for each in ALL]
