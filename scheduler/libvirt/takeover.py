@@ -17,7 +17,6 @@ Invariants:
 
 from __future__ import annotations
 
-import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -42,7 +41,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.libvirt.calls.moves import EndMove, Readdress
 from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.calls.servers import DestroyVm, Detach
-from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
+from scheduler.libvirt.calls.takeover import DiscardLeftover, Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.hosts import Hosts, Link
 from scheduler.libvirt.missed import Missed
 from scheduler.libvirt.model import Disk, Vm
@@ -56,6 +55,8 @@ NOTES_EVERY_S: Final = 10.0
 WITNESSES_MAX: Final = 3
 DETACH_AFTER_S: Final = 30.0
 """How long a host must be silent before a volume is taken from a guest that may still use it. An agent restarts sooner."""
+TAKE_OVER_AFTER_S: Final = 10.0
+"""How long a host must be silent before its servers restart elsewhere without a fence. Its agent may only be restarting."""
 _UP: Final = (PowerState.RUNNING, PowerState.PAUSED)
 
 Repair = Callable[[], Awaitable[object]]
@@ -86,6 +87,24 @@ def is_on_ring(view: View, server_id: str) -> bool:
     vms = [each.vm for each in view.records if each.vm.server_id == server_id]
     srs = {slot.sr for vm in vms for slot in vm.media} | {disk.sr for disk in view.copies if disk.user == server_id}
     return srs == {RING_SR} and not any(vm.unfinished or (vm.move and vm.move.copied) for vm in vms)
+
+
+def _discarding_host(view: View, disk: Disk) -> str:
+    """The host that is to delete what a conversion has left on the ring. Empty for any other disk, and while in doubt.
+
+    The evidence is the real disk on other storage, and that the move has ended on all hosts that answer.
+    """
+    real = view.disks[disk.disk_id]
+    if disk.sr != RING_SR or real.sr == RING_SR or real.uuid != disk.uuid or real.unfinished:
+        return ""
+    moves = (each.vm.move for each in view.records if view.is_live(each.host))
+    if any(copied == disk.disk_id for move in moves if move is not None for copied, _, _ in move.copied):
+        return ""
+    witnesses = [host for host in view.reach[real.sr] if view.is_live(host) and real.holder in ("", host)]
+    if not witnesses or not (disk.unfinished or disk.epoch < real.epoch):
+        return ""
+    hosts = witnesses if view.is_dead(disk.holder) else [disk.holder]
+    return min((host for host in hosts if view.is_live(host) and host in view.reach[RING_SR]), default="")
 
 
 def _require_majorities(view: View, vm: Vm) -> None:
@@ -151,12 +170,13 @@ class Takeover:
     async def take_over(self, server_id: str, host: str) -> VmFacts:
         """See `FencingVerbs.take_over`."""
         hosts = self._hosts
+        await self._await_silence(server_id)
         async with self._lock:
             await self._catch_up()
             placed = await hosts.vm(server_id)
-            if placed.vm.move is not None and placed.host in self._silent_hosts(server_id):
-                placed = await self._end_arrival(placed)
-            if is_orphan(hosts.view, placed) or placed.host in self._silent_hosts(server_id):
+            if placed.host in self._silent_hosts(server_id, TAKE_OVER_AFTER_S):
+                placed = await self._end_arrivals(placed)
+            if is_orphan(hosts.view, placed) or placed.host in self._silent_hosts(server_id, TAKE_OVER_AFTER_S):
                 await self._take_over(placed, host)
                 placed = await hosts.vm(server_id)
             elif not hosts.view.is_live(placed.host) or (placed.host != host and placed.report.power in _UP):
@@ -164,17 +184,35 @@ class Takeover:
                 raise WrongState(f"server {placed.vm.name} is on host {name}, which is not fenced (any more)")
             return hosts.view.vm_facts(placed)
 
-    def _silent_hosts(self, server_id: str) -> set[str]:
+    async def _await_silence(self, server_id: str) -> None:
+        """Wait until the server's silent host has been so for long enough. Raises WrongState if it answers meanwhile."""
+        hosts = self._hosts
+        if (home := (await hosts.vm(server_id)).host) in self._silent_hosts(server_id):
+            link = hosts.link(home)
+            await trio.sleep_until(link.silent_since_s + TAKE_OVER_AFTER_S)
+            if (await hosts.refresh([home])).is_live(home):
+                raise WrongState(f"host {link.agent.name} answers again, so its servers are not restarted elsewhere")
+
+    def _silent_hosts(self, server_id: str, for_s: float = 0.0) -> set[str]:
         """The hosts that are not fenced, and that a server can be taken from all the same."""
-        silent = (link for link in self._hosts.links.values() if link.silent_since_s < math.inf and not link.dead)
+        links, now_s = self._hosts.links.values(), trio.current_time()
+        silent = (link for link in links if link.silent_since_s + for_s <= now_s and not link.dead)
         found = {link.report.host.uuid for link in silent if link.report}
         return found if found and is_on_ring(self._hosts.view, server_id) else set()
 
-    async def _end_arrival(self, placed: Placed) -> Placed:
-        """Call off a move from a silent host. The target decides, so the server may turn out to be there already."""
+    async def _end_arrivals(self, placed: Placed) -> Placed:
+        """Call off the moves from a silent host, also those that only one end has reported.
+
+        The target decides, so the server may turn out to be there already.
+        """
         hosts, vm = self._hosts, placed.vm
-        if vm.move is not None and vm.move.source == placed.host and hosts.view.is_live(vm.move.target):
-            await hosts.call(vm.move.target, EndMove(vm.server_id, vm.move.move_id, commit=False))
+        arriving = (
+            each for each in hosts.view.records if each.vm.uuid == vm.uuid and each.vm.is_arriving_at(each.host)
+        )
+        moves = (each.vm.move for each in (placed, *arriving))
+        for move_id, target in sorted({(move.move_id, move.target) for move in moves if move is not None}):
+            if hosts.view.is_live(target):
+                await hosts.call(target, EndMove(vm.server_id, move_id, commit=False))
         return await hosts.vm(vm.server_id)
 
     async def _take_over(self, placed: Placed, host: str) -> None:
@@ -198,8 +236,11 @@ class Takeover:
             _require_majorities(hosts.view, vm)
         # The other end of a move may have a record of the next epoch that no report has shown.
         epoch = vm.epoch + (1 if vm.move is None else 2)
+        epoch = max([epoch, *(each.vm.epoch + 1 for each in hosts.view.records if each.vm.uuid == vm.uuid)])
         moved = replace(vm, epoch=epoch, move=None)
-        await hosts.call(host, TakeOver(moved, tuple(from_hosts), placed.report.nvram, tuple(silent)))
+        on_ring = (disk for disk in hosts.view.copies if (disk.sr, disk.user) == (RING_SR, vm.server_id))
+        ring_disks = tuple((disk.disk_id, disk.holder, disk.epoch) for disk in on_ring)
+        await hosts.call(host, TakeOver(moved, tuple(from_hosts), placed.report.nvram, tuple(silent), ring_disks))
         for end in (ends & view.hosts.keys()) - {host}:
             await hosts.note_missed(hosts.link(end), vm.uuid, Missed(vm.server_id, epoch - 1))
 
@@ -356,6 +397,8 @@ class Takeover:
         if not disk.user and self._is_held_by_dead(disk):
             with suppress(NextSr):
                 return partial(hosts.call, hosts.host_of_sr(disk.sr), FreeDisk(disk.sr, disk.disk_id, "", disk.holder))
+        if host := _discarding_host(view, disk):
+            return partial(hosts.call, host, DiscardLeftover(disk))
         home = view.vms.get(disk.user)
         if home is None or home.host == disk.holder or home.vm.move or not view.srs[disk.sr].facts.shared:
             return None

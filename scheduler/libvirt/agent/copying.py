@@ -37,6 +37,7 @@ from scheduler.libvirt.agent.storage.layers import NAME, Entry, is_image
 from scheduler.libvirt.agent.volumes import make_filled, serve_disk
 from scheduler.libvirt.blocks import opened
 from scheduler.libvirt.calls.copies import DescribeOriginal, LayerFile, OpenOriginal, Original, ReadLayer
+from scheduler.libvirt.calls.takeover import DiscardLeftover
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import PIECE_BYTES, Agent
 
@@ -101,6 +102,20 @@ async def discard(host: Host, sr: str, disk_id: str, only: Callable[[Disk], bool
     if members and only(members[-1]) and all(disk.holder in ("", host.uuid) for disk in members):
         for disk in members:
             await storage.delete(disk.disk_id)
+
+
+async def discard_leftover(host: Host, call: DiscardLeftover, channel: Channel) -> None:
+    """See `DiscardLeftover`. The disk goes last, so no new conversion begins before its snapshots are gone."""
+    seen, storage = call.seen, host.storage(call.seen.sr)
+    if (lock := host.locks[seen.user]).locked():
+        raise TryAgain(f"the server of disk {seen.name} is busy")
+    async with lock:
+        vm, taken = host.vms.find(seen.user), replace(seen, holder=host.uuid)
+        if vm is not None and vm.move is not None:
+            raise TryAgain(f"server {vm.name} is being moved")
+        if await storage.change(seen.disk_id, lambda disk: taken if disk == seen else disk) == taken:
+            for disk in await _members(storage, seen.disk_id):
+                await storage.delete(disk.disk_id, disk if disk.snapshot_of else taken)
 
 
 async def _members(storage: Storage, disk_id: str) -> list[Disk]:
@@ -269,4 +284,9 @@ async def open_original(host: Host, call: OpenOriginal, channel: Channel) -> Non
     await serve_disk(host, await host.disk(call.sr, call.disk_id), channel)
 
 
-HANDLERS: Final[Handlers] = {DescribeOriginal: describe_original, ReadLayer: read_layer, OpenOriginal: open_original}
+HANDLERS: Final[Handlers] = {
+    DescribeOriginal: describe_original,
+    ReadLayer: read_layer,
+    OpenOriginal: open_original,
+    DiscardLeftover: discard_leftover,
+}

@@ -8,7 +8,7 @@ libvirt keeps the reason for a pause, so the agent stores nothing, and may resta
 
 Invariants:
 - Only a pause for an I/O error is ended. Whoever else needs the guest paused checks the reason: see `Libvirt.pause`.
-- A guest is resumed only while this host holds all its disks on the ring. If it has lost one, its power is cut.
+- A guest is resumed only while this host holds all its disks on the ring. If one is taken or deleted, its power is cut.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ async def _has_disks(host: Host, vm: Vm) -> bool:
         except HypervisorError:
             return False
         if disk is None or (disk.holder, disk.attached_to) != (host.uuid, vm.server_id):
-            if disk is not None and vm.move is None:
+            if vm.move is None:
                 await cut_dispossessed(host, vm)
             return False
     return True

@@ -2,6 +2,7 @@
 
 Invariants:
 - A disk's holder changes only from a host that the caller names, and only while the disk belongs to the same server.
+- A takeover takes a disk on the ring only if its holder and epoch are still those that the caller saw.
 - The disks are taken before the VM's record is written, so a new home never has a VM that it may not start.
 - A takeover raises the epoch of each disk on the ring, so the target of an earlier move can no longer take it.
 """
@@ -47,7 +48,7 @@ async def take_disks(host: Host, call: TakeDisks, channel: Channel) -> None:
             if vm is None or vm.move is not None:
                 return
             await _cut_if_shut_out(host, vm, call.from_hosts)
-        await _take_disks(host, call.server_id, call.from_hosts, call.silent_hosts)
+        await _take_disks(host, call.server_id, call)
 
 
 async def _cut_if_shut_out(host: Host, vm: Vm, holders: tuple[str, ...]) -> None:
@@ -58,10 +59,17 @@ async def _cut_if_shut_out(host: Host, vm: Vm, holders: tuple[str, ...]) -> None
             break
 
 
-async def _take_disks(host: Host, server_id: str, from_hosts: tuple[str, ...], silent_hosts: tuple[str, ...]) -> None:
+def _is_offered(call: TakeDisks | TakeOver, disk: Disk) -> bool:
+    """Whether the caller lets this host take the disk from its holder."""
+    if disk.sr != RING_SR:
+        return disk.holder in call.from_hosts
+    is_as_seen = isinstance(call, TakeDisks) or (disk.disk_id, disk.holder, disk.epoch) in call.ring_disks
+    return is_as_seen and disk.holder in (*call.from_hosts, *call.silent_hosts)
+
+
+async def _take_disks(host: Host, server_id: str, call: TakeDisks | TakeOver) -> None:
     def taken(disk: Disk) -> Disk:
-        is_wanted = disk.holder in from_hosts or (disk.holder in silent_hosts and disk.sr == RING_SR)
-        return replace(disk, holder=host.uuid) if is_wanted and disk.user == server_id else disk
+        return replace(disk, holder=host.uuid) if _is_offered(call, disk) and disk.user == server_id else disk
 
     for report in await host.watch.reports(each for each in host.storages.values() if each.shared):
         for disk in report.disks:
@@ -75,6 +83,8 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
     vm = call.vm
     async with host.locks[vm.server_id]:
         present = host.vms.find(vm.server_id)
+        if present is not None and present.is_arriving_at(host.uuid):
+            raise TryAgain(f"host {host.name} has not ended the move of server {vm.name} yet")
         if present is not None and present.uuid == vm.uuid and present.epoch >= vm.epoch:
             return
         if present is not None and (present.uuid != vm.uuid or await host.domain(present) is not None):
@@ -83,8 +93,8 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
             await host.storage(slot.sr).find(slot.disk_id)  # take none unless all answer
-        await _fence_ring_disks(host, vm, call.from_hosts + call.silent_hosts)
-        await _take_disks(host, vm.server_id, call.from_hosts, call.silent_hosts)
+        await _fence_ring_disks(host, call)
+        await _take_disks(host, vm.server_id, call)
         vm = await _with_held_disks(host, vm)
         for slot in vm.slots:
             await evict(host.storage(slot.sr), await host.disk(slot.sr, slot.disk_id))
@@ -96,14 +106,14 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         log.warning("a failed host's server is taken over", server=vm.name)
 
 
-async def _fence_ring_disks(host: Host, vm: Vm, from_hosts: tuple[str, ...]) -> None:
+async def _fence_ring_disks(host: Host, call: TakeOver) -> None:
     """From then on their copies refuse the old holder, which may still be running."""
 
     def taken(disk: Disk) -> Disk:
-        is_wanted = disk.holder in (*from_hosts, host.uuid) and disk.user == vm.server_id
+        is_wanted = (disk.holder == host.uuid or _is_offered(call, disk)) and disk.user == call.vm.server_id
         return replace(disk, holder=host.uuid, epoch=disk.epoch + 1) if is_wanted else disk
 
-    for slot in ring_slots(vm):
+    for slot in ring_slots(call.vm):
         with suppress(Gone):
             await host.storage(slot.sr).change(slot.disk_id, taken)
 
@@ -176,10 +186,10 @@ async def _guard(host: Host) -> None:
 
 
 async def cut_dispossessed(host: Host, vm: Vm) -> None:
-    """For a VM of whose disks one was found with another holder, after `vm` had been read."""
+    """For a VM of whose disks one was found deleted or with another holder, after `vm` had been read."""
     # A disk is taken before it enters a record and released after it has left, so the record must not have changed.
     if host.vms.find(vm.server_id) is vm:
-        log.error("another host has taken a running server's disk; its power is cut", server=vm.name)
+        log.error("a running server's disk was taken or deleted; its power is cut", server=vm.name)
         await cut(host, vm)
 
 

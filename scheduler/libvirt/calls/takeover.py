@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from scheduler.libvirt.model import Vm
+from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.wire import Call
 
 
@@ -39,6 +39,16 @@ class TakeOver(Call[None]):
     from_hosts: tuple[str, ...]
     nvram: bytes = field(default=b"", repr=False)
     silent_hosts: tuple[str, ...] = ()
+    ring_disks: tuple[tuple[str, str, int], ...] = ()
+    """Id, holder and epoch of its disks on the ring, as the caller saw them. Only such a disk is taken: this call may be
+    served late, when one of `from_hosts` has become the server's home."""
+
+
+@dataclass(frozen=True)
+class DiscardLeftover(Call[None]):
+    """Take and delete the copy that a conversion has left on the ring, with its snapshots, if its record is still `seen`."""
+
+    seen: Disk
 
 
 @dataclass(frozen=True)

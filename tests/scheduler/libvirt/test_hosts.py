@@ -3,17 +3,21 @@
 from dataclasses import replace
 
 import pytest
+import trio
 
 from scheduler.drivers.fencing import Signs
-from scheduler.drivers.hypervisor import PowerState, Unreachable, VmFacts, WrongState
+from scheduler.drivers.hypervisor import Gone, PowerState, Unreachable, VmFacts, WrongState
 from scheduler.drivers.notes import MemoryNotes
+from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.calls.host import Describe
+from scheduler.libvirt.calls.moves import EndMove
 from scheduler.libvirt.calls.servers import DestroyVm
+from scheduler.libvirt.calls.takeover import DiscardLeftover, TakeOver
 from scheduler.libvirt.hosts import Hosts, Member
 from scheduler.libvirt.missed import Missed
-from scheduler.libvirt.takeover import Takeover
+from scheduler.libvirt.takeover import TAKE_OVER_AFTER_S, Takeover
 from scheduler.libvirt.wire import NO_ANSWER, Access, Agent
-from tests.scheduler.libvirt.test_view import ROOT, VM, seen, storage
+from tests.scheduler.libvirt.test_view import MOVE, ROOT, VM, seen, storage
 
 
 class Site:
@@ -135,3 +139,62 @@ async def test_a_restored_note_does_not_make_a_running_machine_dead(site, monkey
     await Takeover(restored).declare_dead("a")
     await restored.check_deaths()
     assert restored.view.is_dead("a")
+
+
+RING_VM = replace(VM, slots=(replace(VM.slots[0], sr=RING_SR),))
+RING_ROOT = replace(ROOT, sr=RING_SR)
+
+
+def ring(*disks):
+    listed = storage(RING_SR, *disks)
+    return replace(listed, facts=replace(listed.facts, shared=True))
+
+
+async def after_silence_of_a(site, *vms_of_b):
+    """The server is on the ring."""
+    srs = [ring(RING_ROOT)]
+    site.reports = {"unix:/a": seen("a", RING_VM, srs=srs).report, "unix:/b": seen("b", *vms_of_b, srs=srs).report}
+    hosts = await site.controller()
+    del site.reports["unix:/a"]
+    await hosts.refresh()
+    return Takeover(hosts)
+
+
+async def test_a_takeover_ends_a_move_that_only_its_target_has_reported(site, autojump_clock):
+    """The new record outranks the arriving one. The call says how the disks stood."""
+    fencing = await after_silence_of_a(site, replace(RING_VM, epoch=1, move=MOVE))
+    with pytest.raises(Gone):  # these agents write no record
+        await fencing.take_over("web", "b")
+    taking = TakeOver(replace(RING_VM, epoch=2), (), silent_hosts=("a",), ring_disks=(("root", "a", 0),))
+    assert site.changes == [EndMove("web", "move", commit=False), taking]
+    assert trio.current_time() >= TAKE_OVER_AFTER_S
+
+
+async def test_an_agent_that_only_restarts_keeps_its_servers(site, autojump_clock):
+    """The takeover waits for it, and then changes nothing."""
+    fencing = await after_silence_of_a(site)
+
+    async def restart():
+        await trio.sleep(TAKE_OVER_AFTER_S - 1)
+        site.reports["unix:/a"] = seen("a", RING_VM, srs=[ring(RING_ROOT)]).report
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(restart)
+        with pytest.raises(WrongState, match="answers again"):
+            await fencing.take_over("web", "b")
+    assert site.changes == []
+
+
+@pytest.mark.parametrize("doubt", ["", "the holder is only silent", "the move is open", "the copy is newer"])
+async def test_what_a_conversion_has_left_on_the_ring_is_discarded(site, doubt):
+    """Host `b` died while it filled the copy. Nothing is deleted while that may be the real disk, or become it."""
+    move = replace(MOVE, copied=(("root", "local", RING_SR),), prepared=True) if doubt == "the move is open" else None
+    vm = replace(VM, slots=(replace(VM.slots[0], sr="local"),), move=move)
+    leftover = replace(RING_ROOT, holder="b", epoch=1, unfinished=doubt != "the copy is newer")
+    site.reports["unix:/a"] = seen("a", vm, srs=[storage("local", replace(ROOT, sr="local")), ring(leftover)]).report
+    fencing = Takeover(await site.controller())
+    del site.reports["unix:/b"]
+    if doubt != "the holder is only silent":
+        await fencing.declare_dead("b")
+    await fencing._catch_up()
+    assert site.changes == ([] if doubt else [DiscardLeftover(leftover)])

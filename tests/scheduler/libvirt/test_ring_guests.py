@@ -178,6 +178,18 @@ async def test_a_guest_waits_while_two_copies_are_away(site: Site) -> None:
     await site.has_every_write()
 
 
+async def test_a_guest_that_waits_for_two_copies_can_be_stopped(site: Site) -> None:
+    """A recovery requires that."""
+    await site.start()
+    for host in site.hosts.hosts[1:]:
+        host.kill_disk_service()
+    with pytest.raises(NextSr):
+        await site.hosts[0].disk_service.call(FindRingDisk("s1-root"))
+    assert (await site.pool.power("s1", PowerAction.CUT)).power is PowerState.HALTED
+    for host in site.hosts.hosts[1:]:
+        host.start_disk_service()
+
+
 async def test_disks_grow_under_a_guest(site: Site) -> None:
     """A busy one, and an idle one with limits. A repetition finishes a growth of which QEMU has not heard."""
     host = site.hosts[0]
@@ -236,7 +248,7 @@ async def test_a_host_that_still_runs_a_server_that_was_taken_over_destroys_it(s
     """Its guest sees no error before that."""
     await site.start()
     vm = replace(site.pool.hosts.view.vms["s1"].vm, epoch=1)
-    await site.hosts[1].agent.call(TakeOver(vm, (site.uuids[0],)))
+    await site.hosts[1].agent.call(TakeOver(vm, (site.uuids[0],), ring_disks=(("s1-root", site.uuids[0], 0),)))
     await until(lambda: trio.to_thread.run_sync(lambda: domains_of(site.hosts[0]) == []))
     assert set(site.console(site.hosts[0])) == set(b".")
     await site.pool.inventory(fresh=True)

@@ -108,6 +108,7 @@ def stores_of(host: TestHost) -> tuple[Store, ...]:
 async def test_servers_on_the_ring_leave_a_host_that_runs_on(machines, memory_path, monkeypatch) -> None:
     """One restarts with its data, one is deleted and one with a local disk stays. The host then catches up."""
     monkeypatch.setattr(takeover, "DETACH_AFTER_S", 0.0)
+    monkeypatch.setattr(takeover, "TAKE_OVER_AFTER_S", 1.0)
     async with running(machines, memory_path) as site:
         cloud, old = site.cloud, machines[0]
         await cloud.add_image("debian", idle_disk())
