@@ -448,7 +448,7 @@ class HostsData(TaskData):
     hosts: tuple[str, ...]
     any_zone: bool = False
     silent: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
-    """Those that did not answer when the operator asked. Their servers on the ring restart elsewhere without a fence."""
+    """Those that did not answer at `host evacuate`. Their servers on the ring restart elsewhere without a fence."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -289,10 +289,9 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
     pools, silent = context.controller.tools.pools, list[str]()
     for host in hosts:
         with suppress(Gone, Unreachable):
-            if needs_fence(pools, host.id):
-                servers = await context.controller.read(partial(_server_ids, host.id))
-                if not any_zone:  # the rest of a zone is emptied all the same
-                    require_fenced(pools, host.id, servers)
+            # A zone's drain restarts nothing on a silent host, and empties the other hosts all the same.
+            if not any_zone and needs_fence(pools, host.id):
+                require_fenced(pools, host.id, await context.controller.read(partial(_server_ids, host.id)))
                 silent += [host.id] if servers_on_ring(pools, host.id) else []
     task_id = await context.controller.request(work)
     await context.controller.refresher.settle()

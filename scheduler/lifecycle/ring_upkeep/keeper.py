@@ -18,11 +18,13 @@ from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.ring_upkeep.replacements import (
     Absences,
     Group,
+    Stalls,
     Step,
     after_look,
     groups_of,
     leaving_stores,
     plan_replacements,
+    stalls_after_look,
 )
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
@@ -71,6 +73,7 @@ class _Keeper:
     def __init__(self, tools: Tools, link: PoolLink, verbs: RingVerbs) -> None:
         self._tools, self._link, self._verbs = tools, link, verbs
         self._absences: Absences = {}
+        self._stalls: Stalls = {}
         self._looked_s = trio.current_time()
         self._refused: dict[str, tuple[float, str]] = {}
         """By group: until when it waits, and why."""
@@ -92,6 +95,7 @@ class _Keeper:
 
     async def _replace(self, inventory: PoolInventory, emptied_hosts: Collection[str], after_s: float) -> None:
         now_s, groups = trio.current_time(), groups_of(inventory)
+        self._stalls = stalls_after_look(self._stalls, groups, now_s - self._looked_s)
         self._absences, self._looked_s = after_look(self._absences, groups, now_s - self._looked_s), now_s
         self._refused = {key: each for key, each in self._refused.items() if each[0] > now_s}
         self._given_up = {key: until_s for key, until_s in self._given_up.items() if until_s > now_s}
@@ -101,7 +105,7 @@ class _Keeper:
         ready = [group for group in groups if group.id not in self._refused]
         leaving = leaving_stores(inventory, emptied_hosts)
         plan = await self._tools.database.block(
-            lambda: plan_replacements(ready, self._absences, leaving, after_s, self._choose)
+            lambda: plan_replacements(ready, self._absences, self._stalls, leaving, after_s, self._choose)
         )
         for step in plan.steps:
             await self._begin(step)

@@ -3,7 +3,8 @@
 Problem: the copy that is left may lack flushed writes. Worse, the other two may only be cut off, and a guest may still be
 writing to them.
 
-Idea: only an operator decides this, and only once the hosts of the lost copies are known to be off or gone.
+Idea: only an operator decides this, and only once the hosts of the lost copies are known to be off or gone. The server
+must be stopped, because its guest remembers writes that the copy may lack.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass
 
-from scheduler.drivers.hypervisor import PoolInventory, WrongState
-from scheduler.drivers.replication import COPIES
+from scheduler.drivers.hypervisor import PoolInventory, PowerState, WrongState
+from scheduler.drivers.replication import COPIES, CopyState
 from scheduler.errors import NoValidSr
 from scheduler.lifecycle.ring_upkeep.replacements import Choose, Group
 from scheduler.placement.copies import MAJORITY
@@ -38,6 +39,8 @@ def plan_recovery(inventory: PoolInventory, groups: list[Group], choose: Choose)
         if not group.replication.answering:
             raise WrongState(f"no copy of disk {group.name} answers; bring one of its hosts back, or restore a backup")
         _require_off(inventory, group)
+        _require_lost(inventory, group)
+        _require_halted(inventory, group)
         stores = list(dict.fromkeys(copy.sr for copy in (*group.replication.current, *group.replication.answering)))
         try:
             while len(stores) < COPIES:
@@ -60,4 +63,26 @@ def _require_off(inventory: PoolInventory, group: Group) -> None:
             raise WrongState(
                 f"host {host.name} does not answer, but may still use disk {group.name}; "
                 f"if it is lost for good, run `ringstead host fence {host.name}` first"
+            )
+
+
+def _require_lost(inventory: PoolInventory, group: Group) -> None:
+    """A host that answers must itself report a problem with its store. Otherwise its copy is only cut off."""
+    away = {copy.sr for copy in group.replication.copies if copy.state is CopyState.AWAY and not copy.problem}
+    reaching = {host for sr in inventory.srs if sr.uuid in away for host in sr.hosts}
+    for host in inventory.hosts:
+        if host.live and host.uuid in reaching:
+            raise WrongState(
+                f"the copy of disk {group.name} on host {host.name} is not lost, only cut off; "
+                "check that host's disk service and network"
+            )
+
+
+def _require_halted(inventory: PoolInventory, group: Group) -> None:
+    disks = {disk.uuid for disk in inventory.disks if disk.replication and disk.replication.group == group.id}
+    for vm in inventory.vms:
+        if vm.power is not PowerState.HALTED and any(each.disk in disks for each in vm.disks):
+            raise WrongState(
+                f"server {vm.name} still uses disk {group.name}, and would find older data on it; "
+                f"run `ringstead server stop {vm.name} --hard` first"
             )

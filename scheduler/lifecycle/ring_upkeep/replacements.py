@@ -12,6 +12,7 @@ Rejected: a task for each replacement. It could run late, or again from a restor
 Invariants:
 - A current copy begins to move only while all copies are current. Otherwise it could take the store that a lost one needs.
 - Moves of current copies never delay the replacement of a lost one.
+- No copy waits for ever without an obstacle that says why.
 """
 
 from __future__ import annotations
@@ -31,10 +32,14 @@ INCOMING_S_MAX: Final = 120.0
 """How long an incoming copy may be away or failed before it is given up."""
 INTERVAL_S_MAX: Final = 30.0
 """A longer time between two looks counts only as this much: nobody has seen what the copies did meanwhile."""
+STALL_S_MAX: Final = 300.0
+"""How long a repair may make no progress before it counts as an obstacle."""
 _ABSENT: Final = (CopyState.AWAY, CopyState.FAILED)
 
 Absences: TypeAlias = Mapping[tuple[str, str], float]
 """Seconds, by group and store."""
+Stalls: TypeAlias = Mapping[tuple[str, str], tuple[float | None, float]]
+"""By group and store, for copies that are behind: the progress of the repair, and for how many seconds it has been that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +117,39 @@ def after_look(before: Absences, groups: Iterable[Group], elapsed_s: float) -> A
     return found
 
 
+def stalls_after_look(before: Stalls, groups: Iterable[Group], elapsed_s: float) -> Stalls:
+    """How long each repair has made no progress."""
+    found = {}
+    for group in groups:
+        for copy in _behind(group):
+            last = before.get(key := (group.id, copy.sr))
+            stalled_s = last[1] + min(elapsed_s, INTERVAL_S_MAX) if last and last[0] == copy.progress else 0.0
+            found[key] = copy.progress, stalled_s
+    return found
+
+
+def _behind(group: Group) -> list[CopyFacts]:
+    copies = filter(None, (*group.replication.copies, group.replication.incoming))
+    return [copy for copy in copies if copy.state is CopyState.BEHIND]
+
+
+def _stuck_repair(group: Group, stalls: Stalls, going: CopyFacts | None = None) -> str:
+    """Why the repair of another copy than `going` does not end. Empty if it may."""
+    for copy in (copy for copy in _behind(group) if copy is not going):
+        if copy.problem:
+            return f"one of its copies cannot be repaired: {copy.problem}"
+        if stalls.get((group.id, copy.sr), (None, 0.0))[1] >= STALL_S_MAX:
+            return "the repair of one of its copies makes no progress"
+    return ""
+
+
 def plan_replacements(
-    groups: Iterable[Group], absences: Absences, leaving: Collection[str], after_s: float, choose: Choose
+    groups: Iterable[Group],
+    absences: Absences,
+    stalls: Stalls,
+    leaving: Collection[str],
+    after_s: float,
+    choose: Choose,
 ) -> Plan:
     """With `after_s` 0, no copy is replaced for being away."""
     plan, taken = Plan(), Counter[str]()
@@ -126,8 +162,13 @@ def plan_replacements(
         if len(group.replication.current) < 2:
             if not group.replication.has_majority:
                 plan.obstacles[group.id] = "too few of its copies answer"
+            elif old and (stuck := _stuck_repair(group, stalls)):
+                plan.obstacles[group.id] = stuck
         elif outgoing is not None and _goes_on(group, outgoing, old, absences, leaving):
-            running[outgoing.state is CopyState.CURRENT] += 1
+            if stuck := _stuck_repair(group, stalls, outgoing):
+                plan.obstacles[group.id] = stuck
+            else:
+                running[outgoing.state is CopyState.CURRENT] += 1
         elif old or outgoing:
             wanting.append((group, old, outgoing))
 
@@ -138,7 +179,7 @@ def plan_replacements(
 
     for group, old, outgoing in sorted(wanting, key=urgency):
         new, obstacle = _store_for(group, old, absences, taken, choose) if old else ("", "")
-        if obstacle:
+        if old and not new and (obstacle := obstacle or _stuck_repair(group, stalls, old)):
             plan.obstacles[group.id] = obstacle
         is_spare = old is not None and old.state is CopyState.CURRENT
         if old is not None and new and (running.total() if is_spare else running[False]) < MOVES_MAX:

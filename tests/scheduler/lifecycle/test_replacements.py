@@ -1,14 +1,18 @@
 """Which copies of disks on the ring are replaced, and when. The name of a store begins with its zone."""
 
+from dataclasses import replace
+
 from scheduler.drivers.replication import CopyFacts, CopyState, Replication
 from scheduler.errors import NoValidSr
 from scheduler.lifecycle.ring_upkeep.replacements import (
     INCOMING_S_MAX,
     INTERVAL_S_MAX,
     MOVES_MAX,
+    STALL_S_MAX,
     Group,
     after_look,
     plan_replacements,
+    stalls_after_look,
 )
 
 STATES = {"?": CopyState.AWAY, "!": CopyState.FAILED, "~": CopyState.BEHIND}
@@ -23,7 +27,7 @@ def group(copies, incoming="", outgoing="", name="web"):
     return Group(name, name, 1, replication)
 
 
-def plan(*groups, absent_s=600.0, leaving=(), stores=("4", "5"), after_s=600.0):
+def plan(*groups, absent_s=600.0, leaving=(), stores=("4", "5"), after_s=600.0, stalled_s=0.0):
     def choose(group, kept, avoided, taken):
         for sr in stores:
             if sr not in avoided and sr[0] not in {each[0] for each in kept}:
@@ -31,7 +35,8 @@ def plan(*groups, absent_s=600.0, leaving=(), stores=("4", "5"), after_s=600.0):
         raise NoValidSr("no store", {})
 
     absences = dict.fromkeys(after_look({}, groups, 0.0), absent_s)
-    return plan_replacements(groups, absences, leaving, after_s, choose)
+    stalls = dict.fromkeys(stalls_after_look({}, groups, 0.0), (None, stalled_s))
+    return plan_replacements(groups, absences, stalls, leaving, after_s, choose)
 
 
 def steps(*groups, **more):
@@ -88,3 +93,29 @@ def test_a_replacement_is_given_up_when_its_target_fails_or_it_is_not_needed():
     assert steps(group("1 2 3?", "4~", "3")) == steps(group("1 2 3?", "4?", "3"), absent_s=INCOMING_S_MAX - 1) == []
     assert steps(group("1 2 3?", "4?", "3")) == [("3", "5")]
     assert steps(group("1 2 3?", "4!", "3"), stores=["4"]) == steps(group("1 2 3", "4~", "3")) == [("3", "3")]
+
+
+def with_last_copy(**changes):
+    whole = group("1 2 3~")
+    *others, last = whole.replication.copies
+    return replace(whole, replication=replace(whole.replication, copies=(*others, replace(last, **changes))))
+
+
+def test_a_repair_that_does_not_end_is_an_obstacle():
+    """Whether a move waits for it or it fills the new copy. Such a move takes no turn from the others."""
+    for waiting in (group("1 2 3~"), group("1 2~ 3~"), group("1 2 3", "4~", "1")):
+        assert plan(waiting, leaving=["1"], stalled_s=STALL_S_MAX - 1).obstacles == {}
+        assert "makes no progress" in plan(waiting, leaving=["1"], stalled_s=STALL_S_MAX).obstacles["web"]
+    assert "cannot be repaired: no room" in plan(with_last_copy(problem="no room"), leaving=["1"]).obstacles["web"]
+    assert plan(group("1 2 3~"), stalled_s=STALL_S_MAX).obstacles == {}, "no copy has to move"
+    stuck = [group("1 2 3", "4~", "1", f"s{number}") for number in range(MOVES_MAX)]
+    assert steps(*stuck, group("1 2 3"), leaving=["1"], stalled_s=STALL_S_MAX) == [("1", "4")]
+
+
+def test_any_progress_ends_a_stall():
+    """A pause of the controller counts little."""
+    stalls, seen = {}, []
+    for progress, elapsed_s in ((0.1, 5), (0.1, 5), (0.1, 1e9), (0.2, 5)):
+        stalls = stalls_after_look(stalls, [with_last_copy(progress=progress)], elapsed_s)
+        seen.append(stalls["web", "3"][1])
+    assert seen == [0, 5, 5 + INTERVAL_S_MAX, 0]

@@ -14,16 +14,18 @@ from ringstead.commands.cloud import client
 from ringstead.commands.cloud.ring_upkeep import ring
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
-from scheduler.drivers.hypervisor import NextSr, PowerState
+from scheduler.drivers.hypervisor import NextSr, PowerAction, PowerState
 from scheduler.drivers.replication import CopyFacts, CopyState, RingSettings
 from scheduler.lifecycle.controller import Controller
+from scheduler.lifecycle.ring_upkeep import replacements
 from scheduler.records.types import TaskState
 from scheduler.service import hosts
 from scheduler.service.disk_safety import ShowRingHealth
 from scheduler.service.errors import ServiceError
 from scheduler.service.fencing import EvacuateServer, ShowHostFencing
-from scheduler.service.ring_upkeep import ShowRingUpkeep
+from scheduler.service.ring_upkeep import RecoverRingDisks, ShowRingUpkeep
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
+from tests.scheduler.ring_copies import set_copies
 from tests.scheduler.spanning import SpanningCloud, ring_world
 from tests.support.command_line import call
 
@@ -186,6 +188,44 @@ async def test_a_host_that_falls_silent_during_a_drain_keeps_its_servers(autojum
         assert ("host h1 has fallen silent" in task.error, running_on(cloud)) == (True, {"web": "h1"})
         [notice] = (await cloud.do(hosts.EvacuateHost("h1"))).data.notices
         assert (notice.startswith("host h1 is not fenced"), running_on(cloud)["web"] != "h1") == (True, True)
+
+
+async def test_a_zones_drain_restarts_nothing_on_a_silent_host(autojump_clock) -> None:
+    """It names the command that does."""
+    async with ring_cloud(3) as (cloud, _):
+        await create_on_first_host(cloud, web="ring")
+        cloud.pool.kill_host("h1")
+        task = await cloud.attempt(hosts.DrainZone("z1"))
+        assert ("`ringstead host evacuate h1` restarts it" in task.error, running_on(cloud)) == (True, {"web": "h1"})
+
+
+async def test_a_drain_names_a_repair_that_makes_no_progress(autojump_clock, monkeypatch) -> None:
+    """It does not wait for ever."""
+    monkeypatch.setattr(replacements, "STALL_S_MAX", 10.0)
+    async with ring_cloud(4) as (cloud, _):
+        await cloud.new_volume("data", storage="ring")
+        drained, behind, _ = sorted(await hosts_of(cloud, "data"))
+        await set_copies(cloud, behind, CopyState.BEHIND)
+        task = await cloud.controller.await_task((await cloud.ask(hosts.EvacuateHost(drained))).task_id, 3600)
+        assert task.data.notices[0].endswith("the repair of one of its copies makes no progress")
+
+
+async def test_a_recovery_needs_lost_copies_and_a_stopped_server(autojump_clock) -> None:
+    """A copy on a host that answers is lost only if that host says so."""
+    async with ring_cloud(5) as (cloud, driver):
+        await cloud.create("web", storage="ring")
+        [disk], recover = (d for d in cloud.pool.disks.values() if d.replication), RecoverRingDisks("web", "demo", True)
+        lost = sorted({sr.removesuffix("-local") for sr in disk.stores} - {running_on(cloud)["web"]})[:2]
+        for host in lost:
+            await set_copies(cloud, host, CopyState.AWAY)
+        with pytest.raises(ServiceError, match=f"on host {lost[0]} is not lost, only cut off"):
+            await cloud.ask(recover)
+        for host in lost:
+            await set_copies(cloud, host, CopyState.AWAY, problem="its directory is missing")
+        with pytest.raises(ServiceError, match="`ringstead server stop web --hard` first"):
+            await cloud.ask(recover)
+        await driver.power((await cloud.server("web")).record.id, PowerAction.CUT)
+        assert len(await cloud.ask(recover)) == 1
 
 
 async def test_the_operators_commands(memory_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
