@@ -34,7 +34,7 @@ class Audit:
             _check_votes(self._promised[status.group, status.joined], status.record)
         joined.add(status.store)
         self._promised[status.group, status.promised].setdefault(status.store, status)
-        if status.promised < last.promised:
+        if status.promised < last.promised and not last.problem:
             raise Violation(f"{status.store} has forgotten that it promised epoch {last.promised}")
         if last.record is None or status.record is None or last.joined != status.joined:
             return

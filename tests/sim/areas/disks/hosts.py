@@ -270,7 +270,7 @@ class Service(Process):
 
     def _audit(self, group: str) -> None:
         store, folder = self.node.stores.get(self.name), self.host.directory.copies.get(group)
-        if store is not None and folder is not None and not (status := store.status(group)).problem and status.promised:
+        if store is not None and folder is not None and (status := store.status(group)).promised:
             self._ring.audit.see(folder.identity, status)
 
     # --------------------------------------------------------------------------------------------------------- guests
