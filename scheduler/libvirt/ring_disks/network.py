@@ -11,6 +11,7 @@ import errno
 import socket
 import ssl
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, TypeVar, cast
@@ -141,6 +142,14 @@ class Sockets:
             with self._lock:
                 del self._served[connection]
                 connection.close()
+
+    def await_writers(self, wait_s: float) -> None:
+        """Until the connected writers have left this host's copies, or for that long. Blocks."""
+        deadline_s = time.monotonic() + wait_s
+        with self._lock:
+            threads = list(self._served.values())
+        for thread in threads:
+            thread.join(max(0.0, deadline_s - time.monotonic()))
 
     def close(self, wait_s: float) -> None:
         """End all connections of copies. Blocks."""

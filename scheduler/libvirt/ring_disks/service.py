@@ -39,6 +39,8 @@ from scheduler.libvirt.wire import Access, Call, split_address
 
 STOP_S_MAX: Final = 2.0
 """For each step of an orderly end: the writers, the copies' connections, the stamps."""
+PEERS_STOP_S: Final = 1.0
+"""How long the copies stay for other hosts' writers. Hosts that stop together need them to end their tenures."""
 SWITCH_S: Final = 0.0005
 """How long one thread keeps the interpreter from another. A copy's thread needs it after each system call."""
 
@@ -132,6 +134,7 @@ class Service:
             for opened in self.node.opened.values():
                 nursery.start_soon(self.node.release, opened)
         self.node.nursery.cancel_scope.cancel()
+        await self.node.machine.blocking(partial(self.sockets.await_writers, PEERS_STOP_S))
         with trio.move_on_after(2 * STOP_S_MAX):
             await self.node.machine.blocking(partial(self.sockets.close, STOP_S_MAX))
             for store in list(self.node.stores.values()):

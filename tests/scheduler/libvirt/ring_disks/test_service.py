@@ -14,7 +14,7 @@ from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.blocks import allocated_blocks
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import upkeep, writer
+from scheduler.libvirt.ring_disks import service, upkeep, writer
 from tests.scheduler.libvirt.ring_disks.services import services
 
 DATA = random.Random(1).randbytes(MIB)
@@ -26,6 +26,7 @@ def _short_waits(monkeypatch):
     monkeypatch.setattr(upkeep, "EVERY_S", (0.05, 0.5))
     monkeypatch.setattr(upkeep, "LINGER_S", 0.2)
     monkeypatch.setattr(writer, "PROBE_S", 0.1)
+    monkeypatch.setattr(service, "PEERS_STOP_S", 0.0)
 
 
 def assert_equal_copies(*hosts):
@@ -173,6 +174,26 @@ async def test_changed_blocks_outlast_a_restart_and_a_move(tmp_path):
         await b.snapshot("newest")
         with pytest.raises(Refused, match="lost"):
             await b.call(ring.RingChanges("new", "newest"))
+
+
+async def test_changed_blocks_outlast_a_stop_of_all_hosts(tmp_path, monkeypatch):
+    """The copies stay until the writer, which stops a moment later, has stored its list."""
+    monkeypatch.setattr(service, "PEERS_STOP_S", 60.0)
+    async with services(tmp_path) as (a, b, c):
+        await a.create()
+        await a.call(ring.TrackRingDisk(await a.find()))
+        await a.snapshot("old")
+        async with a.open() as disk, trio.open_nursery() as nursery:
+            await disk.write(2 * MIB, DATA)
+            for host in (b, c):
+                nursery.start_soon(host.stop)
+                while not host.service.node.nursery.cancel_scope.cancel_called:
+                    await trio.lowlevel.checkpoint()
+            await a.stop()
+        for host in (a, b, c):
+            await host.start()
+        await a.snapshot("new")
+        assert await a.call(ring.RingChanges("old", "new")) == [1]
 
 
 async def test_a_disk_takes_the_content_of_another(tmp_path):
