@@ -327,3 +327,10 @@ def test_what_cannot_be_served_ends_in_one_line(nodes: list[Node], lines: str, c
     assert last.startswith("ringstead: ")
     assert complaint in last
     assert "Traceback" not in done.stderr
+
+
+def test_the_disk_service_loads_neither_the_store_nor_libvirt() -> None:
+    """It runs beside the guests on every host."""
+    script = "import sys, ringstead.cli, ringstead.services.run, ringstead.services.ring_disks; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
+    assert not set(loaded) & {"libvirt", "numpy", "sqlalchemy", "proxy.store", "storage_node.device", "replicator"}
