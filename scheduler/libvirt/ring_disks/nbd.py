@@ -130,6 +130,7 @@ class Connection:
                     self._submit(export, volume, flags, kind, cookie, offset, length, data)
                 else:
                     await self._submit_later(export, flags, kind, cookie, offset, length, data)
+                    self._pipe.require_open()  # the client may have died meanwhile, with more requests in the buffer
             rest = buffer[at:]
 
     async def _until(self, condition: Callable[[], bool]) -> None:
