@@ -24,7 +24,7 @@ from scheduler.drivers.hypervisor import (
     SrFacts,
     VmFacts,
 )
-from scheduler.drivers.replication import COPIES, RING
+from scheduler.drivers.replication import RING
 from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.ring import RING_SR
@@ -212,10 +212,6 @@ class View:
             if found.facts.uuid == sr and found.problem
         )
         facts = replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]), problems=tuple(sorted(problems)))
-        if facts.type == RING:
-            stores = [self.srs[each].facts for each in self.stores & self.srs.keys()]
-            size_bytes, used_bytes = sum(each.size_bytes for each in stores), sum(each.used_bytes for each in stores)
-            return replace(facts, size_bytes=size_bytes // COPIES, used_bytes=used_bytes // COPIES)
         return replace(facts, is_store=sr in self.stores)
 
     def disk_facts(self, disk: Disk) -> DiskFacts:
