@@ -3,16 +3,16 @@
 Problem: the ring should be the default, but an upgrade must not change where a cluster puts its disks. Nor should a copy
 of a disk be less safe than its original.
 
-Idea: a cloud that starts empty stores the choice AUTOMATIC, which means the ring unless there is shared storage. Other
-clouds have no stored choice, and keep their disks off the ring. The operator can replace either. Placement learns the
-result as `Sr.is_default`, so requests and records do not change with it.
+Idea: a cloud that starts empty stores the choice AUTOMATIC, which means the ring while it has three zones and there
+is no shared storage. Other clouds have no stored choice, and keep their disks off the ring. The operator can replace
+either. Placement learns the result as `Sr.is_default`, so requests and records do not change with it.
 
 Rejected: deciding once, when the third host joins. The result would depend on whether a NAS was added before or after.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final
 
 from sqlalchemy import Connection
@@ -45,10 +45,10 @@ def write_default(connection: Connection, choice: str) -> None:
     write_note(connection, _NO_POOL, _NOTE, choice.encode())
 
 
-def is_ring_default(choice: str, srs: Iterable[Sr]) -> bool:
-    """Whether new disks go on the ring, by the stored choice and all SRs."""
-    shared = {sr.sr_id for sr in srs if sr.shared}
-    return RING_SR in shared and (choice == RING or (choice == AUTOMATIC and len(shared) == 1))
+def is_ring_default(choice: str, srs: Collection[Sr]) -> bool:
+    """Whether new disks go on the ring, by the stored choice and all SRs. The store of a host that is down counts."""
+    shared, zones = {sr.sr_id for sr in srs if sr.shared}, {sr.zone for sr in srs if sr.is_store}
+    return RING_SR in shared and (choice == RING or (choice == AUTOMATIC and len(shared) == 1 and len(zones) >= COPIES))
 
 
 def add_ring_type(connection: Connection) -> None:

@@ -144,7 +144,7 @@ def _stores(
     if len(chosen) < COPIES:
         raise NoValidSr(
             f"the ring needs {_mib(size_bytes)} MiB free in each of {COPIES} zones, and has that in {len(chosen)}; "
-            "ask for less, delete disks, or add a host or a directory with the tag `ring`",
+            "ask for less, delete disks, add a host or a directory with the tag `ring`, or use `--storage local`",
             {reasons.SR_SPACE: 1},
         )
     if (answering := sum(map(inventory.sr_is_open, chosen))) < MAJORITY:

@@ -73,6 +73,13 @@ async def claim_volume_target(job: Job) -> Outcome:
         suitable = [sr for sr in job.tools.chooser.srs() if _suits(job, sr)]
         if any(sr.sr_id == share.sr_id for sr in suitable):
             return _arrived(job, volume, share.sr_id, Event.ARRIVED)
+        if share.sr_id == RING_SR and not (data.to_storage or data.to_sr):
+            suitable = [sr for sr in suitable if sr.shared]
+            if not suitable:
+                raise NoValidSr(
+                    f"volume {volume.name} would have to leave the ring for that; add `--storage local` to keep one copy",
+                    {},
+                )
         ring = next((sr for sr in suitable if sr.sr_id == RING_SR), None)
         if ring and (suitable == [ring] or (ring.is_default and ring.pool_id != volume.pool_id)):
             bare = replace(volume, size_bytes=share.size_bytes, zone="", type="")  # `_suits` has checked zone and type

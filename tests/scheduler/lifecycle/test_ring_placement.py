@@ -16,6 +16,7 @@ from scheduler.lifecycle.storage_choice import read_default
 from scheduler.records.types import TaskRecord
 from scheduler.service import servers, volumes
 from scheduler.service.errors import ServiceError
+from scheduler.service.hosts import EvacuateHost
 from scheduler.service.quotas import ShowStatistics
 from scheduler.service.storage import SetDefaultStorage
 from scheduler.service.volume_types import ListStorage
@@ -235,3 +236,34 @@ async def test_a_detached_volume_is_converted_both_ways(cloud: SpanningCloud) ->
         assert [each.free_bytes for each in await cloud.ask(ListStorage()) if each.id == RING_SR] == [
             40 * GIB - 4 * MIB
         ]
+
+
+async def test_no_move_leaves_one_copy_unasked(cloud: SpanningCloud) -> None:
+    """The other hosts do not reach the ring, but have room of their own."""
+    await cloud.create("web", storage="ring", zone="", block_devices=[BlockDevice(size_bytes=GIB)])
+    home = (await cloud.server("web")).host
+    other = min(cloud.pool.hosts.keys() - {home})
+    await cloud.create("db", storage="local", zone=f"z{other[1]}")
+    await cloud.new_volume("data", storage="ring")
+    cloud.pool.srs[RING_SR] = replace(cloud.pool.srs[RING_SR], hosts=frozenset({home}))
+    await cloud.look()
+    with pytest.raises(ServiceError, match="would have to leave the ring for that; add `--storage local`"):
+        await cloud.do(volumes.MoveVolume("data", "demo", near="db"))
+    with pytest.raises(ServiceError):
+        await cloud.do(servers.MigrateServer("web", "demo", other))
+    assert "1 server cannot move" in (await cloud.attempt(EvacuateHost(home))).error
+    assert places(cloud) == {"web root": ALL, "web-0": ALL, "data": ALL, "db root": (f"{other}-local",)}
+
+
+async def test_the_automatic_default_needs_three_zones(cloud: SpanningCloud) -> None:
+    """A host that is down counts, and one that has left does not. An operator's choice of the ring stands."""
+    cloud.pool.kill_host("h3")
+    await cloud.look()
+    assert (await cloud.ask(SetDefaultStorage("automatic"))).is_ring
+    del cloud.pool.hosts["h3"], cloud.pool.srs["h3-local"]
+    await cloud.look()
+    await cloud.create("web")
+    assert places(cloud) == {"web root": ("h1-local",)}
+    await cloud.ask(SetDefaultStorage("ring"))
+    with pytest.raises(ServiceError, match="or use `--storage local`"):
+        await cloud.new_volume("data")
