@@ -19,6 +19,7 @@ from proxy.monitoring.health.verdict import Level, Verdict
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
 from ringstead.processes.findings import Finding
+from ringstead.processes.host_notes import noted_hosts
 
 if TYPE_CHECKING:  # clusters without hosts never load the scheduler
     from scheduler.lifecycle.safety.ring import RingHealth
@@ -48,6 +49,12 @@ def host_news(folders: Iterable[Path]) -> News:
         if (folder / FOLDER / CONFIG_FILE).exists():
             return {}
     return None
+
+
+def local_news(socket_dir: Path, data: Path, *, ask_controller: bool = True) -> list[News]:
+    """All that this machine knows, without its node's agent. Blocks."""
+    folders = [*noted_hosts(socket_dir), *hosts_of_up(data)]
+    return [controller_news(socket_dir) if ask_controller else None, host_news(folders)]
 
 
 def hosts_of_up(data: Path) -> Iterable[Path]:

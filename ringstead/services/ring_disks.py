@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringstead.errors import ConfigError
+from ringstead.processes.host_notes import note_host
 from ringstead.processes.life import Stop
 from ringstead.services.compute import serve_host
 from ringstead.settings.config import ComputeConfig
@@ -25,4 +26,9 @@ async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], 
     settings = DiskServiceSettings(
         config.host, config.data_dir, config.ring_address, config.nbd_socket, config.boot_file
     )
-    await serve_host(config, serve, settings, stop, ready)
+
+    def started() -> None:
+        note_host(config.socket_dir, config.title, config.data_dir)
+        ready()
+
+    await serve_host(config, serve, settings, stop, started)

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from proxy.store.replicas.cluster import Cluster
     from ringstead.commands.cluster.status_findings import Finding
     from ringstead.node.pending import Pending
+    from ringstead.node.record import Member
     from ringstead.processes.ring_disks import News
     from ringstead.rings.change import Progress
     from scheduler.lifecycle.safety.ring import RingHealth
@@ -148,14 +149,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from ringstead.commands.cluster.status_findings import of_copy, of_held_tasks, of_pending, of_pools_down, of_wait
     from ringstead.commands.cluster.status_replication import link_findings, read_links
     from ringstead.processes.findings import of_all_silent, with_findings
-    from ringstead.processes.ring_disks import (
-        controller_news,
-        health_of,
-        host_news,
-        hosts_of_up,
-        of_objects_only,
-        ring_findings,
-    )
+    from ringstead.processes.ring_disks import local_news, of_objects_only, ring_findings
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
     from ringstead.rings.move_rules import Conditions, layouts_in_use, waits
@@ -176,8 +170,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         store = ObjectStore(cluster)
         census = await CensusTaker(store).take(up_in(states), sizes=True)
         forecast = await RoomHistory(store).soonest(room_of(rings[0], states), layout_health(census, rings[0], states))
-        pending, elsewhere, counted, closed, news = (
-            await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [], [], [])
+        pending, elsewhere, counted, closed, news, unasked = (
+            await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [], [], [], [])
         )
         can_read = EXIT_CODES[judge(rings, states).level] != EXIT_FAILING
         held_up = []
@@ -198,8 +192,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     silent = [*here, *elsewhere]
     findings = of_all_silent(silent, settings.title)
     controller = _controller_figures(ask_process)
-    own_news = controller_news(settings.socket_dir) if controller else None
-    ring_disks = health_of([own_news, *news, host_news(hosts_of_up(settings.ring_file.parent))])
+    news += local_news(settings.socket_dir, settings.ring_file.parent, ask_controller=bool(controller))
+    ring_disks = await _ring_health(news, unasked, settings.cluster_key_file)
     findings += (of_ring := ring_findings(ring_disks))
     findings += map(of_wait, held_up)
     if pending is not None:
@@ -243,10 +237,10 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
 
 async def _ask_nodes(
     settings: ProxyConfig, cluster: Cluster, devices: list[DeviceStatus]
-) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]], list[int], list[News]]:
+) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]], list[int], list[News], list[Member]]:
     """What waits for approval, and other nodes' silent services, counts of bodies, ids of closed disks and ring news.
 
-    Nothing without the record.
+    Last come the other nodes that were not asked, if the cluster has hosts. Nothing without the record.
     """
     from proxy.store.model import StoreError
     from proxy.store.store import ObjectStore
@@ -255,11 +249,12 @@ async def _ask_nodes(
     from ringstead.node.registry import Registry
     from ringstead.node.state import AGENT
 
-    record = None
+    record, has_hosts, registry = None, True, Registry(ObjectStore(cluster))
     with suppress(StoreError), trio.move_on_after(ASK_TIMEOUT_S):
-        record = await Registry(ObjectStore(cluster)).read()
+        record = await registry.read()
+        has_hosts = bool((await registry.read_hosts()).ports)
     if record is None:
-        return None, [], [], [], []
+        return None, [], [], [], [], []
     up = {device.node for device in devices if device.up} - {settings.node}
     running = [member for member in record.members if member.place.address in up]
     reports = await ask_reports(running, settings.cluster_key_file, PROBE_TIMEOUT_S + ASK_TIMEOUT_S)
@@ -275,7 +270,20 @@ async def _ask_nodes(
         if member.number in reports and disk.name not in reports[member.number].open_disks
     ]
     bodies, news = [each.bodies for each in reports.values()], [each.ring_disks for each in reports.values()]
-    return pending_changes(record, cluster.rings[0]), silent, bodies, closed, news
+    unasked = [member for member in record.members if has_hosts and member.place.address not in {*up, settings.node}]
+    return pending_changes(record, cluster.rings[0]), silent, bodies, closed, news, unasked
+
+
+async def _ring_health(news: list[News], unasked: list[Member], key_file: Path) -> RingHealth | None:
+    """Nodes without an object disk that answers may be down, so they are asked only if no controller has told."""
+    from ringstead.processes.ring_disks import health_of
+
+    if unasked and not any(news):
+        from ringstead.node.protocol import ask_reports
+
+        reports = await ask_reports(unasked, key_file, ASK_TIMEOUT_S)
+        news = [*news, *(report.ring_disks for report in reports.values())]
+    return health_of(news)
 
 
 async def _who_is_behind(cluster: Cluster) -> str:

@@ -29,7 +29,7 @@ from ringstead.node.protocol import ask_reports
 from ringstead.node.record import Member, canonical
 from ringstead.node.registry import Registry
 from ringstead.processes.control import ask, control_path
-from ringstead.processes.ring_disks import controller_news, health_of
+from ringstead.processes.ring_disks import health_of, local_news
 from ringstead.settings.config import ProxyConfig
 
 EXIT_NO: Final = 3
@@ -137,6 +137,7 @@ def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool) 
 async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> maintenance.Permission:
     """Without a record, only this machine's replicator and controller can be asked."""
     replicators: dict[str, Mapping[str, Any]] = {settings.node: {}}
+    news = local_news(settings.socket_dir, settings.ring_file.parent)
     async with open_cluster(settings) as cluster:
         if has_record:
             try:
@@ -145,7 +146,7 @@ async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> 
                 return maintenance.Permission(False, "too few disks answer; see `ringstead status`")
             name = record.member(name).place.address
             reports = await ask_reports(record.members, settings.cluster_key_file)
-            news = [report.ring_disks for report in reports.values()]
+            news += [report.ring_disks for report in reports.values()]
             for member in record.members:
                 replicators[member.place.address] = (
                     reports[member.number].replicator if member.number in reports else {}
@@ -153,7 +154,6 @@ async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> 
         elif all(replica.device.node != name for replica in cluster.replicas.values()):
             raise UsageError(f"the ring has no disk at {name}; name the machine by its address")
         else:
-            news = [controller_news(settings.socket_dir)]
             with suppress(ClusterDown, KeyError):
                 status = ask(control_path(settings.socket_dir, "daemons"), "status")
                 replicators[settings.node] = status["daemons"]["replicator"]["statistics"]
