@@ -84,6 +84,8 @@ class PoolLink:
     """What has failed in the last round of the ring's upkeep."""
     ring_obstacles: Mapping[str, str] = field(default_factory=dict)
     """By `Replication.group`: why a copy that should move cannot."""
+    ring_unplaced: frozenset[str] = frozenset()
+    """The groups among those whose only obstacle is that no store can take the copy."""
     _disks: PoolDisks | None = field(default=None, init=False, repr=False, compare=False)
 
     def disks(self) -> PoolDisks | None:

@@ -16,6 +16,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
+from scheduler.lifecycle.actions.drain import servers_on
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
 from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
@@ -291,15 +292,12 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
         with suppress(Gone, Unreachable):
             # A zone's drain restarts nothing on a silent host, and empties the other hosts all the same.
             if not any_zone and needs_fence(pools, host.id):
-                require_fenced(pools, host.id, await context.controller.read(partial(_server_ids, host.id)))
+                servers = await context.controller.read(partial(servers_on, host.id))
+                require_fenced(pools, host.id, [server.id for server in servers])
                 silent += [host.id] if servers_on_ring(pools, host.id) else []
     task_id = await context.controller.request(work)
     await context.controller.refresher.settle()
     return Drain(task_id, tuple(host.name for host in hosts))
-
-
-def _server_ids(host_id: str, connection: Connection) -> list[str]:
-    return [server.id for server in store.all_of(connection, ServerRecord, host_id=host_id)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ Problem: emptying a zone takes hours. Servers come and go meanwhile, moves fail,
 Idea: nothing but the goal is kept: which hosts are to be empty. Each round looks at what is claimed there now, lets the
 planner say which servers can move at once, makes each move a task of its own, and waits for these. It ends when nothing
 is left but what cannot move, and says why for each. Copies of disks on the ring are moved by `ring_upkeep`. The task waits
-for that, and names those that have nowhere to go; these do not make it fail.
+for that. A copy may stay if no other host can take it and its disk has a majority elsewhere; any other makes the task fail.
 
 A hard affinity group moves as one: where its members go is claimed for all of them at once, before the first is asked to
 move, since no member may be claimed elsewhere alone. Then each has a task of its own, which finds its target claimed. All
@@ -37,6 +37,7 @@ from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import move_request_of
 from scheduler.lifecycle.ring_upkeep.replacements import groups_of
+from scheduler.lifecycle.safety.disks import BEHIND, current_without, majority, members
 from scheduler.lifecycle.task_data import DrainProgress, HostsData, MoveData, MovesProgress
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement import reasons
@@ -95,7 +96,7 @@ async def _unfenced(job: Job) -> dict[str, str]:
         if needs_fence(pools, host) and (on_ring := servers_on_ring(pools, host)):
             name = pools.host(host).name
             again = f"host {name} has fallen silent; `ringstead host evacuate {name}` restarts it elsewhere"
-            for server in await job.tools.database.transact(partial(_servers_on, host)):
+            for server in await job.tools.database.transact(partial(servers_on, host)):
                 if server.id not in on_ring:
                     found[server.id] = f"not all its disks are on the ring, and {fence_advice(name)}"
                 elif host not in data.silent:
@@ -103,7 +104,8 @@ async def _unfenced(job: Job) -> dict[str, str]:
     return found
 
 
-def _servers_on(host_id: str, connection: Connection) -> list[ServerRecord]:
+def servers_on(host_id: str, connection: Connection) -> list[ServerRecord]:
+    """The servers that are recorded on a host."""
     return store.all_of(connection, ServerRecord, host_id=host_id)
 
 
@@ -124,29 +126,39 @@ async def _end(
     if reasons:
         count = "1 server" if len(reasons) == 1 else f"{len(reasons)} servers"
         return Outcome(Event.IMPOSSIBLE, f"{count} cannot move; {'; '.join(reasons)}"[:1000], kept)
-    notices = _copy_notices(job)
-    if notices is None:
+    if (staying := _staying_copies(job)) is None:
         return Outcome(data=kept)
+    notices, failures = staying
+    if failures:
+        return Outcome(Event.IMPOSSIBLE, "; ".join(failures)[:1000], kept)
     return Outcome(Event.ARRIVED, data=replace(kept, notices=(*job.task.data.notices, *notices)) if notices else kept)
 
 
-def _copy_notices(job: Job) -> list[str] | None:
-    """What stays on the hosts, and why. None while the ring's upkeep is still moving copies off those that answer."""
-    pools, notices = job.tools.pools, list[str]()
-    for host in map(pools.host, job.data(HostsData).hosts):
+def _staying_copies(job: Job) -> tuple[list[str], list[str]] | None:
+    """What stays on the hosts, as notices and failures. None while copies still move off those that answer."""
+    pools, notices, failures = job.tools.pools, list[str](), list[str]()
+    hosts = [pools.host(host) for host in job.data(HostsData).hosts]
+    names = {host.name for host in hosts}
+    for host in hosts:
         link = pools.links[pools.pool_of_host(host.uuid)]
         if host.uuid in job.data(HostsData).silent and needs_fence(pools, host.uuid):
             notices.append(f"host {host.name} is not fenced; its old guests may run on without disks until it returns")
-        if not host.live or link.inventory is None or ring_verbs(link.hypervisor) is None:
+        if not host.live or (disks := link.disks()) is None or ring_verbs(link.hypervisor) is None:
             continue
-        own = {sr.uuid for sr in link.inventory.srs if not sr.shared and host.uuid in sr.hosts}
-        groups = [group.id for group in groups_of(link.inventory) if own.intersection(group.replication.stores)]
-        if not link.ring_obstacles.keys() >= set(groups):
-            return None
-        for reason, count in sorted(Counter(link.ring_obstacles[group] for group in groups).items()):
+        own = {sr.uuid for sr in disks.inventory.srs if not sr.shared and host.uuid in sr.hosts}
+        staying = Counter[tuple[str, bool]]()
+        for group in (group for group in groups_of(disks.inventory) if own.intersection(group.replication.stores)):
+            copies, is_unplaced = disks.of_disk(group.disk_id).copies, group.id in link.ring_unplaced
+            is_needed = current_without(copies, names) < majority(copies)
+            is_repaired = any(copy.state == BEHIND and copy.host not in names for copy in members(copies))
+            if group.id not in link.ring_obstacles or (is_unplaced and is_needed and is_repaired):
+                return None
+            warning = ", and without this host it would have no majority of current copies" * is_needed
+            staying[link.ring_obstacles[group.id] + warning, is_unplaced and not is_needed] += 1
+        for (reason, is_harmless), count in sorted(staying.items()):
             what = "1 disk on the ring keeps its copy" if count == 1 else f"{count} disks on the ring keep their copies"
-            notices.append(f"{what} on host {host.name}: {reason}")
-    return notices
+            (notices if is_harmless else failures).append(f"{what} on host {host.name}: {reason}")
+    return notices, failures
 
 
 async def requests_on(tools: Tools, hosts: set[str], *, any_zone: bool) -> dict[str, ServerRequest]:
@@ -218,7 +230,7 @@ def together(moves: Sequence[Move]) -> dict[str, list[Move]]:
         membership = move.server.request.membership
         if membership is not None and membership.policy is Policy.AFFINITY:
             found.setdefault(membership.group_id, []).append(move)
-    return {group_id: members for group_id, members in found.items() if len(members) > 1}
+    return {group_id: group for group_id, group in found.items() if len(group) > 1}
 
 
 async def _claim_groups(job: Job, plan: MovePlan, looks: int) -> tuple[list[Move], dict[str, str], list[str]]:

@@ -110,6 +110,7 @@ class _Keeper:
         for step in plan.steps:
             await self._begin(step)
         self._link.ring_obstacles = plan.obstacles | {key: reason for key, (_, reason) in self._refused.items()}
+        self._link.ring_unplaced = frozenset(plan.unplaced)
         if plan.steps:
             await self._tools.pools.look(self._link.record.id)
 

@@ -73,6 +73,8 @@ class Plan:
 
     steps: list[Step] = field(default_factory=list)
     obstacles: dict[str, str] = field(default_factory=dict)
+    unplaced: set[str] = field(default_factory=set)
+    """The groups whose only obstacle is that no store can take the copy."""
 
 
 Choose: TypeAlias = Callable[[Group, Collection[str], Collection[str], Mapping[str, int]], str]
@@ -178,9 +180,16 @@ def plan_replacements(
         return len(group.replication.current), -absent_s, group.size_bytes, group.id
 
     for group, old, outgoing in sorted(wanting, key=urgency):
-        new, obstacle = _store_for(group, old, absences, taken, choose) if old else ("", "")
-        if old and not new and (obstacle := obstacle or _stuck_repair(group, stalls, old)):
-            plan.obstacles[group.id] = obstacle
+        new = ""
+        if old and any(copy.state in _ABSENT for copy in group.replication.copies if copy is not old):
+            plan.obstacles[group.id] = "another of its copies is away or has failed"
+        elif old:
+            new, no_store = _store_for(group, old, absences, taken, choose)
+            if not new and (stuck := _stuck_repair(group, stalls, old)):
+                plan.obstacles[group.id] = stuck
+            elif no_store:
+                plan.obstacles[group.id] = no_store
+                plan.unplaced.add(group.id)
         is_spare = old is not None and old.state is CopyState.CURRENT
         if old is not None and new and (running.total() if is_spare else running[False]) < MOVES_MAX:
             plan.steps.append(Step(group, old.sr, new))
@@ -218,11 +227,9 @@ def _goes_on(
 def _store_for(
     group: Group, old: CopyFacts, absences: Absences, taken: Mapping[str, int], choose: Choose
 ) -> tuple[str, str]:
-    """The new store, or else the obstacle. Neither while a repair has to end first."""
+    """The new store, or else why there is none. Neither while a repair has to end first."""
     copies, incoming = group.replication.copies, group.replication.incoming
     kept = [copy for copy in copies if copy is not old]
-    if any(copy.state in _ABSENT for copy in kept):
-        return "", "another of its copies is away or has failed"
     avoided = {copy.sr for copy in copies}
     if incoming is not None and _has_failed(group, incoming, absences):
         avoided.add(incoming.sr)

@@ -207,7 +207,37 @@ async def test_a_drain_names_a_repair_that_makes_no_progress(autojump_clock, mon
         drained, behind, _ = sorted(await hosts_of(cloud, "data"))
         await set_copies(cloud, behind, CopyState.BEHIND)
         task = await cloud.controller.await_task((await cloud.ask(hosts.EvacuateHost(drained))).task_id, 3600)
-        assert task.data.notices[0].endswith("the repair of one of its copies makes no progress")
+        assert (task.state, "the repair of one of its copies makes no progress" in task.error) == (
+            TaskState.FAILED,
+            True,
+        )
+
+
+@pytest.mark.parametrize("host_count", [3, 4])
+async def test_a_drain_fails_while_a_disk_needs_the_host(autojump_clock, host_count: int) -> None:
+    """Another copy is away. Once that is being repaired, the drain waits."""
+    async with ring_cloud(host_count) as (cloud, _):
+        await cloud.new_volume("data", storage="ring")
+        drained, other, _ = sorted(await hosts_of(cloud, "data"))
+        await set_copies(cloud, other, CopyState.AWAY)
+        task = await cloud.attempt(hosts.EvacuateHost(drained))
+        assert "is away or has failed, and without this host it would have no majority" in task.error
+        await set_copies(cloud, other, CopyState.BEHIND)
+        await trio.sleep(5)
+        drain = await cloud.ask(hosts.EvacuateHost(drained))
+        assert (await cloud.controller.await_task(drain.task_id, 20)).state is TaskState.OPEN
+        await set_copies(cloud, other, CopyState.CURRENT)
+        task = await cloud.controller.await_task(drain.task_id, 3600)
+        assert (task.state is TaskState.OPEN, task.error) == (False, "")
+
+
+async def test_a_drain_fails_if_a_replacement_is_refused(autojump_clock) -> None:
+    """Another host could take the copy."""
+    async with ring_cloud(4) as (cloud, driver):
+        await cloud.new_volume("data", storage="ring")
+        driver.refusal = "no quorum"
+        task = await cloud.attempt(hosts.EvacuateHost(min(await hosts_of(cloud, "data"))))
+        assert (task.state, task.error.endswith("cannot be replaced: no quorum")) == (TaskState.FAILED, True)
 
 
 async def test_a_recovery_needs_lost_copies_and_a_stopped_server(autojump_clock) -> None:
