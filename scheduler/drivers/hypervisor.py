@@ -213,10 +213,8 @@ class DiskFacts:
 
     @property
     def stores(self) -> tuple[str, ...]:
-        """The SRs in which its copies take room, an incoming one's too; empty unless it is on the ring."""
-        if self.replication is None:
-            return ()
-        return tuple(sorted({copy.sr for copy in (*self.replication.copies, self.replication.incoming) if copy}))
+        """See `Replication.stores`; empty unless it is on the ring."""
+        return self.replication.stores if self.replication else ()
 
     @property
     def copies(self) -> tuple[str, ...]:

@@ -72,8 +72,8 @@ class Replication:
 
     @property
     def stores(self) -> tuple[str, ...]:
-        """The SRs of its copies, with that of the incoming one."""
-        return tuple(copy.sr for copy in (*self.copies, self.incoming) if copy is not None)
+        """The SRs of its copies, with that of the incoming one, sorted."""
+        return tuple(sorted({copy.sr for copy in (*self.copies, self.incoming) if copy}))
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from ringstead.commands.cloud.when import when_text
 from ringstead.commands.output import zone_text
+from scheduler.lifecycle.safety.words import ANSWERS, storage_answer
 
 COLUMN: Final = "SURVIVES HOST"
-_ANSWERS: Final = {True: "yes", False: "no", None: "unknown"}
 
 
 def safety_cell(thing: Mapping[str, Any]) -> str:
@@ -20,14 +21,12 @@ def safety_cell(thing: Mapping[str, Any]) -> str:
         return "unknown"
     places = [_place(copy) + f" {_state(copy)}" * (_state(copy) != "current") for copy in safety["copies"]]
     state = [safety["state"]] * (safety["state"] not in ("safe", "degraded"))
-    return f"{_ANSWERS[safety['survives_host']]} ({': '.join(filter(None, (*state, ', '.join(places))))})"
+    return f"{ANSWERS[safety['survives_host']]} ({': '.join(filter(None, (*state, ', '.join(places))))})"
 
 
 def storage_cell(sr: Mapping[str, Any]) -> str:
     """For the disks on an SR."""
-    if sr.get("copies", 1) > 1:
-        return f"yes ({sr['copies']} copies)"
-    return "yes" if sr["shared"] else "no (also holds ring copies)" if sr.get("is_store") else "no"
+    return storage_answer(copies=sr.get("copies", 1), shared=sr["shared"], is_store=sr.get("is_store", False))
 
 
 def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -36,7 +35,7 @@ def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         return
     disks = thing.get("disk_safety", [safety])
     which = f"{safety['name']}: " * (len({disk["text"] for disk in disks}) > 1)
-    yield "survives host", f"{_ANSWERS[safety['survives_host']]} ({which}{safety['text']})"
+    yield "survives host", f"{ANSWERS[safety['survives_host']]} ({which}{safety['text']})"
     for disk in disks:
         name = f"{disk['name']}: " * (len(disks) > 1)
         yield "damage", disk["damage"] and name + disk["damage"]
@@ -44,6 +43,8 @@ def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             where = ", ".join(filter(None, (copy["zone"] and zone_text(copy["zone"]), copy["storage"])))
             problem = f": {copy['problem']}" if copy["problem"] else ""
             yield "copy", f"{name}{_state(copy)} on {_place(copy)}{f' ({where})' * bool(where)}{problem}"
+        if disk["copies"]:
+            yield "last scrub", name + (when_text(disk["scrubbed_s"]) if disk["scrubbed_s"] else "never")
 
 
 def _place(copy: Mapping[str, Any]) -> str:

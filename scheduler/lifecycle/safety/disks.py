@@ -66,13 +66,15 @@ class DiskSafety:
     damage: str = ""
     name: str = ""
     """Set where it is one of a server's disks."""
+    scrubbed_s: float = 0.0
+    """When its last scrub ended; 0 before the first one, and off the ring."""
 
     def without_hosts(self) -> DiskSafety:
         """For members of a project."""
         if not self.copies:
             return self
         copies = tuple([Copy(c.state, zone=c.zone, progress=c.progress, incoming=c.incoming) for c in self.copies])
-        return DiskSafety(self.state, self.survives_host, self.text, copies, name=self.name)
+        return DiskSafety(self.state, self.survives_host, self.text, copies, name=self.name, scrubbed_s=self.scrubbed_s)
 
 
 NOT_REPORTED: Final = DiskSafety(Safety.UNKNOWN, None, "no host reports it")

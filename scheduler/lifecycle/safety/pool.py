@@ -80,7 +80,8 @@ class PoolDisks:
             copies = sorted(map(self._copy, replication.copies), key=lambda copy: copy.zone)
             copies += [replace(self._copy(incoming), incoming=True)] if incoming else []
             self._alike[key] = judge(copies, host=name, damage=replication.damage)
-        return self._alike[key]
+        alike = self._alike[key]
+        return replace(alike, scrubbed_s=replication.scrubbed_s) if replication.scrubbed_s else alike
 
     def _copy(self, facts: CopyFacts) -> Copy:
         sr = self._srs.get(facts.sr)

@@ -8,10 +8,10 @@ from typing import Final
 from ringstead.api.console.frame.view import Badge, Cell, Meter, Notice, Table, Tone
 from scheduler.lifecycle.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
 from scheduler.lifecycle.safety.ring import percent
+from scheduler.lifecycle.safety.words import ANSWERS
 from scheduler.public_names import zone_label
 
 HEADING: Final = "Survives its host"
-_ANSWERS: Final = {True: "yes", False: "no", None: "unknown"}
 _TONES: Final[Mapping[Safety, Tone]] = {
     Safety.STALLED: "bad",
     Safety.DAMAGED: "bad",
@@ -29,7 +29,7 @@ def safety_cell(safety: DiskSafety | None) -> Cell:
     """For lists: the answer, and the hosts or zones of the current copies."""
     if safety is None:
         return ""
-    answer, state = _ANSWERS[safety.survives_host], safety.state
+    answer, state = ANSWERS[safety.survives_host], safety.state
     badge = Badge(answer if state in (Safety.SAFE, Safety.UNKNOWN) else f"{answer}: {state.value}", _TONES[state])
     current = (copy for copy in safety.copies if copy.state == CURRENT and not copy.incoming)
     places = ", ".join(copy.host or zone_label(copy.zone) for copy in current)
@@ -40,7 +40,7 @@ def safety_fact(safety: DiskSafety | None, *, named: bool = False) -> Cell:
     """The answer with its reason."""
     if safety is None:
         return ""
-    return Badge(_ANSWERS[safety.survives_host], _TONES[safety.state]), f"{safety.name}: " * named + safety.text
+    return Badge(ANSWERS[safety.survives_host], _TONES[safety.state]), f"{safety.name}: " * named + safety.text
 
 
 def safety_notices(safety: DiskSafety | None) -> Iterator[Notice]:

@@ -25,6 +25,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.lifecycle.safety.words import storage_answer
 from scheduler.service.hosts import ListHosts
 from scheduler.service.stats import ListStorageUsage, StorageUsage
 from scheduler.service.volumes import ListVolumes
@@ -52,9 +53,7 @@ def _kind(usage: StorageUsage) -> str:
 
 def _survival(usage: StorageUsage) -> str:
     sr = usage.storage
-    if sr.copies > 1:
-        return f"yes, with {sr.copies} copies"
-    return "yes" if sr.shared else "no; it also holds ring copies" if sr.is_store else "no"
+    return storage_answer(copies=sr.copies, shared=sr.shared, is_store=sr.is_store)
 
 
 def _hosts(usage: StorageUsage, names: Mapping[str, str]) -> tuple[Link, ...]:

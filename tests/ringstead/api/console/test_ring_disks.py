@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -13,10 +14,19 @@ import trio
 from proxy.monitoring.health.verdict import Level, Verdict
 from ringstead.commands.cloud.servers import server
 from ringstead.commands.cloud.volumes import volume
+from ringstead.commands.cluster.status import _ring_health
+from ringstead.node import protocol
 from ringstead.node.maintenance import Permission, with_ring_disks
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.findings import with_findings
-from ringstead.processes.ring_disks import controller_news, health_of, host_news, of_objects_only, ring_findings
+from ringstead.processes.host_notes import note_host
+from ringstead.processes.ring_disks import (
+    controller_news,
+    health_of,
+    local_news,
+    of_objects_only,
+    ring_findings,
+)
 from ringstead.services.controller.control_api import control_operations
 from ringstead.services.controller.figures import ring_families
 from scheduler.drivers.replication import CopyState
@@ -24,7 +34,7 @@ from scheduler.libvirt.calls.ring import CONFIG_FILE, FOLDER
 from scheduler.lifecycle.safety.ring import RingHealth
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
-from tests.scheduler.ring_copies import ring_cloud, set_copies, silence
+from tests.scheduler.ring_copies import change_disk, ring_cloud, set_copies, silence
 from tests.scheduler.spanning import SpanningCloud
 from tests.support.command_line import call
 
@@ -61,6 +71,9 @@ async def test_commands_say_where_the_copies_are(tmp_path: Path) -> None:
         shown = await run(server, "show web")
         assert "no (only 2 of 3 copies are current)" in shown
         assert "behind 99% on h3 (z3, h3-local)" in shown
+        assert re.search("last scrub +never", shown)
+        await change_disk(cloud, "data", scrubbed_s=86400.0)
+        assert re.search("last scrub +1970-01-02 00:00:00 UTC", await run(volume, "show data"))
         found = json.loads(await run(volume, "show data --json"))["safety"]
         assert (found["state"], found["survives_host"], len(found["copies"])) == ("degraded", False, 3)
 
@@ -90,12 +103,28 @@ async def test_status_and_may_stop_count_ring_disks(tmp_path: Path) -> None:
 
 def test_without_a_controller_a_hosts_folder_tells_that_disks_are_unknown(tmp_path: Path) -> None:
     """A cluster without the ring keeps its verdict."""
-    assert health_of([controller_news(tmp_path), host_news([tmp_path])]) is None
-    (tmp_path / FOLDER).mkdir()
-    (tmp_path / FOLDER / CONFIG_FILE).touch()
-    health = health_of([controller_news(tmp_path), host_news([tmp_path])])
+    folder = tmp_path / "elsewhere"
+    (folder / FOLDER).mkdir(parents=True)
+    note_host(tmp_path, "ring-disks", folder)
+    assert health_of(local_news(tmp_path, tmp_path)) is None
+    (folder / FOLDER / CONFIG_FILE).touch()
+    health = health_of(local_news(tmp_path, tmp_path))
     assert status(health).text.startswith("the state of the ring disks is unknown")
     assert not with_ring_disks(OBJECTS, "10.0.0.1", health).may_stop
+
+
+async def test_status_asks_nodes_without_object_disks_unless_a_controller_has_told(tmp_path: Path, monkeypatch) -> None:
+    """The controller may run on one of them."""
+    asked = []
+
+    async def ask_reports(members, *_):
+        asked.extend(members)
+        return {4: protocol.Report("", True, (), {}, ring_disks={"known": True})}
+
+    monkeypatch.setattr(protocol, "ask_reports", ask_reports)
+    for news in (None, {}, {"known": True}):
+        assert (await _ring_health([news], ["n4"], tmp_path)).known
+    assert asked == ["n4", "n4"]
 
 
 @pytest.mark.slow
