@@ -42,6 +42,18 @@ class Listing:
     """The others, each with the reason."""
     copies: tuple[Status, ...] = ()
     writers: tuple[Work, ...] = ()
+    unchanged: tuple[str, ...] = ()
+    """On the wire: the `copy_key` of each further copy, which is as in the listing that the caller has."""
+
+    def completed(self, earlier: Listing | None) -> Listing:
+        """With the unchanged copies from that listing."""
+        known = {copy_key(status): status for status in earlier.copies} if earlier else {}
+        return replace(self, copies=(*self.copies, *(known[key] for key in self.unchanged)), unchanged=())
+
+
+def copy_key(status: Status) -> str:
+    """Names a copy among those of its host."""
+    return f"{status.store}/{status.group}"
 
 
 def brief(status: Status) -> Status:

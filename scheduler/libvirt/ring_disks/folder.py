@@ -32,6 +32,8 @@ _START_WRITING: Final = 2
 """SYNC_FILE_RANGE_WRITE."""
 _EAGER_BYTES: Final = 256 << 10
 """Writes of this size go to the device at once, so that it works while the next ones arrive."""
+_FEW_WRITES: Final = 4
+"""So do writes of a guest that flushes after so few, as a database does."""
 _ZEROS_BYTES: Final = 1 << 20
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _libc.fallocate.argtypes = ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64
@@ -44,7 +46,9 @@ class CopyFiles:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._descriptors: dict[str, int] = {}
-        self._are_names_synced = False
+        self._are_names_synced = self._syncs_often = False
+        self._write_count = 0
+        """Since the last sync."""
 
     def _open(self, name: str) -> int | None:
         if name not in self._descriptors:
@@ -89,7 +93,8 @@ class CopyFiles:
         done = os.pwrite(descriptor, data, offset)
         while done < len(data):
             done += os.pwrite(descriptor, memoryview(data)[done:], offset + done)
-        if done >= _EAGER_BYTES:
+        self._write_count += 1
+        if done >= _EAGER_BYTES or (done and self._write_count <= _FEW_WRITES and self._syncs_often):
             _libc.sync_file_range(descriptor, offset, done, _START_WRITING)
 
     def zero(self, name: str, offset: int, length: int) -> None:
@@ -122,6 +127,7 @@ class CopyFiles:
         """See `Files.sync`."""
         if (descriptor := self._open(name)) is not None:
             os.fdatasync(descriptor)
+        self._syncs_often, self._write_count = self._write_count <= _FEW_WRITES, 0
         if not self._are_names_synced:
             sync(self._path)
             self._are_names_synced = True

@@ -66,7 +66,7 @@ async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
     with trio.move_on_after(call.wait_s):
         await node.changed.until(differs)
     await trio.lowlevel.checkpoint()
-    return node.listing if differs() else None
+    return node.listing_since(call.generation if call.run == node.run else 0) if differs() else None
 
 
 async def read_there(node: Node, call: calls.ReadThere) -> bytes:

@@ -18,13 +18,13 @@ import trio
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, TryAgain, Unreachable
 from scheduler.libvirt.calls.ring import Configure, RingConfig
 from scheduler.libvirt.locks import Locks
-from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, Work, brief, catalog_of
+from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, Work, brief, catalog_of, copy_key
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.layout import Entry, Layout
 from scheduler.libvirt.ring_disks.link import Pipe, Signal
 from scheduler.libvirt.ring_disks.peers import Network, Peer
-from scheduler.libvirt.ring_disks.record import Record
+from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.repair import Pace
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.ring_disks.volume import Volume
@@ -68,6 +68,15 @@ class Opened:
     """Whether a merge, or the end of its tenure, is under way."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Listed:
+    basis: tuple[Status, bool]
+    """The copy's own status, and whether its writer's host is silent."""
+    status: Status
+    generation: int
+    """Since which it has been listed like this."""
+
+
 class Node:
     """Its tasks run in `nursery`."""
 
@@ -86,6 +95,7 @@ class Node:
         self._listing: Listing | None = None
         self._catalog: Catalog | None = None
         self._paths: dict[str, str] = {}
+        self._listed: dict[str, _Listed] = {}
         self._listed_silent: set[str] = set()
 
     def configure(self, call: Configure) -> list[LocalStore]:
@@ -137,7 +147,12 @@ class Node:
         if self._listing is None:
             silent = self._listed_silent = self._silent()
             readable = [store for store in self.stores.values() if not store.problem]
-            copies = (brief(status) for store in readable for status in store.statuses)
+            before, self._listed = self._listed, {}
+            for status in (status for store in readable for status in store.statuses):
+                key, basis = copy_key(status), (status, status.writer in silent)
+                if (listed := before.get(key)) is None or listed.basis != basis:
+                    listed = _Listed(basis, brief(replace(status, writer="") if basis[1] else status), self.generation)
+                self._listed[key] = listed
             writers = (each.writer for each in self.opened.values())
             self._listing = Listing(
                 self.host,
@@ -145,10 +160,17 @@ class Node:
                 self.generation,
                 tuple(store.sr for store in readable),
                 tuple((store.sr, store.problem) for store in self.stores.values() if store.problem),
-                tuple(replace(each, writer="") if each.writer in silent else each for each in copies),
+                tuple(each.status for each in self._listed.values()),
                 tuple(Work(each.group, tuple(each.progress.items()), each.problem) for each in writers),
             )
         return self._listing
+
+    def listing_since(self, generation: int) -> Listing:
+        """For a host that has that listing of this run. Sending every copy for each change would cost the most."""
+        listing = self.listing
+        changed = tuple(each.status for each in self._listed.values() if each.generation > generation)
+        unchanged = tuple(key for key, each in self._listed.items() if each.generation <= generation)
+        return replace(listing, copies=changed, unchanged=unchanged)
 
     @property
     def catalog(self) -> Catalog:

@@ -61,9 +61,8 @@ class Peer:
         """Raises nothing."""
         before = self.listing
         try:
-            found = (
-                await self.call(ListCopies(before.run, before.generation, wait_s) if before else ListCopies()) or before
-            )
+            news = await self.call(ListCopies(before.run, before.generation, wait_s) if before else ListCopies())
+            found = before if news is None else news.completed(before)
         except (HypervisorError, trio.TooSlowError):
             found = None
         if found is not None and found.host != self.host:

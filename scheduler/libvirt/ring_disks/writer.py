@@ -305,7 +305,7 @@ class Writer:
         finally:
             self.stream.pause()
         for link in current:
-            if link.failure:
+            if link.failure and not link.is_refused:
                 log.warning("a copy of a disk is left out", group=self.group, store=link.store, reason=link.failure)
         # Copies that have answered everything are equal, and the next election compares nothing.
         await links.changed.until(lambda: not any(link.waiting for link in links.alive))
