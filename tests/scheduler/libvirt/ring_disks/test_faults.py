@@ -38,6 +38,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 KINDS = list(product(("kill", "freeze", "cut"), ("copy", "writer", "takeover", "all")))
 """What happens, and to whom. `takeover` hits the writer's host too, and another host takes the disk meanwhile."""
 USUAL_FAULTS = [("freeze", "copy"), ("cut", "takeover"), ("kill", "all"), ("freeze", "takeover")]
+CALM_FAULTS = [(action, "copy") for action in ("kill", "freeze", "cut")] * 2
+"""The long run begins with these. Later a disk seldom has three current copies, and only then is the pause bounded."""
 PAUSE_S_MAX = 5.0
 FULL = "its file system is full"
 
@@ -119,12 +121,12 @@ class FaultRun:
     async def delete(self, disk_id):
         await persist(lambda: self.holder.call(ring.DeleteRingDisk(disk_id)))
 
-    async def fault(self, action, target):
-        """Cause it, and heal it. The next one may come before the repair has ended."""
+    async def fault(self, action, target, repair_s_max):
+        """Cause it, and heal it. The fault of a copy first waits that long for three current copies."""
         random, old = self._random, self.guest
         other = random.choice([host for host in self.hosts.all if host is not self.holder])
         victims = {"copy": [other], "all": self.hosts.all}.get(target, [self.holder])
-        with trio.move_on_after(self._repair_s_max(target)) as waiting:
+        with trio.move_on_after(repair_s_max if target == "copy" else 0.0) as waiting:
             await self.holder.until(all_current)
         self._pause_s = 0.0
         for host in victims:
@@ -135,7 +137,7 @@ class FaultRun:
         if target in ("copy", "takeover") and not is_during_repair:
             await self.progress()
         else:  # the guest may have to wait; a few of these outlast the hosts' patience with each other
-            await trio.sleep(random.choices((0.0, 0.5, 3.5), (3, 3, 1))[0])
+            await trio.sleep(random.choices((0.2, 0.8, 3.5), (3, 3, 1))[0])
         async with trio.open_nursery() as nursery:
             for host in victims:
                 nursery.start_soon(self._heal, action, host)
@@ -147,12 +149,6 @@ class FaultRun:
         await self.progress()
         self.pauses_s[f"{action} {target}{' during a repair' * is_during_repair}"].append(self._pause_s)
         print(f"hit {''.join(host.name for host in victims)}, paused {self._pause_s:.1f} s")
-
-    def _repair_s_max(self, target):
-        """How long to wait for three current copies first. The bound on the pause holds only then."""
-        if target != "copy":
-            return 0.0
-        return self._random.choice((0.2, 6.0)) if FULL_SIZE else WAIT_S
 
     async def _take_over(self, host):
         self.guest.is_being_replaced = True
@@ -182,7 +178,7 @@ async def test_no_flushed_block_is_lost(folder, request):
     """Nor does an old holder write after a takeover, and after healing all copies are equal."""
     print("seed", seed := int.from_bytes(os.urandom(4), "big"))
     random = Random(seed)
-    faults = random.sample(KINDS * 17, 200) if FULL_SIZE else USUAL_FAULTS
+    faults = CALM_FAULTS + random.sample(KINDS * 17, 200 - len(CALM_FAULTS)) if FULL_SIZE else USUAL_FAULTS
     with three_hosts(folder, tls=True, apart=True) as hosts:
         await hosts.start()
         await hosts.all[0].create(size_bytes=DISK_BYTES)
@@ -193,7 +189,7 @@ async def test_no_flushed_block_is_lost(folder, request):
                 nursery.start_soon(run.take_snapshots)
                 for number, fault in enumerate(faults):
                     print(f"{datetime.now(UTC):%T} fault {number}, holder {run.holder.name}:", *fault, end=", ")
-                    await run.fault(*fault)
+                    await run.fault(*fault, WAIT_S if number < len(CALM_FAULTS) else random.choice((0.2, 3.0)))
                 run.is_ending = True
             run.guest.scope.cancel()
         with request.getfixturevalue("capsys").disabled():  # asked for earlier, it would hide the progress from `-s`
