@@ -113,11 +113,12 @@ def test_the_readme_and_the_first_steps_work_word_for_word(tmp_path: Path, own_n
 
 
 @full_size_only
-def test_a_guest_survives_restarts_and_returns_with_the_cluster(tmp_path: Path) -> None:
-    """It outlives agents, libvirt and the controller. It boots again after a stop or a kill, also in a moved folder."""
+@pytest.mark.parametrize("options", ["", "--storage ring"] if IS_ROOT else [""])
+def test_a_guest_survives_restarts_and_returns_with_the_cluster(tmp_path: Path, options: str) -> None:
+    """It outlives the services and libvirt. It boots again after a stop or a kill, also in a moved folder."""
     with GuestCluster(tmp_path / "data") as cluster:
         cluster.add_demo_image()
-        cluster.run("server", "create", "web", "--flavor", "demo", "--image", "demo")
+        cluster.run("server", "create", "web", "--flavor", "demo", "--image", "demo", *options.split())
         boot = cluster.ssh("web", BOOT_ID)
         assert cluster.supervisor is not None
         for pid, command in descendants(cluster.supervisor.pid).items():
@@ -125,6 +126,8 @@ def test_a_guest_survives_restarts_and_returns_with_the_cluster(tmp_path: Path) 
                 os.kill(pid, signal.SIGKILL)
         for index in range(len(cluster.folder.numbers)):
             cluster.kill("compute", index)
+        for index in range(len(cluster.processes("ring-disks"))):
+            cluster.kill("ring-disks", index)
         cluster.kill("controller")
         cluster.wait_ready()
         cluster.run("server", "suspend", "web", "--wait")
