@@ -14,7 +14,7 @@ from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.blocks import allocated_blocks
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import service, upkeep, writer
+from scheduler.libvirt.ring_disks import nbd, service, upkeep, writer
 from tests.scheduler.libvirt.ring_disks.services import services
 
 DATA = random.Random(1).randbytes(MIB)
@@ -123,6 +123,22 @@ async def test_an_export_serves_only_its_server(tmp_path):
         async with await trio.open_unix_socket(export.socket) as stream:
             with pytest.raises(Unreachable):
                 await NbdClient(stream, "disk").handshake(export.name.replace(".web.", ".other."), None)
+
+
+async def test_a_dead_clients_remaining_writes_are_dropped(tmp_path):
+    """Behind a request that has waited, they could land after those of the next guest."""
+    async with services(tmp_path) as (a, _, _):
+        await a.create()
+        export = await a.call(ring.ExportRingDisk("disk", "web"))
+        async with await trio.open_unix_socket(export.socket) as stream:
+            await NbdClient(stream, "disk").handshake(export.name, None)
+            status, write = (
+                nbd._REQUEST.pack(nbd._REQUEST_MAGIC, 0, kind, 0, 0, 512) for kind in (nbd._BLOCK_STATUS, nbd._WRITE)
+            )
+            await stream.send_all(status + write + DATA[:512])
+        await a.until_node(lambda node: not a.service._clients)
+        async with a.open() as disk:
+            assert await disk.read(0, 512) == bytes(512)
 
 
 async def test_snapshots_reverts_and_merges(tmp_path):
