@@ -51,7 +51,7 @@ class Audit:
 def _check_votes(promised: dict[str, Status], record: Record) -> None:
     filled = [store for store, each in promised.items() if each.record is not None]
     voters = [store for store in filled if not promised[store].is_restored]
-    if record.version and not has_quorum(voters, record) and not set(record.members) <= set(filled):
+    if record.layout.entries and not has_quorum(voters, record) and not set(record.members) <= set(filled):
         raise Violation(f"an epoch begins with the votes of {voters}, among the members {record.members}")
 
 

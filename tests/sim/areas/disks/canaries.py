@@ -4,16 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from scheduler.libvirt.ring_disks import writer
+from scheduler.libvirt.ring_disks import election, links, quorum, upkeep, writer
 from scheduler.libvirt.ring_disks.copy import Copy
-from scheduler.libvirt.ring_disks.messages import WRITE
+from scheduler.libvirt.ring_disks.layout import Layout
+from scheduler.libvirt.ring_disks.messages import WRITE, split_key
+from scheduler.libvirt.ring_disks.record import Status
 from scheduler.libvirt.ring_disks.repair import Repair
 from scheduler.libvirt.ring_disks.session import Session
+from scheduler.libvirt.ring_disks.spans import Spans
+from scheduler.libvirt.ring_disks.stamps import Stamps
 from scheduler.libvirt.ring_disks.stream import Stream
+from scheduler.libvirt.ring_disks.volume import Volume
 from tests.sim.area import Canary
 
 KILL, POWER, BLACKOUT = "a process is killed", "a machine loses power", "all machines lose power"
@@ -21,7 +27,14 @@ CUT, SLOW = "a machine is cut off", "a machine's network is slow"
 
 
 def _bug(
-    name: str, seed: int, owner: object, attribute: str, wrong: Callable[..., Any], kinds: tuple[str, ...], *steps: str
+    name: str,
+    seed: int,
+    owner: object,
+    attribute: str,
+    wrong: Callable[..., Any],
+    kinds: tuple[str, ...],
+    *steps: str,
+    request_gap_s: float = 0.08,
 ) -> Canary:
     """`wrong` replaces a function, and gets the real one as its first argument."""
 
@@ -31,7 +44,12 @@ def _bug(
         return patch.object(owner, attribute, property(function) if isinstance(real, property) else function)
 
     hosts = "abcd" if "replace_copy" in steps else "abc"
-    focus = {"hosts": hosts, "fault gap": 2.5, "request gap": 0.1, "steps": dict.fromkeys(steps or ("find",), 1)}
+    focus = {
+        "hosts": hosts,
+        "fault gap": 2.0 if len(kinds) > 1 else 4.0,
+        "request gap": request_gap_s,
+        "steps": dict.fromkeys(steps or ("find",), 1),
+    }
     return Canary(name, (seed,), replaced=replaced, kinds=kinds, focus=focus, heal_s=120.0)
 
 
@@ -39,14 +57,39 @@ def _nothing(*arguments: object, **options: object) -> None:
     pass
 
 
+def _first_answer_counts(real, stream, link):
+    real(stream, link)
+    while stream._pending and link in stream._current and stream._pending[0][0] <= link.acknowledged:
+        stream._pending.popleft()[1](True)
+
+
 def _promise_in_memory(real, copy, *arguments):
     with patch.object(copy, "_save", partial(setattr, copy, "_header")):
         return real(copy, *arguments)
 
 
+def _obeys_anybody(real, session, requests):
+    if session._copy is not None:
+        session._copy.session = session
+    return real(session, requests)
+
+
 def _swaps_at_once(real, record, current):
-    changed = real(record, current)
-    return real(changed, current)
+    return real(real(record, current), current)
+
+
+def _prefers_old_epochs(real, statuses):
+    statuses = list(statuses)
+    best = real(replace(each, joined=-each.joined) for each in statuses)
+    return best and next(each for each in statuses if each.store == best.store)
+
+
+async def _no_difference(real, source, target, files):
+    return []
+
+
+async def _top_layer_only(real, source, target, files):
+    return [key for key in await real(source, target, files) if split_key(key)[0] // 2 == max(files) // 2]
 
 
 def _reads_from_learners(real, stream, head, got, index):
@@ -62,10 +105,43 @@ def _forgets_stamps(real, copy, *arguments):
     return real(copy, *arguments)
 
 
+def _heats_without_sync(real, stamps, keys):
+    with patch.object(stamps._files, "sync", _nothing):
+        real(stamps, keys)
+
+
+def _overwrites_the_guest(real, repair, target, file, start, data, written, tag):
+    real(repair, target, file, start, data, Spans(), tag)
+
+
 def _reorders_writes(real, session, requests):
     writes = [request for request in requests if request[0] == WRITE]
     order = iter(writes[::-1] if session._hello.store == "b" else writes)
     return real(session, [next(order) if request[0] == WRITE else request for request in requests])
+
+
+def _keeps_its_layers(real, copy, record, *, joins):
+    own = copy.status.record
+    real(copy, replace(record, layout=own.layout) if joins and own is not None else record, joins=joins)
+
+
+def _removes_when_alone(real, copy, answers):
+    return real(copy, answers) or (copy.votes and len(answers) == 1)
+
+
+def _bit_with_data(real, volume, batch):
+    with patch.object(volume.stream, "flush", lambda done=_nothing: done(True)):
+        real(volume, batch)
+
+
+def _resends_nothing(real, stream, *arguments):
+    stream._log.clear()
+    real(stream, *arguments)
+
+
+def _waits_long(real, links_):
+    with patch.object(links, "LAG_S_MAX", 60.0):
+        real(links_)
 
 
 async def _scrubs_nothing(real, *arguments):
@@ -73,11 +149,42 @@ async def _scrubs_nothing(real, *arguments):
 
 
 CANARIES = (
+    _bug("one copy's answer acknowledges a write", 4, Stream, "heard", _first_answer_counts, (CUT,), "take_over"),
     _bug("a flush syncs nothing", 1, Copy, "flush", _nothing, (BLACKOUT,)),
     _bug("a promise is not stored", 1, Copy, "promise", _promise_in_memory, (KILL, POWER)),
+    _bug("a copy obeys an earlier writer", 1, Session, "_apply_all", _obeys_anybody, (CUT, SLOW), "take_over"),
+    _bug("a writer goes on after a takeover", 8, writer.Writer, "_require_tenure", _nothing, (CUT,), "take_over"),
+    _bug(
+        "a restored copy votes",
+        2,
+        Status,
+        "votes",
+        lambda real, status: status.record is not None,
+        ("a directory is restored", CUT),
+    ),
     _bug("two members change at once", 1, writer, "next_members", _swaps_at_once, (CUT,), "replace_copy"),
-    _bug("a copy that is behind serves reads", 1, Stream, "_read", _reads_from_learners, (KILL, CUT)),
+    _bug("the source is a copy of an earlier epoch", 1, quorum, "newest", _prefers_old_epochs, (CUT, BLACKOUT)),
+    _bug("an election makes no copies equal", 1, election, "differing", _no_difference, (KILL, POWER)),
+    _bug("a copy that is behind serves reads", 2, Stream, "_read", _reads_from_learners, (KILL, CUT)),
     _bug("a handover compares blocks", 1, Copy, "promise", _forgets_stamps, (SLOW,)),
+    _bug("a region changes before it is durably marked", 2, Stamps, "heat", _heats_without_sync, (POWER, BLACKOUT)),
+    _bug("a repair overwrites a newer write", 2, Repair, "_put", _overwrites_the_guest, (KILL, "a disk is slow")),
     _bug("one copy reorders writes", 1, Session, "_apply_all", _reorders_writes, (SLOW,)),
-    _bug("a scrub repairs nothing", 1, Repair, "scrub_page", _scrubs_nothing, (SLOW,)),
+    _bug("a copy that was away misses a snapshot", 1, Copy, "accept", _keeps_its_layers, (KILL, CUT), "snapshot"),
+    _bug(
+        "a crash keeps the list of changes",
+        3,
+        Layout,
+        "with_written",
+        lambda real, layout, blocks: real(layout, blocks or []),
+        (KILL,),
+        "snapshot",
+        request_gap_s=0.8,
+    ),
+    _bug("a new copy gets no snapshots", 1, writer, "differing", _top_layer_only, (CUT,), "snapshot", "replace_copy"),
+    _bug("a copy that sees no other is deleted", 1, upkeep, "may_remove", _removes_when_alone, (CUT,)),
+    _bug("a map's bit does not wait for its data", 7, Volume, "_allocate", _bit_with_data, (BLACKOUT,), "snapshot"),
+    _bug("nothing is sent again after an election", 4, Stream, "resume", _resends_nothing, (CUT, POWER)),
+    _bug("a silent copy keeps the guest waiting", 2, links.Links, "tick", _waits_long, ("a machine is frozen",)),
+    _bug("a scrub repairs nothing", 2, Repair, "scrub_page", _scrubs_nothing, (SLOW,)),
 )
