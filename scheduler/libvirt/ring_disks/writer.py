@@ -308,7 +308,13 @@ class Writer:
             if link.failure and not link.is_refused:
                 log.warning("a copy of a disk is left out", group=self.group, store=link.store, reason=link.failure)
         # Copies that have answered everything are equal, and the next election compares nothing.
-        await links.changed.until(lambda: not any(link.waiting for link in links.alive))
+        # Without a majority among them, a silent one would be given all the patience that a needed copy gets.
+        await links.changed.until(
+            lambda: (
+                not any(link.waiting for link in links.alive)
+                or not has_quorum([link.store for link in current if not link.failure], self.record)
+            )
+        )
         if trio.current_time() - began_s > _YIELD_S[1]:
             self._yield_s = _YIELD_S[0]
 
