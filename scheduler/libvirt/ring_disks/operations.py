@@ -35,6 +35,7 @@ T = TypeVar("T")
 
 HANDOVER_S_MAX: Final = 3.0
 """How long a holder has to give a disk up in order, before it is taken."""
+_GLANCE_S: Final = 1.0
 _ATTEMPTS: Final = 3
 _LOOK_BYTES: Final = 1 << 30
 
@@ -299,10 +300,14 @@ async def _route(node: Node, group: Group, call: Call[None]) -> None:
         except trio.TooSlowError:
             raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer") from None
         return
-    with trio.move_on_after(HANDOVER_S_MAX), suppress(HypervisorError, trio.TooSlowError):
-        if not node.peer(home).is_silent:
-            await node.peer(home).call(message)
-            return
+    with suppress(HypervisorError, trio.TooSlowError):
+        if (peer := node.peer(home)).is_silent:
+            with trio.move_on_after(_GLANCE_S):  # it may just have restarted
+                await peer.refresh()
+        with trio.move_on_after(HANDOVER_S_MAX):
+            if not peer.is_silent:
+                await peer.call(message)
+                return
     await _run_here(node, group, serial, call)
 
 

@@ -140,7 +140,7 @@ class Writer:
                     if self.record == self._proposed:
                         return self.record
                     if (links := self._links) is None:
-                        raise Superseded("another host has taken the disk")
+                        raise Superseded("the disk's writer on this host has ended")
                     if (record := change(self.record)) == self.record:
                         return record
                     await self._store(links, replace(record, version=self.record.version + 1))
