@@ -88,7 +88,7 @@ class Group:
         """Whether a writer could bring the copies that answer up to date. It is meant for a set without one."""
         found = [self.answers[store] for store in self.record.stores if store in self.answers]
         if self.record.is_deleted:
-            return any(each.record is not None and not each.record.is_deleted for each in found)
+            return any(each.needs_tombstone for each in found)
         if len(self.record.members) > COPIES or self.record.incoming in self.answers:
             return True
         return (

@@ -68,7 +68,7 @@ def may_remove(copy: Status, answers: Mapping[str, Status]) -> bool:
     own = copy.record
     if own is not None and own.is_deleted:
         others = [answers.get(store) for store in (*own.stores, *own.former)]
-        if all(each is not None and (each.record is None or each.record.is_deleted) for each in others):
+        if all(each is not None and not each.needs_tombstone for each in others):
             return True
     best = newest(each for each in answers.values() if each.votes)
     if best is None or best.record is None or copy.store in best.record.stores or best.joined <= copy.promised:

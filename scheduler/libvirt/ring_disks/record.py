@@ -76,6 +76,11 @@ class Status:
     used_bytes: int = 0
 
     @property
+    def needs_tombstone(self) -> bool:
+        """Whether it would outlast its set's deletion. A new copy gets data before it gets a record."""
+        return bool(self.stamp_sum or self.writer) if self.record is None else not self.record.is_deleted
+
+    @property
     def votes(self) -> bool:
         """Whether it counts towards the majority of an election."""
         return self.record is not None and not self.is_restored

@@ -65,4 +65,5 @@ def test_a_tombstone_waits_for_every_store_that_had_a_copy():
     members = [copy(store, 5, gone) for store in "abd"]
     assert not may_remove(members[0], by_store(*members))
     assert not may_remove(members[0], by_store(*members, copy("c", 3)))
+    assert not may_remove(members[0], by_store(*members, Status("c", "group", promised=5, stamp_sum=7)))
     assert may_remove(members[0], by_store(*members, Status("c", "group")))
