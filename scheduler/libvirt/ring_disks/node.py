@@ -220,7 +220,7 @@ class Node:
         peer = next((self.peers.get(store.host) for store in self.config.stores if store.sr == sr), None)
         if peer is None or peer.is_silent:
             raise OSError(errno.EHOSTUNREACH, "its host does not answer")
-        return await self.machine.network.connect(peer.address)
+        return await peer.connect()
 
     def open(self, group: str, known: Record, *, founds: bool = False) -> Opened:
         """The set's writer on this host. If there is none, one starts."""

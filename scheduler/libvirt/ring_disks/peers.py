@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -46,7 +47,22 @@ class Peer:
         """None while it does not answer."""
         self.is_silent = False
         """Whether the last attempt to reach it has failed."""
+        self._pipes: WeakKeyDictionary[Pipe, int] = WeakKeyDictionary()
+        """Each with the run of the service that it leads to."""
         self.scope, self._waiting = trio.CancelScope(), trio.CancelScope()
+
+    async def connect(self) -> Pipe:
+        """To its copies. Raises OSError."""
+        pipe = await self._network.connect(self.address)
+        if self.listing is not None:
+            self._pipes[pipe] = self.listing.run
+        return pipe
+
+    def _close_dead_pipes(self, run: int) -> None:
+        """A host that has lost power closes no connection, and a writer that needs its copy would wait for long."""
+        for pipe in [pipe for pipe, made_in in self._pipes.items() if made_in != run]:
+            del self._pipes[pipe]
+            pipe.close()
 
     async def call(self, call: Call[A], silence_s: float = SILENCE_S) -> A:
         """Raises HypervisorError, and TooSlowError if the heartbeats stop."""
@@ -73,8 +89,10 @@ class Peer:
         if found is not now or not self.is_silent:
             self.listing, self.is_silent = found, found is None
             self._changed()
-            if self.is_silent:
+            if found is None:
                 self._waiting.cancel()  # its heartbeats may still arrive, and nothing would try again
+            elif now is None or now.run != found.run:
+                self._close_dead_pipes(found.run)
 
     async def follow(self) -> None:
         """Until `scope` is cancelled."""
