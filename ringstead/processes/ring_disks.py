@@ -79,6 +79,12 @@ def health_of(news: Iterable[News]) -> RingHealth | None:
     return RingHealth(False, troubles=(Trouble(Safety.UNKNOWN, text, remedy),))
 
 
+def is_host(address: str, news: Iterable[News]) -> bool:
+    """Whether the controller knows a disk service at this address."""
+    health = health_of(news)
+    return health is not None and address in health.stops
+
+
 def ring_findings(health: RingHealth | None) -> list[Finding]:
     """Their levels are those that objects in the same state have."""
     troubles = health.troubles if health else ()

@@ -29,7 +29,7 @@ from ringstead.node.protocol import ask_reports
 from ringstead.node.record import Member, canonical
 from ringstead.node.registry import Registry
 from ringstead.processes.control import ask, control_path
-from ringstead.processes.ring_disks import health_of, local_news
+from ringstead.processes.ring_disks import health_of, is_host, local_news
 from ringstead.settings.config import ProxyConfig
 
 EXIT_NO: Final = 3
@@ -151,7 +151,7 @@ async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> 
                 replicators[member.place.address] = (
                     reports[member.number].replicator if member.number in reports else {}
                 )
-        elif all(replica.device.node != name for replica in cluster.replicas.values()):
+        elif all(replica.device.node != name for replica in cluster.replicas.values()) and not is_host(name, news):
             raise UsageError(f"the ring has no disk at {name}; name the machine by its address")
         else:
             with suppress(ClusterDown, KeyError):

@@ -23,6 +23,7 @@ from ringstead.processes.host_notes import note_host
 from ringstead.processes.ring_disks import (
     controller_news,
     health_of,
+    is_host,
     local_news,
     of_objects_only,
     ring_findings,
@@ -90,6 +91,8 @@ async def test_status_and_may_stop_count_ring_disks(tmp_path: Path) -> None:
         assert answer.may_stop
         assert answer.reason.endswith("keep 2 of 3 copies; server web pauses until this node's disk service is back")
         assert with_ring_disks(OBJECTS, "10.0.0.9", await health()) == OBJECTS
+        news = [await trio.to_thread.run_sync(controller_news, tmp_path / "run")]
+        assert (is_host("10.0.0.1", news), is_host("10.0.0.9", news), is_host("10.0.0.1", [])) == (True, False, False)
         await set_copies(cloud, "h3", CopyState.AWAY)
         assert status(await health()).level == Level.FEWER_COPIES
         assert "all data" not in repr(status(await health()))
