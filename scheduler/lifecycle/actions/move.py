@@ -95,9 +95,8 @@ async def claim_target(job: Job) -> Outcome:
                 lambda: job.tools.chooser.book(request, job.claim_key, Role.TARGET, guard=job.fenced)
             )
         except NoValidHost as error:
-            if not data.to_storage or request.zone is None or reasons.SR_SPACE in error.counts:
+            if not data.to_storage or not (hint := _conversion_hint(request, error, volumes)):
                 raise
-            hint = "a conversion moves the server to another host, so name another zone with --zone"
             raise NoValidHost(f"{error}; {hint}", error.counts) from None
         _, target = await job.holds(server.id)
     if target is None or target.host is None:
@@ -111,6 +110,16 @@ async def claim_target(job: Job) -> Outcome:
             from_pool=pools.pool_of_host(held.host.host_id),
         )
     )
+
+
+def _conversion_hint(request: ServerRequest, error: NoValidHost, volumes: Iterable[VolumeRecord]) -> str:
+    """Why no host can take a conversion, where the counts do not say it; or else nothing."""
+    if reasons.SR_SPACE not in error.counts:
+        hint = "a conversion moves the server to another host, so name another zone with --zone"
+        return "" if request.zone is None else hint
+    typed = {disk.disk_id for disk in request.disks if disk.converts and disk.volume_type}
+    names = ", ".join(f"{volume.name} ({volume.type})" for volume in volumes if volume.id in typed)
+    return names and f"the new storage must also match the type of each volume: {names}"
 
 
 def _disks_to_convert(job: Job, request: ServerRequest) -> list[str]:

@@ -19,7 +19,7 @@ from scheduler.service.errors import ServiceError
 from scheduler.service.hosts import EvacuateHost
 from scheduler.service.quotas import ShowStatistics
 from scheduler.service.storage import SetDefaultStorage
-from scheduler.service.volume_types import ListStorage
+from scheduler.service.volume_types import ListStorage, SetVolumeType
 from scheduler.testing.hypervisor_memory import no_fault
 from tests.scheduler.lifecycle.world import GIB, MIB, memory_engine
 from tests.scheduler.spanning import SpanningCloud, ring_world, spanning_cloud
@@ -188,6 +188,14 @@ async def test_an_attached_volume_is_converted_alone(cloud: SpanningCloud) -> No
     with pytest.raises(ServiceError, match="on the ring already"):
         await cloud.ask(volumes.MoveVolume("web-0", "demo", storage="ring"))
     assert await cloud.differences() == []
+
+
+async def test_a_refused_conversion_names_the_volume_types(cloud: SpanningCloud) -> None:
+    """Local storage has room, but a type of the ring alone rules it out."""
+    await cloud.ask(SetVolumeType("slow", tags=("ring",)))
+    await cloud.create("web", block_devices=[BlockDevice(size_bytes=GIB, type="slow")])
+    with pytest.raises(ServiceError, match=r"must also match the type of each volume: web-0 \(slow\)"):
+        await cloud.ask(servers.MigrateServer("web", "demo", zone="z2", storage="local"))
 
 
 @pytest.mark.parametrize("fails", ["migrate", "create_disk"])
