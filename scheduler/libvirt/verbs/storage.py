@@ -117,6 +117,10 @@ class Storages:
         view = self._hosts.view
         if (definition := in_use(view.definitions).get(sr)) is not None:
             return definition
+        if sr == RING_SR:
+            raise RequestError(
+                "storage ring consists of the hosts' directories; `ringstead volume ring set` has its settings"
+            )
         if sr in view.srs:
             raise RequestError(
                 f"storage {view.srs[sr].facts.name} is a host's own, and is added and removed with that host"

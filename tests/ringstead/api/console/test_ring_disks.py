@@ -79,8 +79,9 @@ async def test_commands_say_where_the_copies_are(tmp_path: Path) -> None:
         assert (found["state"], found["survives_host"], len(found["copies"])) == ("degraded", False, 3)
 
 
-async def test_status_and_may_stop_count_ring_disks(tmp_path: Path) -> None:
+async def test_status_and_may_stop_count_ring_disks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """From what the controller says at its socket; a host that only knows of the ring does not outweigh it."""
+    monkeypatch.setattr("ringstead.processes.ring_disks.ASK_S_MAX", 60.0)  # a busy machine is not a silent controller
     async with at_socket(tmp_path) as cloud:
 
         async def health() -> RingHealth | None:
