@@ -68,7 +68,7 @@ class Copy:
         self.lock = threading.Lock()
         self.session: object | None = None
         """The connection that has the promise."""
-        self.is_removed = False
+        self.is_removed = self._is_repairing = False
         self._writer = self._problem = ""
         self._recent: set[int] = set()
         """The regions that were written since the last `cool`."""
@@ -110,6 +110,7 @@ class Copy:
             self._writer,
             self._problem,
             self.files.used_bytes(),
+            self._is_repairing,
         )
         if status != self.status:
             self.status = status
@@ -121,11 +122,11 @@ class Copy:
 
     # --------------------------------------------------------------------------------------------------------- epochs
 
-    def promise(self, epoch: int, session: object, host: str) -> bool:
+    def promise(self, epoch: int, session: object, host: str, is_repairing: bool) -> bool:
         """False unless the epoch is higher than any that was promised."""
         if epoch <= self._header.promised or self.is_removed:
             return False
-        self.session, self._writer = session, host
+        self.session, self._writer, self._is_repairing = session, host, is_repairing
         self._save(replace(self._header, promised=epoch))
         self._publish()
         return True

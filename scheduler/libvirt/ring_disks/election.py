@@ -106,7 +106,7 @@ class Election:
             raise NoQuorum("too few of its copies answer")
         return found
 
-    async def promise(self) -> Basis:
+    async def promise(self, *, is_repairing: bool) -> Basis:
         """Get promises for an epoch above all that were seen."""
         links, first = self._links, self._basis()
         self.epoch = max(each.promised for each in self.statuses.values()) + (
@@ -125,7 +125,9 @@ class Election:
 
         async def ask(link: Link) -> None:
             try:
-                self.statuses[link.store] = unpack(await link.ask(PROMISE, offset=self.epoch).get(), Status)
+                self.statuses[link.store] = unpack(
+                    await link.ask(PROMISE, offset=self.epoch, tag=is_repairing).get(), Status
+                )
             except LinkFailed:
                 return
             if nursery.cancel_scope.deadline == math.inf and basis(self.statuses.values(), self._founding):

@@ -29,7 +29,7 @@ ZERO: Final = 4
 FLUSH: Final = 5
 READ: Final = 6
 PROMISE: Final = 7
-"""The offset is the epoch. The reply is a `Status`. Every kind but HELLO needs the promise."""
+"""The offset is the epoch, and the tag is `Status.is_repairing`. The reply is a `Status`. Only HELLO needs no promise."""
 EXTENTS: Final = 8
 """The first parts of a range that may hold data. The tag is how many at most."""
 DIGESTS: Final = 9

@@ -74,6 +74,8 @@ class Status:
     """Uuid of the host whose connection has its promise."""
     problem: str = ""
     used_bytes: int = 0
+    is_repairing: bool = False
+    """That writer has asked for the promise only to look after the copies, so no guest's writer waits for it."""
 
     @property
     def needs_tombstone(self) -> bool:

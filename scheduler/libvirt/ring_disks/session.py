@@ -63,10 +63,14 @@ class Session:
     def _answer(self, requests: list[Request]) -> bool:
         if not requests:
             return True
-        kind, _, epoch, _, _, body = requests[0]
+        kind, _, epoch, _, tag, body = requests[0]
         if kind == messages.HELLO:
             self._hello = unpack(bytes(body), Hello)
-        goes_on = self._greet(kind, epoch) if kind in (messages.HELLO, messages.PROMISE) else self._apply_all(requests)
+        goes_on = (
+            self._greet(kind, epoch, bool(tag))
+            if kind in (messages.HELLO, messages.PROMISE)
+            else self._apply_all(requests)
+        )
         replies, self._replies = self._replies, []
         self._send(b"".join(replies))
         return goes_on
@@ -75,7 +79,7 @@ class Session:
         self._replies += REPLY.pack(outcome, len(body)), body
         return outcome < messages.REFUSED
 
-    def _greet(self, kind: int, epoch: int) -> bool:
+    def _greet(self, kind: int, epoch: int, is_repairing: bool) -> bool:
         store = self._find(self._hello.store)
         if store is None or store.problem:
             return self._reply(FAILED, (store.problem if store else "its host has no such directory").encode())
@@ -88,7 +92,7 @@ class Session:
         if not copy.lock.acquire(timeout=_LOCK_S_MAX):
             return self._reply(FAILED, b"its disk hangs")
         try:
-            if not copy.promise(epoch, self, self._hello.host):
+            if not copy.promise(epoch, self, self._hello.host, is_repairing):
                 return self._reply(messages.REFUSED)
             self._copy = copy
             return self._reply(OK, pack(copy.status))

@@ -243,18 +243,18 @@ class Writer:
     async def _elect(self, links: Links) -> None:
         around, election = self._around, Election(links, self.record, self._founding)
         self._require_tenure(await election.gather())
-        has_rival = self._epoch and any(
-            each.promised > self._epoch and each.writer not in ("", around.host) for each in election.statuses.values()
-        )
-        if has_rival and not self._has_tenure and self._wanted is None:
+        others = (each for each in election.statuses.values() if each.writer not in ("", around.host))
+        rivals = [each for each in others if 0 < self._epoch < each.promised]
+        is_repairing = not self._has_tenure and self._wanted is None
+        if rivals and is_repairing:
             raise Superseded("another host looks after the copies")
-        if has_rival and self._has_tenure:
+        if self._has_tenure and not all(each.is_repairing for each in rivals):
             self._epoch = max(each.promised for each in election.statuses.values())
             self._yield_s = min(2 * (yield_s := self._yield_s), _YIELD_S[1])
             await trio.sleep(yield_s)
             raise LinkFailed("another host holds an election")
         try:
-            start = await election.promise()
+            start = await election.promise(is_repairing=is_repairing)
         finally:
             self._epoch = election.epoch
         self._require_tenure(start)
