@@ -100,7 +100,7 @@ def _reads_from_learners(real, stream, head, got, index):
 
 
 def _forgets_stamps(real, copy, *arguments):
-    if copy._writer not in ("", arguments[-1]):
+    if copy._writer not in ("", arguments[2]):
         copy._stamps.doubt()
     return real(copy, *arguments)
 
