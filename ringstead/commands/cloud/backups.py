@@ -27,7 +27,7 @@ from ringstead.commands.cloud.client import (
     show_pairs,
     wait_option,
 )
-from ringstead.commands.cloud.when import when_text
+from ringstead.commands.cloud.when import Duration, duration_text, when_text
 from ringstead.commands.control_backup import backup_cluster
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
@@ -37,29 +37,12 @@ if TYPE_CHECKING:
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
     from scheduler.service.service import Request
 
-_UNITS_S: Final = {"w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
-_WORDS_S: Final = {"hourly": 3600, "daily": 86400, "weekly": 7 * 86400, "never": 0, "0": 0}
 _RESTORE_OPTIONS: Final = {
     "new_server": {"zone", "network", "stopped"},
     "into_server": set[str](),
     "new_volume": {"zone", "near", "type"},
     "into_volume": set[str](),
 }
-
-
-class Duration(click.ParamType[int]):
-    """30m, 6h, 1d, 2w, in seconds. A capital M is refused: it may mean months."""
-
-    name = "duration"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        text = str(value).strip()
-        if text.lower() in _WORDS_S:
-            return _WORDS_S[text.lower()]
-        match = re.fullmatch(r"([0-9]{1,9}) ?(m|(?i:[wdhs]|weeks?|days?|hours?|min|minutes?))", text, re.ASCII)
-        if match is None:
-            self.fail(f"{short(text)!r} is not a duration: write 30m, 6h, 1d or 2w", param, ctx)
-        return int(match[1]) * _UNITS_S[match[2][0].lower()]
 
 
 class TimeOfDay(click.ParamType[int]):
@@ -72,15 +55,6 @@ class TimeOfDay(click.ParamType[int]):
         if match is None:
             self.fail(f"{short(str(value))!r} is not a time of day: write 02:30 or 22:00", param, ctx)
         return int(match[1]) * 3600 + int(match[2]) * 60
-
-
-def duration_text(seconds: float) -> str:
-    """Its two largest units: 1d 2h."""
-    parts, left = [], int(seconds)
-    for unit in "dhms":
-        count, left = divmod(left, _UNITS_S[unit])
-        parts += [f"{count}{unit}"] if count else []
-    return " ".join(parts[:2]) or "0s"
 
 
 def _when(time_s: float) -> str:

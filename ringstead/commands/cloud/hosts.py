@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ringstead.commands.cloud.backups import Duration
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
@@ -24,6 +23,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.stats import host_stats
+from ringstead.commands.cloud.when import Duration
 from ringstead.commands.groups import Group
 from ringstead.commands.output import count_text, zone_text
 from ringstead.errors import RingsteadError, UsageError

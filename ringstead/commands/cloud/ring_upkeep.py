@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ringstead.commands.cloud.backups import Duration, duration_text
 from ringstead.commands.cloud.client import Controller, cloud_command, owner_option, say, show_pairs
+from ringstead.commands.cloud.when import Duration, duration_text
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
