@@ -46,6 +46,7 @@ NOT_ON_POOLS = {
     "LimitVerbs": "the simulator's pools lack it",
     "RevertVerbs": "the simulator's pools lack it",
     "StorageVerbs": "it would affect other servers",
+    "RingVerbs": "it would affect other servers",
     "FencingVerbs": "it is about hosts that are silent",
     "MetricVerbs": "it only reads, and the controller does that all the time",
     "AccessVerbs": "it changes only the driver's own settings",
