@@ -35,6 +35,7 @@ from typing import Final, Literal, Protocol, TypeAlias
 import trio
 
 from scheduler.drivers.replication import Replication
+from scheduler.drivers.stalls import Ending, Stall
 from scheduler.drivers.traits import NO_LIMITS, DiskLimits, Traits
 from scheduler.records.types import Firmware
 
@@ -279,6 +280,10 @@ class VmFacts:
     """None where only `BackupVerbs.boot_settings` says."""
     pci_addresses: tuple[tuple[str, str], ...] = field(default=(), compare=False)
     """MAC or disk id, and address in the guest, of each device whose PCI address is fixed."""
+    stall: Stall | None = field(default=None, compare=False)
+    """Why its host has paused it, or cannot start it. One that is paused like this counts as running."""
+    ending: Ending = field(default=Ending.UNKNOWN, compare=False)
+    """Why it is halted."""
 
 
 @dataclass(frozen=True, slots=True)

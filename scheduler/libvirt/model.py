@@ -14,6 +14,7 @@ from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
 from scheduler.drivers.replication import Replication
+from scheduler.drivers.stalls import Ending, Stall
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.definitions import Definition
 from scheduler.records.types import Firmware
@@ -201,6 +202,8 @@ class VmReport:
     nvram: bytes = field(default=b"", repr=False)
     """Its UEFI variables, compressed: another host needs them if this one dies."""
     guest: Guest = field(default=Guest(), compare=False)
+    stall: Stall | None = field(default=None, compare=False)
+    ending: Ending = Ending.UNKNOWN
 
 
 @dataclass(frozen=True, slots=True)

@@ -257,6 +257,8 @@ class View:
             home=placed.host,
             firmware=vm.firmware,
             pci_addresses=pci_addresses(vm) if prefix == "vd" else (),
+            stall=report.stall if self.is_live(placed.host) else None,
+            ending=report.ending,
         )
 
     def _attached(self, slot: Slot, device: str, plugged: bool, is_ours: bool) -> AttachedDisk:

@@ -39,6 +39,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from scheduler.drivers.replication import RING, RING_SR
+from scheduler.drivers.stalls import Stall
 from scheduler.drivers.table import driver_of
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
@@ -86,6 +87,8 @@ class PoolLink:
     """By `Replication.group`: why a copy that should move cannot."""
     ring_unplaced: frozenset[str] = frozenset()
     """The groups among those whose only obstacle is that no store can take the copy."""
+    stalls: Mapping[str, Stall] = field(default_factory=dict)
+    """By server id: why an active server is paused, or waits to start again."""
     _disks: PoolDisks | None = field(default=None, init=False, repr=False, compare=False)
 
     def disks(self) -> PoolDisks | None:

@@ -41,7 +41,7 @@ class Restart(Enum):
 
     NEVER = "never"
     AFTER_FAILURE = "after-failure"
-    """It ran when its host lost power or was rebooted."""
+    """It ran when its host lost power or was rebooted, or its QEMU has crashed."""
     ALWAYS = "always"
     """Also when its guest shut itself down, or another tool did; not when it was stopped here."""
 

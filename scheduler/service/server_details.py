@@ -9,6 +9,7 @@ from sqlalchemy import Connection, Table, select
 
 from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import HostFacts
+from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.pools import PoolLink
@@ -55,6 +56,8 @@ class ServerDetails:
     """See `running_instance_id`. Only `ShowServer` has it."""
     disk_safety: tuple[DiskSafety, ...] = field(default=(), compare=False)
     """Of its disks and volumes; `ListServers` and `ShowServer` have it."""
+    stall: Stall | None = None
+    """Why it does not run although it is active. The same two requests have it."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
@@ -129,6 +132,12 @@ def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
     hosts = () if link.inventory is None else link.inventory.hosts
     down = next((host for host in hosts if host.uuid == server.host_id and not host.live), None)
     return "" if down is None else down_state(link, down)
+
+
+def stall_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> Stall | None:
+    """See `ServerDetails.stall`."""
+    link = links.get(server.pool_id)
+    return link.stalls.get(server.id) if link is not None and server.state is ServerState.ACTIVE else None
 
 
 def down_state(link: PoolLink, host: HostFacts) -> str:

@@ -51,7 +51,7 @@ from scheduler.records.types import (
 from scheduler.service.defaults import with_defaults, with_keys
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of
+from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of, stall_of
 from scheduler.service.service import Context, InProject, Request, Resource
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -70,6 +70,7 @@ def _observed(
     return replace(
         server,
         silence=silence,
+        stall=stall_of(server.record, tools.pools.links),
         recovery=recovery_of(connection, tools.pools, server.record),
         status=status_of(layout, key, guests.get(key), None if silence else tools.now_s()),
         disk_safety=safety.of_server(server.record),

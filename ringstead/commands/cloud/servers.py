@@ -182,7 +182,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
             "PROJECT": "project",
-            "STATE": lambda each: state_text(each) + (", in rescue" if each.get("rescue_image") else ""),
+            "STATE": _state_cell,
             "ZONE": lambda each: zone_text(each["zone"]),
             "HOST": _host_text,
             "VCPUS": "vcpus",
@@ -195,6 +195,14 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
         as_json=as_json,
         everywhere=lambda: controller.send_fields("ListServers", **filled(**where | {"project": ""}))["servers"],
     )
+
+
+def _shown_state(server: dict[str, Any]) -> str:
+    return str(server["stall"]["label"] if "stall" in server else server["state"])
+
+
+def _state_cell(server: dict[str, Any]) -> str:
+    return state_text(server | {"state": _shown_state(server)}) + (", in rescue" if server.get("rescue_image") else "")
 
 
 def _host_text(server: dict[str, Any]) -> str:
@@ -220,7 +228,8 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("id", found["id"]),
             ("name", found["name"]),
             ("project", found["project"]),
-            ("state", found["state"]),
+            ("state", _shown_state(found)),
+            ("reason", found.get("stall", {}).get("text")),
             ("fault", found["fault"]),
             (
                 "held" if task and task.get("held") else "at work",

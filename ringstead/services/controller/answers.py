@@ -111,6 +111,7 @@ def server(details: ServerDetails) -> Answer:
         "zone": details.zone,
         "host": details.host,
         "silence": details.silence,
+        **({"stall": {**asdict(details.stall), "label": details.stall.label}} if details.stall else {}),
         **({"recovery": {**asdict(details.recovery), "text": details.recovery.text}} if details.recovery else {}),
         "pool": details.pool,
         "image": details.image,

@@ -11,16 +11,18 @@ A volume that lies on another storage than is recorded has gone there with its s
 along to another pool.
 
 A server that ran and is off may have been switched off, or its host lost power. The host tells: it has another boot time
-than the one that is recorded. So the recorded one is kept until all servers that ran there have been dealt with.
+than the one that is recorded. So the recorded one is kept until all servers that ran there have been dealt with. A
+libvirt host also says how each guest has ended, so a crash is told from a shutdown.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from scheduler.drivers.hypervisor import HostFacts, PoolInventory, PowerState, VmFacts
+from scheduler.drivers.stalls import Ending
 from scheduler.records.types import (
     HostRecord,
     Restart,
@@ -47,6 +49,7 @@ class ServerChange:
     pool_id: str
     host_id: str
     """The recorded one as long as it is off in the same pool and can start there."""
+    ending: Ending = field(default=Ending.UNKNOWN, compare=False)
 
     def has_moved(self, server: ServerRecord) -> bool:
         """Whether it is elsewhere."""
@@ -74,7 +77,7 @@ def server_changes(
         if not vm.host and server.host_id in hosts and hosts[server.host_id].fenced:
             continue  # the record remembers that it ran, until it restarts elsewhere or with its host
         host_id = vm.host or home(pools[pool_id], server, server.host_id if pool_id == server.pool_id else "")
-        change = ServerChange(STATES[vm.power], pool_id, host_id)
+        change = ServerChange(STATES[vm.power], pool_id, host_id, vm.ending)
         if change != ServerChange(server.state, server.pool_id, server.host_id):
             found[server.id] = change
     return found
@@ -155,4 +158,5 @@ def returns(server: ServerRecord, change: ServerChange, rebooted: Collection[str
     """Whether a server that is off is to be started again."""
     if server.state is not ServerState.ACTIVE or change.state is not ServerState.STOPPED:
         return False
-    return server.restart is Restart.ALWAYS or (server.restart is Restart.AFTER_FAILURE and server.host_id in rebooted)
+    has_failed = server.host_id in rebooted if change.ending is Ending.UNKNOWN else change.ending is Ending.FAILURE
+    return server.restart is Restart.ALWAYS or (server.restart is Restart.AFTER_FAILURE and has_failed)

@@ -34,6 +34,7 @@ from scheduler.lifecycle.observed.changes import (
 )
 from scheduler.lifecycle.observed.recorded import Records, identities, read_records
 from scheduler.lifecycle.observed.repair import claim_where_it_is
+from scheduler.lifecycle.observed.waiting import stalls_in
 from scheduler.lifecycle.offloading import claim_host
 from scheduler.lifecycle.task_data import RestartData
 from scheduler.lifecycle.tools import Tools
@@ -125,8 +126,9 @@ class Watcher:
         before = self._seen
         found = server_changes(records.servers, pools, records.busy)
         self._seen = {key: (servers[key], change) for key, change in found.items()}
-        for key, (server, change) in self._seen.items():
-            if before.get(key) == (server, change):
+        stalled = self._note_stalls(servers, pools, boots.keys() - new)
+        for key, (server, change) in sorted(self._seen.items(), key=lambda each: each[1][0].start_order):
+            if before.get(key) == (server, change) and key not in stalled:
                 await self._record(server, change, boots.keys() - new)
         waiting = {server.host_id for server, _ in self._seen.values()}
         done = {
@@ -137,6 +139,17 @@ class Watcher:
         if done:
             changes: list[Change] = [(HostRecord, host, {"booted_s": boot}) for host, boot in done.items()]
             await self._tools.database.transact(lambda c: _write(c, changes))
+
+    def _note_stalls(
+        self, servers: Mapping[str, ServerRecord], pools: Mapping[str, PoolInventory], rebooted: Collection[str]
+    ) -> set[str]:
+        """Returns the servers that must not be started yet."""
+        returning = {key for key, (server, change) in self._seen.items() if returns(server, change, rebooted)}
+        up_for_s = {host: self._tools.now_s() - self._booted[host] for host in rebooted}
+        links = self._tools.pools.links
+        for pool_id, link in links.items():
+            link.stalls = stalls_in(pools[pool_id], servers, returning, up_for_s) if pool_id in pools else {}
+        return {key for link in links.values() for key in link.stalls if key in returning}
 
     async def _follow_volumes(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
         """Record and claim where volumes lie that others have moved, if two looks in a row have shown it."""
