@@ -18,7 +18,8 @@ import pytest
 
 from ringstead.one_machine.hosts.mounts import QEMU_ID
 from ringstead.settings.config import NETWORK_SOCKET
-from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
+from tests.nodes.cloud_site import run
+from tests.nodes.site import QUICK, tokens_in, until
 from tests.support import bmcs
 from tests.support.guest import IDLE_READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
@@ -43,18 +44,6 @@ server = http.server.HTTPServer(("127.0.0.1", 0), Switch)
 print(server.server_port, flush=True)
 server.serve_forever()
 """
-
-
-def run(host: TestHost, *words: str | Path, code: int | None = 0, source: Path | None = None) -> str:
-    """`ringstead WORDS` as root on a host; -> its output, with its complaint where it is to fail."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGSTEAD_")}
-    environment["RINGSTEAD_ISOLATED"] = "1"
-    environment |= {"PYTHONPATH": str(source)} if source else {}
-    done = host.run(sys.executable, "-m", "ringstead", *words, check=False, env=environment, timeout=DEADLINE_S)
-    said = done.stdout + done.stderr
-    print(f"{time.strftime('%T')} {host.name}$ ringstead", *words, f"\n{'' if '--json' in words else said}")
-    assert code in (None, done.returncode), said
-    return said if code else done.stdout
 
 
 def shown(host: TestHost, *words: str) -> Any:
