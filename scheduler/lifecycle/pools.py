@@ -390,12 +390,16 @@ def hosts_of(
 def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = THIN_RATIO) -> list[Sr]:
     """The pool's SRs for placement. Disks that are not ours are foreign; so are snapshots, which no claim covers. A snapshot
     counts with what it takes and not with its size: backups leave several on every disk. Cached images count like snapshots,
-    config drives and CDs with their size. On the ring they count in each of their stores."""
+    config drives and CDs with their size. On the ring they count in each of their stores. What else is used of a
+    libvirt host's directory belongs to other files on its file system."""
     if link.inventory is None:
         return []
     foreign: dict[str, int] = {}
     images: dict[str, set[str]] = {}
+    written: dict[str, int] = {}
     for disk in link.inventory.disks:
+        for sr_id in disk.stores or (disk.sr,):
+            written[sr_id] = written.get(sr_id, 0) + disk.used_bytes
         image_id = cached_image(disk.disk_id)
         if image_id and not disk.unfinished:
             images.setdefault(disk.sr, set()).add(image_id)
@@ -413,6 +417,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
         # The volume type `ring` means the ring itself, not a directory that has this tag to be a store.
         tags = facts.tags | {RING} if facts.uuid == RING_SR else facts.tags - {RING} if has_ring else facts.tags
         reached = facts.hosts if facts.shared else frozenset(sorted(facts.hosts)[:1])
+        is_directory = facts.thin and facts.type in ("dir", "nfs")  # elsewhere, what a disk takes is unknown or stale
         found.append(
             Sr(
                 sr_id=facts.uuid,
@@ -432,6 +437,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
                 enabled=record.enabled and bool(facts.hosts) and not link.problem,
                 other_zones=link.zones.get(facts.uuid, ())[1:],
                 is_store=facts.is_store and record.enabled,
+                other_bytes=max(0, facts.used_bytes - written.get(facts.uuid, 0)) if is_directory else 0,
             )
         )
     return found

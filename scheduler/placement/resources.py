@@ -18,7 +18,7 @@ Invariants: sizes are not negative; a host's device is of kind `host`, an SR's o
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from ring.messages import short
@@ -153,6 +153,7 @@ class Sr:
     unenforced_types    types that it would offer, if its pool could enforce their limits on IOPS and bandwidth
     is_store            new copies of disks on the ring may go there, in a minority also while its host is away
     is_default          of the ring: new disks that name no storage go there
+    other_bytes         the part of `used_bytes` that is in no disk: other files on the same file system
     """
 
     sr_id: str
@@ -175,12 +176,13 @@ class Sr:
     unenforced_types: frozenset[str] = frozenset()
     is_store: bool = False
     is_default: bool = False
+    other_bytes: int = 0
 
     def __post_init__(self) -> None:
         _check_id("SR", self.sr_id)
         if self.device.kind != "sr":
             raise InventoryError(f"SR {self.sr_id}: its device in the ring is of kind {self.device.kind!r}, not 'sr'")
-        for what in ("size_bytes", "used_bytes", "foreign_bytes", "reserved_bytes"):
+        for what in ("size_bytes", "used_bytes", "foreign_bytes", "reserved_bytes", "other_bytes"):
             _check_range(f"SR {self.sr_id}: {what}", getattr(self, what), SR_BYTES_MAX)
         if not 0 < self.over_subscription <= OVER_SUBSCRIPTION_MAX:
             raise InventoryError(
@@ -201,15 +203,40 @@ class Sr:
 
     @property
     def limit_bytes(self) -> int:
-        """What the disks of ours together may have of it, by virtual size."""
-        usable = max(0, self.size_bytes - self.reserved_bytes)
+        """What the disks of ours together may have of it, by virtual size. Nothing while thin storage is full."""
+        if self.thin and is_full(self.size_bytes, self.used_bytes):
+            return 0
+        usable = max(0, self.size_bytes - self.reserved_bytes - self.other_bytes)
         whole = int(usable * self.over_subscription) if self.thin else usable
         return max(0, whole - self.foreign_bytes)
+
+    def room_bytes(self, claimed_bytes: int) -> int:
+        """What is left for new disks: neither claimed, nor more than the free space allows."""
+        free_bytes = (self.size_bytes - self.used_bytes) * (self.over_subscription if self.thin else 1)
+        return max(0, min(self.limit_bytes - claimed_bytes, int(free_bytes)))
 
     @property
     def is_open(self) -> bool:
         """Whether new disks may come: enabled, with weight in the ring, and not written full."""
         return self.enabled and self.device.weight > 0 and self.used_bytes + self.reserved_bytes <= self.size_bytes
+
+
+def is_full(size_bytes: int, used_bytes: int) -> bool:
+    """Whether so little of a storage is free that writes to thin disks are about to fail."""
+    return size_bytes - used_bytes < min(64 << 20, size_bytes // 100)
+
+
+def steadied(sr: Sr, stored_limit_bytes: int) -> Sr:
+    """The SR with a slightly lower limit, which stays the stored one while other files grow and shrink a little.
+
+    Otherwise every line of a log on the same file system would cause a write to the database.
+    """
+    if not sr.other_bytes:
+        return sr
+    slack_bytes = int(min(1 << 30, sr.size_bytes // 500) * sr.over_subscription)
+    above_bytes = sr.limit_bytes - stored_limit_bytes
+    held_bytes = above_bytes if 0 <= above_bytes <= 2 * slack_bytes else slack_bytes
+    return replace(sr, foreign_bytes=sr.foreign_bytes + held_bytes)
 
 
 def _check_id(what: str, text: str) -> None:

@@ -175,7 +175,7 @@ class DeleteVolumeType(Request[VolumeTypeRecord]):
 
 @dataclass(frozen=True, slots=True)
 class StorageDetails:
-    """An SR. `free_bytes` is what nobody has claimed; `types` has its tags too. Several zones are joined by commas."""
+    """An SR. `free_bytes` is the room for new disks; `types` has its tags too. Several zones are joined by commas."""
 
     id: str
     name: str
@@ -191,6 +191,8 @@ class StorageDetails:
     """How many copies of each disk Ringstead keeps."""
     is_store: bool = False
     """Copies of disks on the ring go here."""
+    used_bytes: int = 0
+    """Physically taken, also by other files on the same file system."""
 
 
 @dataclass(frozen=True)
@@ -203,7 +205,7 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
         tools = context.controller.tools
         claimed = {each.limit.sr_id: each.size_bytes for each in (await tools.database.block(tools.claims.usage))[1]}
         srs = tools.chooser.srs()
-        free = {sr.sr_id: max(0, sr.limit_bytes - claimed.get(sr.sr_id, 0)) for sr in srs}
+        free = {sr.sr_id: sr.room_bytes(claimed.get(sr.sr_id, 0)) for sr in srs}
         by_zone: Counter[Zone] = Counter()
         for sr in srs:
             by_zone[sr.zone] += free[sr.sr_id] if sr.is_store else 0
@@ -223,6 +225,7 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
                 facts.problems if (facts := seen.get(sr.sr_id)) else (),
                 copies=COPIES if facts and facts.type == RING else 1,
                 is_store=bool(facts and facts.is_store),
+                used_bytes=sr.used_bytes,
             )
             for sr in srs
             if sr.pool_id in tools.pools.links

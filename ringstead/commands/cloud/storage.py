@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -72,8 +73,12 @@ def storage_list(data: Path, config: Path | None, as_json: bool) -> None:
     _list_storage(data, config, as_json)
 
 
-def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
+def _used_text(sr: Mapping[str, Any]) -> str:
+    """Controllers of version 0.3 do not say it."""
+    return f"{sr['used_bytes'] / sr['size_bytes']:.0%}" if "used_bytes" in sr and sr["size_bytes"] else ""
 
+
+def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
     srs = Controller(data, config).send_fields("ListStorage")["srs"]
     show_list(
         srs,
@@ -85,10 +90,11 @@ def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
             "KIND": lambda each: "shared" if each["shared"] else "local",
             "SIZE": lambda each: short_size_text(each["size_bytes"]),
             "FREE": lambda each: short_size_text(each["free_bytes"]),
+            "USED": _used_text,
             "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
             COLUMN: storage_cell,
         },
-        right=["SIZE", "FREE"],
+        right=["SIZE", "FREE", "USED"],
         as_json=as_json,
     )
     for sr in () if as_json else srs:

@@ -165,6 +165,7 @@ def storage_families(storage: Sequence[StorageUsage], hosts: Sequence[HostStats]
     size = Family("ringstead_storage_size_bytes", "Size of a storage repository.", GAUGE)
     used = Family("ringstead_storage_used_bytes", "Physical space used in a storage repository.", GAUGE)
     promised = Family("ringstead_storage_promised_bytes", "Total size of the disks in a storage repository.", GAUGE)
+    room = Family("ringstead_storage_room_bytes", "Room for new disks in a storage repository.", GAUGE)
     names = {each.host.id: each.host.name for each in hosts}
     for each in storage:
         sr = each.storage
@@ -173,4 +174,5 @@ def storage_families(storage: Sequence[StorageUsage], hosts: Sequence[HostStats]
         size.add(sr.size_bytes, **labels)
         used.add(each.used_bytes, **labels)
         promised.add(each.promised_bytes, **labels)
-    return [size, used, promised]
+        room.add(sr.free_bytes, **labels)
+    return [size, used, promised, room]

@@ -40,7 +40,7 @@ from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.storage_choice import add_ring_type, is_ring_default, read_default
 from scheduler.lifecycle.zones import record_zones
 from scheduler.placement.claim import HostLimit, HostUsage, SrLimit, SrUsage
-from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
+from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, steadied
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.tables import POOLS, SERVERS
@@ -133,6 +133,8 @@ class Refresher:
                 offered = offered_types(sr.sr_id, sr.volume_types, types)
                 unenforced = offered & limited if limit_verbs(link.hypervisor) is None else frozenset()
                 srs.append(replace(sr, volume_types=offered - unenforced, unenforced_types=unenforced))
+        stored = {each.limit.sr_id: each.limit.size_bytes for each in usage[1]}
+        srs = [steadied(sr, stored.get(sr.sr_id, 0)) for sr in srs]
         if is_ring_default(default, srs):
             srs = [replace(sr, is_default=True) if sr.sr_id == RING_SR else sr for sr in srs]
         await self.database.block(lambda: self._set_limits(hosts, srs, *usage))
