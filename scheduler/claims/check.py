@@ -312,10 +312,12 @@ def _check_disk(disk: DiskShare, srs: list[SrUsage]) -> None:
 def _check_sr(after: SrUsage, *, may_be_closed: bool) -> None:
     limit = after.limit
     if not limit.is_open and not may_be_closed:
-        raise Conflict(f"SR {limit.sr_id} takes no new disks", kind=reasons.CLOSED, resource=limit.sr_id)
+        text = reasons.with_remedy("its storage takes no new disks", reasons.CLOSED)
+        raise Conflict(text, kind=reasons.CLOSED, resource=limit.sr_id)
     if after.size_bytes > limit.size_bytes:
         over = -(-(after.size_bytes - limit.size_bytes) // _MIB)
-        raise Conflict(f"SR {limit.sr_id} lacks {over} MiB of space", kind=reasons.SR_SPACE, resource=limit.sr_id)
+        text = reasons.with_remedy(f"its storage lacks {over} MiB of space", reasons.SR_SPACE)
+        raise Conflict(text, kind=reasons.SR_SPACE, resource=limit.sr_id)
 
 
 def check_project_quota(project: str, quota: Quota, before: ProjectUsage, after: ProjectUsage) -> None:

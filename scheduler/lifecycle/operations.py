@@ -26,7 +26,6 @@ from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
 from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle import holds, tasks
-from scheduler.lifecycle.machine import verb_of
 from scheduler.lifecycle.new_server import BlockDevice as BlockDevice
 from scheduler.lifecycle.new_server import DefaultNetwork as DefaultNetwork
 from scheduler.lifecycle.new_server import NewServer as NewServer
@@ -34,6 +33,7 @@ from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.stage_words import stage_text
 from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.task_names import task_text
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Zone, zone_name
@@ -135,10 +135,10 @@ class TransactionContext:
         """Busy while a task is at work on it."""
         task = tasks.open_task(self.connection, subject)
         if task is not None and holds.is_held(task):
-            raise Busy(f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is {task.error}")
+            raise Busy(f"{noun} {name} is busy: task {task.id}, {task_text(task)}, is {task.error}")
         if task is not None:
             raise Busy(
-                f"{noun} {name} is busy: task {task.id}, {verb_of(task)}, is {stage_text(task.kind, task.stage)}"
+                f"{noun} {name} is busy: task {task.id}, {task_text(task)}, is {stage_text(task.kind, task.stage)}"
             )
 
 

@@ -169,6 +169,7 @@ def volume_request_of(
         volume=True,
         image_id=volume.image_id or None,
         storage=storage,
+        name=volume.name,
     )
     return VolumeRequest(disk, volume.project, parse_zone(volume.zone), host_id or None, frozenset(excluded))
 
@@ -201,4 +202,5 @@ def _request(
         image_id=server.image_id or None,
         host_ids=hosts,
         excluded_host_ids=excluded,
+        name=server.name,
     )

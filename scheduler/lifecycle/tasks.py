@@ -23,6 +23,7 @@ from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 from scheduler import statements
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.task_data import RestartData, Uses
+from scheduler.lifecycle.task_names import subject_names
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
 from scheduler.records.tables import SNAPSHOTS, TASK_BACKUP, TASK_SNAPSHOT, TASKS
@@ -64,6 +65,7 @@ def submit(
     connection: Connection, kind: str, subject: str, project: str, data: Mapping[str, Any], now_s: float
 ) -> TaskRecord:
     """A new task at its first stage."""
+    data = {**data, **TaskData(subject_name=subject_names(connection, [subject]).get(subject, ""))}
     record = TaskRecord(0, kind, MACHINES[kind].first, subject, project, TaskState.OPEN, TaskData.of(data), now_s)
     return store.add_task(connection, record)
 

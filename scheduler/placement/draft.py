@@ -123,7 +123,9 @@ def _as_one(unit: Unit, away_from: frozenset[str]) -> ServerRequest:
     zones = {request.zone for request in requests if request.zone is not None}
     host_ids = [request.host_ids for request in requests if request.host_ids]
     if len(zones) > 1 or (host_ids and not frozenset.intersection(*host_ids)):
-        raise RequestError(f"{first.server_id} and the rest of its affinity group ask for different places")
+        raise RequestError(
+            f"{first.name or first.server_id} and the rest of its affinity group ask for different places"
+        )
     return ServerRequest(
         first.server_id,
         first.project,
@@ -140,6 +142,7 @@ def _as_one(unit: Unit, away_from: frozenset[str]) -> ServerRequest:
         forbidden_traits=_union([r.forbidden_traits | r.flavor.forbidden_traits for r in requests]),
         required_tags=_union([r.required_tags | r.flavor.required_tags for r in requests]),
         disks=_all_disks(requests),
+        name=f"{first.name or first.server_id} with its affinity group",
         host_ids=frozenset.intersection(*host_ids) if host_ids else frozenset(),
         excluded_host_ids=_union([excluded, *(request.excluded_host_ids for request in requests)]),
         is_unit=True,

@@ -186,6 +186,8 @@ def _disk_sentence(inventory: Inventory, request: ServerRequest, index: int) -> 
         if largest == NOTHING:
             if any(disk.volume_type in inventory.srs[sr].unenforced_types for sr in inventory.in_reach(index)):
                 return reasons.NO_LIMITS, f"its pool cannot enforce the limits of volume type {disk.volume_type}"
+            if any(inventory.sr_free[sr] < 0 for sr in inventory.in_reach(index)):
+                return reasons.SR_SPACE, f"the SRs in reach have no room for disk {disk.disk_id}"
             offers = f" offers volume type {disk.volume_type} and" if disk.volume_type is not None else ""
             return reasons.SR_TYPE, f"no SR in reach{offers} takes disk {disk.disk_id}"
         if largest < disk.size_bytes:

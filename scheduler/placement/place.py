@@ -34,6 +34,8 @@ from scheduler.public_names import zone_label
 
 DEFAULTS = PlacementSettings()
 
+_HOSTS_EXAMINED_MAX = 20
+"""For the words of a refusal, which must stay cheap with thousands of hosts."""
 _NO_HOSTS = "there are none yet: add a host with `ringstead node add-compute` or `ringstead pool add`"
 
 
@@ -127,7 +129,7 @@ def place_volume(
             continue
         counts[kind] = counts.get(kind, 0) + 1
     if not found:
-        raise NoValidSr(_no_sr_message(inventory, request, counts), counts)
+        raise NoValidSr(_no_sr_message(request, counts), counts)
     found.sort(key=lambda entry: (-entry[0], entry[1]))
     found = found[: max(settings.choice_count, settings.alternate_count + 1)]
     equals = sum(score > found[0][0] - settings.choice_margin for score, _ in found[: settings.choice_count]) or 1
@@ -144,7 +146,7 @@ def _is_for_ring(inventory: Inventory, request: VolumeRequest) -> bool:
 
 
 def _on_ring(inventory: Inventory, request: VolumeRequest) -> VolumePlacement:
-    ring, refusal = inventory.ring, f"cannot place volume {request.disk.disk_id}"
+    ring, refusal = inventory.ring, f"cannot place volume {request.disk.name or request.disk.disk_id}"
     if ring is not None and request.zone is not None and request.zone not in ring.zones:
         zone = zone_label(zone_name(request.zone))
         raise NoValidSr(f"{refusal}: no host in zone {zone} reaches the ring; choose another zone", {reasons.ZONE: 1})
@@ -158,27 +160,31 @@ def _on_ring(inventory: Inventory, request: VolumeRequest) -> VolumePlacement:
 
 
 def _ring_obstacle(inventory: Inventory, request: ServerRequest) -> str:
-    """Why the ring does not take the server's disks on any host, as the end of a message; empty if it does."""
+    """Why the ring does not take the server's disks on any host; empty if it does."""
     disks = [disk for disk in request.disks if disk.sr_id != RING_SR and wants_ring(inventory, disk)]
     try:
         if disks:
             assign_copies(inventory, disks)
     except NoValidSr as error:
-        return f"; {error}"
+        return str(error)
     return ""
 
 
 def no_valid_host(inventory: Inventory, request: ServerRequest) -> NoValidHost:
-    """The error that says why there is none, with how many hosts each thing is in the way of."""
+    """The error that says why there is none and what to do, with how many hosts each thing is in the way of."""
     counts = count_in_the_way(inventory, request)
-    listed = ", ".join(f"{kind} {count}" for kind, count in counts.items())
-    size = f"{request.flavor.memory_mib} MiB, {request.flavor.vcpus} vCPUs"
+    kinds, why = set(counts), "" if counts else _NO_HOSTS
+    if reasons.SR_SPACE in kinds:  # which stands for any obstacle to a disk
+        turned_down = kinds_in_the_way(inventory, request)
+        indexes = [index for index, kind in enumerate(turned_down) if kind in (None, reasons.SR_SPACE)]
+        kinds.remove(reasons.SR_SPACE)
+        kinds |= {sentence(inventory, request, index, reasons.SR_SPACE)[0] for index in indexes[:_HOSTS_EXAMINED_MAX]}
+        why = _ring_obstacle(inventory, request)
+    flavor = request.flavor
+    size = f"{flavor.memory_mib} MiB with overhead, {flavor.vcpus} vCPU{'s' * (flavor.vcpus != 1)}"
     where = f" in zone {zone_label(zone_name(request.zone))}" if request.zone is not None else ""
-    return NoValidHost(
-        f"no host{where} can take server {request.server_id} ({size}); "
-        + (f"hosts ruled out, by reason: {listed}{_ring_obstacle(inventory, request)}" if listed else _NO_HOSTS),
-        counts,
-    )
+    name = request.name or request.server_id
+    return NoValidHost(f"no host{where} can take server {name} ({size}): {why or reasons.advice(kinds)}", counts)
 
 
 def _best(
@@ -226,9 +232,11 @@ def _weighed_verdict(
     return Verdict(host_id, reasons.OUTWEIGHED, reason, score, added)
 
 
-def _no_sr_message(inventory: Inventory, request: VolumeRequest, counts: dict[str, int]) -> str:
-    listed = ", ".join(f"{kind} {count}" for kind, count in sorted(counts.items(), key=lambda item: -item[1]))
-    size = f"{-(-request.disk.size_bytes // MIB)} MiB"
-    return f"no SR can take volume {request.disk.disk_id} ({size}); " + (
-        f"SRs ruled out, by reason: {listed}" if listed else _NO_HOSTS
-    )
+def _no_sr_message(request: VolumeRequest, counts: dict[str, int]) -> str:
+    disk = request.disk
+    # Storage that the server's host does not reach, or of another kind, is no news while there is some that would do.
+    kinds = counts.keys() - {reasons.DISK_REACH} or counts.keys()
+    if not kinds.isdisjoint((reasons.SR_SPACE, reasons.NO_LIMITS)):
+        kinds = kinds - {reasons.SR_TYPE}
+    why = reasons.advice(kinds) if counts else _NO_HOSTS
+    return f"no SR can take volume {disk.name or disk.disk_id} ({-(-disk.size_bytes // MIB)} MiB): {why}"

@@ -1,10 +1,11 @@
 """What can be in the way of a server on a host, in one word each: for counts, for tests, for programs.
 
-The sentences for people are made where the check is; each begins with what the matter is and gives the figures.
+The sentence about one host is made where the check is, and gives the figures. `advice` sums up all hosts for a refusal.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from typing import Final
 
 CHOSEN: Final = "chosen"
@@ -39,3 +40,48 @@ CLOSED: Final = "closed"
 """At commit: the host or SR takes nothing new now, or is gone."""
 CONTENDED: Final = "contended"
 """At commit: others changed the same host again and again while we tried."""
+
+_OUT_OF_SERVICE: Final = (
+    "hosts are out of service",
+    "try again later, or have an administrator check `ringstead host list`",
+)
+_HINTS: Final = ("it must be with or apart from other servers", "drop that condition, or move those servers")
+_ADVICE: Final[Mapping[str, tuple[str, str]]] = {
+    SR_SPACE: ("storage lacks room", "ask for less, delete volumes or snapshots, or add storage"),
+    NO_LIMITS: ("the storage cannot enforce the limits of its volume type", "choose a type without limits"),
+    SR_TYPE: ("no usable storage is of the requested kind", "choose another volume type or storage"),
+    DISK_REACH: ("its disks and its host would be out of each other's reach", "move the disks to shared storage"),
+    DISK_COUNT: ("it has more disks than hosts allow", "attach fewer volumes"),
+    VCPUS: ("hosts lack free vCPUs", "choose a smaller flavor, delete servers, or add a host"),
+    MEMORY: ("hosts lack free memory", "choose a smaller flavor, delete servers, or add a host"),
+    GROUP: ("its server group rules hosts out", "use a group with a soft policy, or add a host"),
+    SAME_HOST: _HINTS,
+    DIFFERENT_HOST: _HINTS,
+    TAG: ("hosts lack a tag that it requires", "drop the tag, or have an administrator add it to a host"),
+    TRAIT: ("hosts lack a required trait, or have a forbidden one", "ask for other traits"),
+    **dict.fromkeys((DISABLED, MAINTENANCE, NOT_LIVE, DRAINED), _OUT_OF_SERVICE),
+    CLOSED: (
+        "hosts or storage are out of service",
+        "try again later, or have an administrator check `ringstead status`",
+    ),
+}
+"""The obstacle and its remedy. The later a check is made, the closer a host came to fitting, and the earlier it is here."""
+_NARROWED: Final[Mapping[str, tuple[str, str]]] = {
+    EXCLUDED: ("no place is left but its present one, or those where it failed", "choose another zone, or add a host"),
+    ASKED_FOR: ("none of the requested hosts has its networks and template", "choose another network or host"),
+    ZONE: ("the zone has no place for it", "choose another zone"),
+}
+"""What the request itself rules out. It is mentioned only if nothing else is in the way."""
+
+
+def advice(kinds: Collection[str]) -> str:
+    """What is in the way, and what to do about the nearest miss. It names and counts no host, so anyone may read it."""
+    found = [each for kind, each in _ADVICE.items() if kind in kinds]
+    other_zone = ", or try another zone" if found and ZONE in kinds else ""
+    found = found or [each for kind, each in _NARROWED.items() if kind in kinds][:1] or [_OUT_OF_SERVICE]
+    return f"{', and '.join(dict.fromkeys(obstacle for obstacle, _ in found))}; {found[0][1]}{other_zone}"
+
+
+def with_remedy(text: str, kind: str) -> str:
+    """A sentence about one obstacle, and what to do about it."""
+    return f"{text}; {_ADVICE[kind][1]}"

@@ -13,7 +13,7 @@ server's own lies where its host reaches it; no trait is both required and forbi
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 
 from scheduler.drivers.replication import RING
@@ -129,6 +129,8 @@ class Disk:
     movable: bool = False
     storage: str = ""
     converts: bool = False
+    name: str = field(default="", compare=False, repr=False)
+    """Of a volume, for messages."""
 
     def __post_init__(self) -> None:
         if self.storage not in ("", LOCAL, SHARED, RING, OFF_RING):
@@ -175,6 +177,8 @@ class ServerRequest:
     host_ids: frozenset[str] = frozenset()
     excluded_host_ids: frozenset[str] = frozenset()
     is_unit: bool = False
+    name: str = field(default="", compare=False, repr=False)
+    """For messages."""
 
     def __post_init__(self) -> None:
         if not self.server_id:

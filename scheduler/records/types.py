@@ -443,6 +443,8 @@ class TaskData(JsonFields):
     user: str = ""
     """Who asked for it, and in `request` the id of that request."""
     request: str = ""
+    subject_name: str = field(default="", metadata=OMIT_DEFAULT)
+    """What its subject was called when it was submitted."""
     notices: tuple[str, ...] = ()
     host: str = ""
     """The host that this round has claimed."""

@@ -11,7 +11,7 @@ Rejected: replacing known names wherever they occur. A member could then test gu
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from scheduler.drivers.hypervisor import HostFacts
@@ -20,6 +20,12 @@ WITHHELD: Final = "a host has a problem; an administrator sees which"
 _A_HOST: Final = "a host"
 _ADDRESS: Final = r"\d\.\d+\.\d+\.\d|[0-9a-f]:[0-9a-f]*:|\S:[\d/]"
 """An IP address, a name with a port, or a URL."""
+IDS: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+
+def with_names(text: str, names: Mapping[str, str]) -> str:
+    """The text with these names for their ids. Claims and placement know most things only by id."""
+    return re.sub(rf"(?<= ){IDS.pattern}(?![\w/])", lambda found: names.get(found[0]) or found[0], text)
 
 
 def without_hosts(text: str, hosts: Collection[HostFacts]) -> str:

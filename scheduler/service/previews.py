@@ -21,16 +21,6 @@ from scheduler.service.servers import placement_report
 from scheduler.service.service import Context, InProject, Request, Resource
 
 _NO_OBSTACLE: Final = (reasons.CHOSEN, reasons.OUTWEIGHED, reasons.ZONE)
-_OBSTACLES: Final = {
-    reasons.MEMORY: "Hosts lack memory for this flavor.",
-    reasons.VCPUS: "Hosts lack vCPUs for this flavor.",
-    reasons.SR_SPACE: "Storage lacks room for its disks.",
-    reasons.SR_TYPE: "Hosts lack this kind of storage.",
-    reasons.DISK_REACH: "Hosts can't reach its volumes.",
-    reasons.GROUP: "Its server group rules hosts out.",
-    reasons.DISK_COUNT: "It has more disks than the hosts allow.",
-    reasons.ASKED_FOR: "Hosts lack its network or template.",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +49,8 @@ class PreviewServer(Request[Preview]):
         unfit = [verdict for verdict in report.verdicts if verdict.kind not in _NO_OBSTACLE]
         named = tuple(f"{report.hosts[one.host_id].name}: {one.reason}" for one in unfit if sees_hosts)
         if report.placement is None:
-            kinds = {_OBSTACLES.get(one.kind, "Hosts are out of service or of another kind.") for one in unfit}
-            return Preview(obstacles=named or tuple(sorted(kinds)))
+            advice = reasons.advice({one.kind for one in report.verdicts})
+            return Preview(obstacles=(f"{advice[0].upper()}{advice[1:]}.", *named))
         host = report.hosts[report.placement.chosen.host_id]
         return Preview(zone_name(host.zone), host.name if sees_hosts else "", bool(report.placement.alternates), named)
 

@@ -9,6 +9,7 @@ from sqlalchemy import Connection, Table, select
 
 from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import HostFacts
+from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.networking.status import ServerStatus
@@ -58,6 +59,8 @@ class ServerDetails:
     """Of its disks and volumes; `ListServers` and `ShowServer` have it."""
     stall: Stall | None = None
     """Why it does not run although it is active. The same two requests have it."""
+    load: Load | None = field(default=None, compare=False)
+    """If it was measured just now. The same two requests have it."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:

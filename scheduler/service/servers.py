@@ -45,12 +45,14 @@ from scheduler.records.types import (
     HostRecord,
     ServerRecord,
     SnapshotRecord,
+    SrRecord,
     TaskRecord,
     VolumeRecord,
 )
 from scheduler.service.defaults import with_defaults, with_keys
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.host_names import IDS, with_names
 from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of, stall_of
 from scheduler.service.service import Context, InProject, Request, Resource
 from scheduler.service.tasks import await_adoption, await_claim
@@ -74,6 +76,7 @@ def _observed(
         recovery=recovery_of(connection, tools.pools, server.record),
         status=status_of(layout, key, guests.get(key), None if silence else tools.now_s()),
         disk_safety=safety.of_server(server.record),
+        load=None if silence else context.controller.monitor.servers.of_server(server.record)[0],
     )
 
 
@@ -218,8 +221,15 @@ async def placement_report(context: Context, wanted: NewServer) -> PlacementRepo
     request = await controller.request(read)
     found = await controller.tools.database.block(lambda: controller.chooser.explain(request))
     hosts = {host.host_id: host for host in controller.chooser.hosts()}
+    names = {disk.disk_id: f"of {request.name}" for disk in request.disks if not disk.volume}
+    ids = {key for each in found.verdicts for key in IDS.findall(each.reason)}
+    kinds = (ServerRecord, VolumeRecord, GroupRecord, HostRecord, SrRecord)
+    for more in await controller.read(lambda c: [store.names_of(c, kind, ids) for kind in kinds]):
+        names |= more
     verdicts = (
-        replace(each, reason=unfit.get(each.host_id, each.reason)) if each.kind == reasons.ASKED_FOR else each
+        replace(each, reason=unfit.get(each.host_id, each.reason))
+        if each.kind == reasons.ASKED_FOR
+        else replace(each, reason=with_names(each.reason, names))
         for each in found.verdicts
     )
     return PlacementReport(found.placement, tuple(verdicts), hosts)

@@ -10,7 +10,7 @@ from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.metrics.history import Period, Series, Totals
 from scheduler.records import store
-from scheduler.records.types import HostRecord, ServerRecord, ServerState
+from scheduler.records.types import HostRecord, ServerRecord
 from scheduler.service.hosts import HostDetails, ListHosts
 from scheduler.service.servers import SummarizeServers
 from scheduler.service.service import Context, Request
@@ -33,8 +33,7 @@ class ServerStats:
 
 
 def _server_stats(context: Context, server: ServerRecord, host: str) -> ServerStats:
-    runs = server.state not in (ServerState.STOPPED, ServerState.SUSPENDED)
-    load, totals = context.controller.monitor.servers.current(server.id, server.host_id) if runs else (None, None)
+    load, totals = context.controller.monitor.servers.of_server(server)
     size = (server.vcpus, server.memory_mib << 20)
     return ServerStats(server.id, server.name, server.project, host, server.state.value, *size, load, totals)
 

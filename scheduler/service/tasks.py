@@ -5,10 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from sqlalchemy import Connection
+
 from scheduler.lifecycle import creation_operations, operations, takeover_operations
 from scheduler.lifecycle.task_guard import seen_marks
+from scheduler.lifecycle.task_names import subject_names
+from scheduler.lifecycle.tasks import with_data
 from scheduler.records import store
-from scheduler.records.types import TaskRecord, TaskState
+from scheduler.records.types import TaskData, TaskRecord, TaskState
 from scheduler.service.service import Context, Request
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
@@ -17,6 +21,14 @@ if TYPE_CHECKING:  # commands import this module, and must not load the controll
 PLACE_S_MAX: Final = 10.0
 """How long an answer waits for the claim: by then there is room, or none, or a pool that has to be waited for."""
 WAIT_S_MAX: Final = 20.0
+
+
+def _named(connection: Connection, found: list[TaskRecord]) -> list[TaskRecord]:
+    """Earlier versions stored no name with a task."""
+    names = subject_names(connection, {task.subject for task in found if not task.data.subject_name})
+    return [
+        with_data(task, TaskData(subject_name=names[task.subject])) if task.subject in names else task for task in found
+    ]
 
 
 def _readable(context: Context, task: TaskRecord) -> TaskRecord:
@@ -54,7 +66,7 @@ class ListTasks(Request[tuple[TaskRecord, ...]]):
         where: dict[str, object] = {} if self.ended else {"state": TaskState.OPEN}
         where |= {"project": self.project} if self.project else {}
         where |= {"subject": self.subject} if self.subject else {}
-        found = await context.controller.read(lambda c: store.all_of(c, TaskRecord, **where))
+        found = await context.controller.read(lambda c: _named(c, store.all_of(c, TaskRecord, **where)))
         return tuple(_readable(context, task) for task in found if context.sees("task", str(task.id), task.project))
 
 

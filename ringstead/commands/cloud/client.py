@@ -183,13 +183,14 @@ class Controller:
                 break
         progress.clear()
         if state.get("held"):
-            raise RingsteadError(f"task {task}, {state['verb']}, is {state['error']}")
+            raise RingsteadError(f"task {task}, {task_title(state)}, is {state['error']}")
         if state["state"] == "open":
             raise RingsteadError(
-                f"task {task}, {state['verb']}, is not done: {state['error']}. It resumes automatically once that is fixed"
+                f"task {task}, {task_title(state)}, is not done: {state['error']}. "
+                "It resumes automatically once that is fixed"
             )
         if state["state"] == "failed":
-            raise RingsteadError(f"task {task}, {state['verb']}, failed: {state['error'] or 'no reason was given'}")
+            raise RingsteadError(f"task {task}, {task_title(state)}, failed: {state['error'] or 'no reason was given'}")
         for notice in () if quiet else state.get("notices", ()):
             click.echo(f"note: {notice}", err=True)
         return state
@@ -218,9 +219,9 @@ class Progress:
 
 def _progress_line(task: dict[str, Any]) -> str:
     if task.get("held"):
-        return f"{task['verb']}: held"
+        return f"{action_text(task)}: held"
     stage = stage_text(task["kind"], task["stage"])
-    line = f"{task['verb']}: {stage if task['state'] == 'open' else task['state']}"
+    line = f"{action_text(task)}: {stage if task['state'] == 'open' else task['state']}"
     if task["state"] == "open":
         if 0 < task["progress"] < 1:
             line += f" {task['progress']:.0%}"
@@ -375,11 +376,21 @@ def _note_project(everywhere: Callable[[], Sequence[dict[str, Any]]] | None) -> 
     click.echo(f"{note}; --project '' lists all projects", err=True)
 
 
+def action_text(task: Mapping[str, Any]) -> str:
+    """What a task does. Controllers of version 0.3 send only its verb."""
+    return str(task.get("action") or task["verb"])
+
+
+def task_title(task: Mapping[str, Any]) -> str:
+    """Such as "create server web"."""
+    return f"{action_text(task)} {task.get('subject_name', '')}".rstrip()
+
+
 def state_text(thing: dict[str, Any]) -> str:
     """A server's or volume's state, and what is being done to it."""
     if not thing["task"]:
         return str(thing["state"])
-    return f"{thing['state']} ({thing['task']['verb']}{', held' if thing['task'].get('held') else ''})"
+    return f"{thing['state']} ({action_text(thing['task'])}{', held' if thing['task'].get('held') else ''})"
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> None:

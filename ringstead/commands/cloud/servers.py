@@ -22,6 +22,7 @@ from ringstead.commands.cloud.changes import CHANGE_COMMANDS, firmware_option, l
 from ringstead.commands.cloud.client import (
     SIZE,
     Controller,
+    action_text,
     cloud_command,
     disk_size,
     filled,
@@ -189,9 +190,10 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "MEMORY": lambda each: f"{each['memory_mib']}M",
             "DISK": lambda each: short_size_text(each["disk_bytes"]),
             "ADDRESSES": addresses_text,
+            "CPU": _cpu_text,
             COLUMN: safety_cell,
         },
-        right=["VCPUS", "MEMORY", "DISK"],
+        right=["VCPUS", "MEMORY", "DISK", "CPU"],
         as_json=as_json,
         everywhere=lambda: controller.send_fields("ListServers", **filled(**where | {"project": ""}))["servers"],
     )
@@ -203,6 +205,12 @@ def _shown_state(server: dict[str, Any]) -> str:
 
 def _state_cell(server: dict[str, Any]) -> str:
     return state_text(server | {"state": _shown_state(server)}) + (", in rescue" if server.get("rescue_image") else "")
+
+
+def _cpu_text(server: dict[str, Any]) -> str:
+    """The share of its vCPUs that is busy."""
+    cpus = (server.get("load") or {}).get("cpus")
+    return "" if cpus is None else f"{cpus / (server['vcpus'] or 1):.0%}"
 
 
 def _host_text(server: dict[str, Any]) -> str:
@@ -233,7 +241,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("fault", found["fault"]),
             (
                 "held" if task and task.get("held") else "at work",
-                f"task {task['id']}: {task['verb']}, {stage_text(task['kind'], task['stage'])}" if task else "",
+                f"task {task['id']}: {action_text(task)}, {stage_text(task['kind'], task['stage'])}" if task else "",
             ),
             ("zone", zone_text(found["zone"])),
             ("host", _host_text(found)),

@@ -9,11 +9,13 @@ import click
 
 from ringstead.commands.cloud.client import (
     Controller,
+    action_text,
     cloud_command,
     filled,
     say,
     short,
     show_list,
+    task_title,
     wait_option,
 )
 from ringstead.commands.groups import Group
@@ -37,8 +39,8 @@ def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> No
         Controller(data, config).send_fields("ListTasks", **filled(ended=ended))["tasks"],
         {
             "ID": "id",
-            "ACTION": "verb",
-            "SUBJECT": lambda each: short(each["subject"]),
+            "ACTION": action_text,
+            "SUBJECT": lambda each: each.get("subject_name") or short(each["subject"]),
             "STATE": lambda each: "held" if each.get("held") else each["state"],
             "STAGE": lambda each: stage_text(each["kind"], each["stage"]) if each["state"] != "done" else "",
             "DONE": lambda each: f"{each['progress']:.0%}",
@@ -55,7 +57,7 @@ def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> No
 def task_wait(number: int, data: Path, config: Path | None, as_json: bool) -> None:
     """Wait for a task. Exit code 1 if it failed, or needs an operator to continue."""
     state = Controller(data, config).follow(number, quiet=as_json)
-    say(state, f"task {number}, {state['verb']}: {state['state']}", as_json=as_json)
+    say(state, f"task {number}, {task_title(state)}: {state['state']}", as_json=as_json)
 
 
 @task.command(name="run")
@@ -70,7 +72,7 @@ def task_run(number: int, wait: bool, data: Path, config: Path | None, as_json: 
     state = controller.send(RunTask(number))["task"]
     if wait:
         state = controller.follow(number, quiet=as_json)
-    say(state, f"task {number}, {state['verb']}: {state['state'] if wait else 'continues'}", as_json=as_json)
+    say(state, f"task {number}, {task_title(state)}: {state['state'] if wait else 'continues'}", as_json=as_json)
 
 
 @task.command(name="drop")
@@ -81,5 +83,5 @@ def task_drop(number: int, data: Path, config: Path | None, as_json: bool) -> No
     from scheduler.service.tasks import DropTask
 
     state = Controller(data, config).send(DropTask(number))["task"]
-    text = f"task {number}, {state['verb']}: dropped; `ringstead reconcile` compares the records with the pools"
+    text = f"task {number}, {task_title(state)}: dropped; `ringstead reconcile` compares the records with the pools"
     say(state, text, as_json=as_json)

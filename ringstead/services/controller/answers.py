@@ -16,6 +16,7 @@ from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.machine import verb_of
 from scheduler.lifecycle.safety.disks import DiskSafety, worst
 from scheduler.lifecycle.task_data import MovesProgress
+from scheduler.lifecycle.task_names import task_text
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.stamps import without_stamps
 from scheduler.records.templates import data_images
@@ -69,7 +70,9 @@ def task(record: TaskRecord) -> Answer:
         "id": record.id,
         "kind": record.kind,
         "verb": verb_of(record),
+        "action": task_text(record),
         "subject": record.subject,
+        "subject_name": record.data.subject_name,
         "stage": record.stage,
         "state": record.state.value,
         "held": is_held(record),
@@ -119,6 +122,7 @@ def server(details: ServerDetails) -> Answer:
         **({} if details.status is None else {**asdict(details.status), "addresses": details.status.addresses}),
         "safety": _safety(worst(details.disk_safety)),
         "disk_safety": [_safety(disk) for disk in details.disk_safety],
+        "load": details.load and plain(details.load),
         "hostname": details.hostname,
         "key_pairs": list(details.key_pairs),
         "volumes": [

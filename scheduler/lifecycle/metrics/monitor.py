@@ -23,6 +23,7 @@ from scheduler.drivers.hypervisor import HostFacts, HypervisorError
 from scheduler.drivers.metrics import Load, MetricVerbs, Sample, metric_verbs
 from scheduler.lifecycle.metrics.history import RETENTION_S, History, Period, Series, Totals
 from scheduler.lifecycle.pools import Pools
+from scheduler.records.types import ServerRecord, ServerState
 
 log = structlog.get_logger("scheduler.metrics")
 
@@ -51,6 +52,11 @@ class Histories:
         if found is None or found.host != host or trio.current_time() - found.measured_s > FRESH_S:
             return None, None
         return found.latest, found.totals
+
+    def of_server(self, server: ServerRecord) -> tuple[Load, Totals] | tuple[None, None]:
+        """The same for a server, unless it has stopped since."""
+        is_off = server.state in (ServerState.STOPPED, ServerState.SUSPENDED)
+        return (None, None) if is_off else self.current(server.id, server.host_id)
 
     def series(self, key: str, period: Period) -> Series:
         """All gaps for what was never measured."""

@@ -164,7 +164,7 @@ def test_stranded_servers_are_named():
     plan = plan_evacuation(inventory_of(hosts, [], claims), placed, ["h0"])
     assert [move.server.request.server_id for move in plan.moves] == ["s1"]
     assert list(plan.stranded) == ["s0"]
-    assert "hosts ruled out" in plan.stranded["s0"]
+    assert "add a host" in plan.stranded["s0"]
 
 
 def test_an_affinity_group_moves_as_one():

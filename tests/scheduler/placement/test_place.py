@@ -279,7 +279,8 @@ def test_no_valid_host_counts_what_is_in_the_way():
     """The error names the server, its size and how many hosts each thing keeps it from."""
     hosts = [host(0, memory_mib=1024), host(1, memory_mib=2048), host(2, enabled=False)]
     with pytest.raises(
-        NoValidHost, match=r"server s \(4096 MiB, 2 vCPUs\); hosts ruled out, by reason: memory 2, disabled 1"
+        NoValidHost,
+        match=r"server s \(4096 MiB .*\): hosts lack free memory, and hosts are out of service; choose a smaller",
     ):
         place(inventory_of(hosts, [], claims_of(hosts, [])), ServerRequest("s", "p", flavor()))
 
@@ -332,7 +333,7 @@ def test_volume_alone():
     near = place_volume(inventory, VolumeRequest(volume, "p", zone=(1, 1)), PlacementSettings(choice_count=1))
     assert (near.sr_id, near.alternates) == ("sr0", ("sr1",))
     assert place_volume(inventory, VolumeRequest(volume, "p", host_id="h1")).sr_id == "sr2"
-    with pytest.raises(NoValidSr, match=r"volume v \(102400 MiB\); SRs ruled out, by reason: sr-space 2, zone 1"):
+    with pytest.raises(NoValidSr, match=r"volume v \(102400 MiB\): storage lacks room; .*, or try another zone"):
         place_volume(inventory, VolumeRequest(replace(volume, size_bytes=100 * GIB), "p", zone=(1, 1)))
 
 

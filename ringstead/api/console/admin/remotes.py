@@ -46,7 +46,7 @@ _OPEN_FORM: Final = Form([Field("project", "Project", required=True)], _REACH)
 _REMOVE_FORM: Final = Form(intro="Its address and keys are forgotten. The copies there stay.")
 
 
-@routes.page(PATH, "Replication", ADMIN, menu=Menu("Cluster", "arrows-right-left", 35))
+@routes.page(PATH, "Replication", ADMIN, menu=Menu("Object store", "arrows-right-left", 35))
 async def show(visit: Visit) -> Page:
     remotes = Table(
         list((await sites_of(visit).registry.read()).remotes.values()),

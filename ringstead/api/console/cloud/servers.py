@@ -13,6 +13,7 @@ from ringstead.api.console.cloud.recovery import recovery_notice
 from ringstead.api.console.cloud.safety import HEADING, copy_tables, safety_cell, safety_fact, safety_notices
 from ringstead.api.console.cloud.server_actions import ACTIONS, RESTARTS, offers
 from ringstead.api.console.cloud.things import key_of, link, state_badge
+from ringstead.api.console.cluster.load import cpu_cell, memory_cell
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import (
     Badge,
@@ -34,10 +35,13 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
+from ringstead.settings.sizes import size_text
+from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
 from scheduler.lifecycle.safety.disks import worst
 from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.lifecycle.task_names import work_text
 from scheduler.networks.protection import policy_of
 from scheduler.public_names import zone_label
 from scheduler.records.networks import Direction, Protection
@@ -46,6 +50,7 @@ from scheduler.service.ports import ListPorts
 from scheduler.service.qos_policies import ListQosPolicies, QosPolicyDetails
 from scheduler.service.server_details import ServerDetails, silence_of
 from scheduler.service.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers
+from scheduler.service.stats import ListServerStats
 
 routes = Routes()
 
@@ -91,10 +96,11 @@ def list_page(table: Block, buttons: Sequence[Button]) -> Page:
 @routes.page("/servers", "Servers", cloud("server.list"), menu=Menu("Compute", "server", 10))
 async def servers(visit: Visit) -> Page:
     admin, pools = visit.admin, things.pools_of(visit).links
+    loads = {one.id: one.load for one in await visit.ask(ListServerStats(things.scope(visit)))}
 
     def state(one: ServerSummary) -> Cell:
         if one.work:
-            return Meter(one.progress, things.work_text(one.work), progress=True)
+            return Meter(one.progress, work_text(one.work), progress=True)
         marks = {"locked": one.record.locked_by, "rescue": one.record.rescue_image}
         return (
             server_state(one.record, silence_of(one.record, pools)),
@@ -106,6 +112,15 @@ async def servers(visit: Visit) -> Page:
         disk = worst(disks.of_server(one.record.id)) if pool and (disks := pool.disks()) else None
         return safety_cell(disk if admin else disk and disk.without_hosts())
 
+    def load(one: ServerSummary) -> Load | None:
+        return None if silence_of(one.record, pools) else loads.get(one.record.id)
+
+    def cpu(one: ServerSummary) -> Cell:
+        return cpu_cell(load(one), count := one.record.vcpus) or f"{count} vCPU{'s' * (count != 1)}"
+
+    def memory(one: ServerSummary) -> Cell:
+        return memory_cell(load(one), size_bytes := one.record.memory_mib << 20) or size_text(size_bytes)
+
     found = await visit.ask(SummarizeServers(things.scope(visit)))
     table = Table(
         found,
@@ -114,10 +129,11 @@ async def servers(visit: Visit) -> Page:
             **things.project_column(visit),
             "State": state,
             "Addresses": lambda one: tuple(Code(each.address) for each in one.addresses),
-            "Size": lambda one: things.hardware(one.record.vcpus, one.record.memory_mib),
+            "CPU": cpu,
+            "Memory": memory,
             "Place": lambda one: f"{zone_label(one.zone)} · {one.host}" if admin and one.host else zone_label(one.zone),
             HEADING: safety,
-            "Tags": lambda one: ", ".join(one.record.tags),
+            **({"Tags": lambda one: ", ".join(one.record.tags)} if any(one.record.tags for one in found) else {}),
         },
         empty="No servers yet.",
         key=lambda one: key_of(one.record),

@@ -15,11 +15,10 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.holds import is_held
-from scheduler.lifecycle.machine import MACHINES, verb_of
 from scheduler.lifecycle.networking.fabric import cluster_fabric
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.stage_words import ONLY_STAGE, stage_text
-from scheduler.lifecycle.task_data import power_action
+from scheduler.lifecycle.task_names import task_text
 from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.service.history import ListHistory
@@ -45,14 +44,6 @@ _TONES: Final[Mapping[Tone, tuple[str, ...]]] = {
     "warn": ("paused", "suspended"),
     "bad": ("error", "failed", "damaged"),
 }
-_WORK: Final = {
-    "build": "create server",
-    "nic-add": "add NIC",
-    "nic-remove": "remove NIC",
-    "drain": "evacuate hosts",
-    "CUT": "force off",
-}
-"""Where the console's buttons have other words than a task's verb or power action."""
 
 
 class Owned(Protocol):
@@ -131,17 +122,6 @@ def project_column(visit: Visit) -> dict[str, Callable[[Any], Cell]]:
 def state_badge(state: Enum) -> Badge:
     """Of any kind of record."""
     return Badge(state.value, next((tone for tone, states in _TONES.items() if state.value in states), "plain"))
-
-
-def work_text(kind: str) -> str:
-    """A task's kind or a power action, in words."""
-    return _WORK.get(kind) or (MACHINES[kind].verb if kind in MACHINES else kind.lower().replace("_", " "))
-
-
-def task_text(task: TaskRecord) -> str:
-    """What a task does, such as "attach volume"."""
-    action = power_action(task)
-    return work_text(action.name) if action else _WORK.get(task.kind) or verb_of(task)
 
 
 def state_cell(state: Enum, task: TaskRecord | None) -> Cell:

@@ -47,7 +47,7 @@ _CLASSES: Final = {"": "None", "ssd": "ssd", "hdd": "hdd"}
 _PLAN_FIRST: Final = "You see the plan before any data moves."
 
 
-@routes.page("/devices", "Devices", ADMIN, menu=Menu("Cluster", "circle-stack", 20))
+@routes.page("/devices", "Devices", ADMIN, menu=Menu("Object store", "circle-stack", 20))
 async def devices(visit: Visit) -> Page:
     blocks: list[Block] = [disk_table(visit, (await survey(visit)).disks)]
     blocks += await suggestions(visit)

@@ -58,7 +58,7 @@ def host_vcpus(host: HostDetails) -> Meter:
     return Meter(host.vcpus / (host.vcpu_limit or 1), f"{host.vcpus} of {host.vcpu_limit}")
 
 
-@routes.page("/hosts", "Hosts", CLOUD_ADMIN, menu=Menu("Cluster", "cpu-chip", 40))
+@routes.page("/hosts", "Hosts", CLOUD_ADMIN, menu=Menu("Virtualization", "cpu-chip", 40))
 async def hosts(visit: Visit) -> Page:
     found = await visit.ask(ListHosts())
     table = Table(
@@ -136,7 +136,7 @@ async def level(visit: Visit) -> Done:
     return Done("Levelling the load" if plan.moves else "The load is level already", task_id=plan.task_id)
 
 
-@routes.page("/pools", "Pools", CLOUD_ADMIN, menu=Menu("Cluster", "rectangle-group", 50))
+@routes.page("/pools", "Pools", CLOUD_ADMIN, menu=Menu("Virtualization", "rectangle-group", 50))
 async def pools(visit: Visit) -> Page:
     found = await visit.ask(ListPools())
     table = Table(

@@ -20,7 +20,7 @@ from proxy.monitoring.health.verdict import Level, Verdict
 from proxy.sites.watch import trouble_text
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
-from ringstead.api.console.cloud.things import link, task_text
+from ringstead.api.console.cloud.things import link
 from ringstead.api.console.cluster import ring_disks
 from ringstead.api.console.cluster.backup_summary import BackupSummaries, backup_tile
 from ringstead.api.console.cluster.charts import chart
@@ -52,7 +52,8 @@ from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.safety.ring import RingHealth
 from scheduler.lifecycle.stage_words import stage_text
-from scheduler.records.types import ServerRecord
+from scheduler.lifecycle.task_names import task_text
+from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.service.backups import ShowProtection
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.failures import ListFailed
@@ -319,16 +320,20 @@ async def _replication(visit: Visit, parts: _Parts) -> None:
         parts.tiles.append(Tile("Replication backlog", Link(f"{report.backlog:,}", "/replication"), note))
 
 
+def _task_title(task: TaskRecord) -> str:
+    return f"{task_text(task)} {task.data.subject_name}".rstrip()
+
+
 async def _tasks(visit: Visit, parts: _Parts) -> None:
     tasks = await visit.ask(ListTasks(project=parts.project))
     parts.concerns += [
-        Link(f"Task {task.id} ({task_text(task)}) is {task.error}.", "/") for task in tasks if is_held(task)
+        Link(f"Task {task.id} ({_task_title(task)}) is {task.error}.", "/") for task in tasks if is_held(task)
     ]
     parts.rest.append(
         Table(
             tasks,
             {
-                "Task": task_text,
+                "Task": _task_title,
                 "Project": lambda task: task.project,
                 "Progress": lambda task: Meter(
                     task.progress, task.error or stage_text(task.kind, task.stage), progress=True

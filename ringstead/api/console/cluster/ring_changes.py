@@ -59,7 +59,7 @@ from scheduler.public_names import zone_label
 routes = Routes()
 
 
-@routes.page("/ring", "Ring", ADMIN, menu=Menu("Cluster", "arrow-path", 30))
+@routes.page("/ring", "Ring", ADMIN, menu=Menu("Object store", "arrow-path", 30))
 async def ring_page(visit: Visit) -> Page:
     settings = visit.backend.proxy
     generations = await trio.to_thread.run_sync(load_generations, settings.ring_file)

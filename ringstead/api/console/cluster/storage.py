@@ -69,7 +69,7 @@ def _warnings(usages: Sequence[StorageUsage]) -> Iterator[Notice]:
         yield Notice("Storage is nearly full", "bad", [tuple(map(usage_columns()["Storage"], full)), advice])
 
 
-@routes.page("/storage", "Storage usage", CLOUD_ADMIN, menu=Menu("Cluster", "chart-pie", 45))
+@routes.page("/storage", "VM storage", CLOUD_ADMIN, menu=Menu("Virtualization", "chart-pie", 45))
 async def storage(visit: Visit) -> Page:
     found = await visit.ask(ListStorageUsage())
     names = {host.id: host.name for host in await visit.ask(ListHosts())}
@@ -93,7 +93,7 @@ async def storage(visit: Visit) -> Page:
         empty="No storage yet. Add a pool to see its storage.",
     )
     subtitle = "Where the disks of servers and volumes are."
-    return Page("Storage usage", [*_warnings(found), Beside(tiles), table], subtitle=subtitle)
+    return Page("VM storage", [*_warnings(found), Beside(tiles), table], subtitle=subtitle)
 
 
 @routes.page("/storage/show", "Storage repository", CLOUD_ADMIN)
@@ -129,4 +129,4 @@ async def show(visit: Visit) -> Page:
         empty="No volumes are here.",
     )
     blocks: list[Block] = [*_warnings([usage]), Beside([Facts("Space", space), Facts("Storage", place)])]
-    return Page(sr.name, [*blocks, volumes], crumbs=[Link("Storage usage", "/storage")])
+    return Page(sr.name, [*blocks, volumes], crumbs=[Link("VM storage", "/storage")])

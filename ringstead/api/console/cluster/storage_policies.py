@@ -80,7 +80,7 @@ async def suggestions(visit: Visit) -> list[Notice]:
     return [Notice("These disks allow erasure coding", "plain", [recommendation(plan)], [button])]
 
 
-@routes.page(PATH, "Storage policies", ADMIN, menu=Menu("Cluster", "square-3-stack-3d", 25))
+@routes.page(PATH, "Storage policies", ADMIN, menu=Menu("Object store", "square-3-stack-3d", 25))
 async def policies(visit: Visit) -> Page:
     table, ring = await visit.backend.store.policies.table(), visit.backend.cluster.ring
     plan = await _plan(visit, table)

@@ -2,7 +2,7 @@
 
     routes = Routes()
 
-    @routes.page("/hosts", "Hosts", cloud("host.list"), menu=Menu("Cluster", "cpu-chip", 30))
+    @routes.page("/hosts", "Hosts", cloud("host.list"), menu=Menu("Virtualization", "cpu-chip", 30))
     async def hosts(visit: Visit) -> Page: ...
 
     @routes.action("/hosts/disable", "Disable", cloud("host.disable"), bulk=True)
@@ -32,7 +32,9 @@ P = TypeVar("P", bound=Callable[[Visit], Awaitable[Page | Response]])
 A = TypeVar("A", bound=Callable[[Visit], Awaitable[Done]])
 H = TypeVar("H", bound=Handler)
 
-Group: TypeAlias = Literal["", "Storage", "Compute", "Network", "Cluster", "Administration"]
+Group: TypeAlias = Literal[
+    "", "Storage", "Compute", "Network", "Cluster", "Object store", "Virtualization", "Administration"
+]
 
 
 @dataclass(frozen=True, slots=True)

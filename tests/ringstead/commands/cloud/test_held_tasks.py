@@ -37,13 +37,13 @@ async def test_held_tasks_are_listed_run_and_dropped(memory_path: Path, monkeypa
     async with trio.open_nursery() as nursery:
         await nursery.start(controller.run)
         await nursery.start(serve_control, socket, control_operations(world.service(controller)))
-        assert [line.split()[4] for line in (await run("list")).splitlines() if "build server" in line] == ["held"] * 2
-        assert "held task 1: build server" in " ".join(
+        assert [line.split()[4] for line in (await run("list")).splitlines() if "create server" in line] == ["held"] * 2
+        assert "held task 1: create server" in " ".join(
             (await run("show", "one", "--project", "demo", command=server)).split()
         )
         assert "restored from a backup. `ringstead task run 1` continues it" in await run("wait", "1")
-        assert "task 1, build server: done" in await run("run", "1", "--wait")
-        assert "task 2, build server: dropped" in await run("drop", "2")
+        assert "task 1, create server one: done" in await run("run", "1", "--wait")
+        assert "task 2, create server two: dropped" in await run("drop", "2")
         assert await run("run", "2") == "task 2 is not held; it is failed"
         nursery.cancel_scope.cancel()
     assert [world.server(name).state for name in ("one", "two")] == [ServerState.ACTIVE, ServerState.ERROR]
