@@ -12,6 +12,9 @@ changed under them. `postgresql.py` limits how long a transaction may wait or be
 Asynchronous code runs its transactions through `Database`, in worker threads: one that waits for a disk or for PostgreSQL
 must not stop the timers by which leases are renewed. Cancelling waits for the transaction to end, so that it is either
 committed or not, and never forgotten half-way. The exception is `look_up`, which needs no thread with SQLite.
+
+With automatic failover a commit must survive this machine. So no result and no error leaves `Database` until all that it
+may rest on is replicated. That one rule covers answers to clients, calls to pools, network plans and deletions.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 import time
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import suppress
 from functools import partial
 from sqlite3 import SQLITE_BUSY, OperationalError
@@ -82,6 +85,12 @@ def sqlite_write_counts(connection: Connection) -> tuple[int, ...]:
     return tuple(connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one())
 
 
+def lengthen_sqlite_log(connection: Connection) -> None:
+    """Let the write-ahead log grow as large as the database. Replication reads the whole file for each new log."""
+    pages = (connection.exec_driver_sql(f"PRAGMA {name}").scalar_one() for name in ("page_count", "wal_autocheckpoint"))
+    connection.exec_driver_sql(f"PRAGMA wal_autocheckpoint = {max(pages)}").close()
+
+
 def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
     # `isolation_level` None: the driver begins nothing by itself.
     options = {"isolation_level": None, "timeout": LOCK_TIMEOUT_S, "cached_statements": STATEMENTS_MAX}
@@ -117,9 +126,13 @@ def _use_write_ahead_log(connection: SqliteConnection) -> None:
 
 class Database:
     """Transactions on one engine. `in_threads` False runs them in place: with each a single step of the schedule, a test
-    repeats a history of two controllers from its seed."""
+    repeats a history of two controllers from its seed. `replicated` waits until other machines have all commits up to
+    the given version of a SQLite database."""
 
-    def __init__(self, engine: Engine, *, in_threads: bool = True) -> None:
+    def __init__(
+        self, engine: Engine, *, in_threads: bool = True, replicated: Callable[[object], Awaitable[None]] | None = None
+    ) -> None:
+        self._replicated = replicated
         self.engine = engine
         self._limiter = trio.CapacityLimiter(THREADS_MAX) if in_threads else None
         is_sqlite = engine.dialect.name == "sqlite"
@@ -140,7 +153,10 @@ class Database:
         if self._reader is not None and self._serial is not None:
             await trio.lowlevel.checkpoint()
             with suppress(DBAPIError, sqlite3.Error):  # `transact` waits for locks, and raises other errors
-                return self._reader.read(read)
+                try:
+                    return self._reader.read(read)
+                finally:
+                    await self._until_replicated()
         return await self.transact(read)
 
     async def read_cached(self, read: Callable[..., T], *arguments: Hashable) -> T:
@@ -167,18 +183,31 @@ class Database:
         if key not in results:
             return await self.block_briefly(read_once)
         await trio.lowlevel.checkpoint_if_cancelled()
+        await self._until_replicated()
         return read_once()
 
     async def block_briefly(self, work: Callable[[], T]) -> T:
         """`block` for work that is one transaction and waits for nothing else."""
-        return await (self._serial.run(work) if self._serial else self.block(work))
+        if self._serial is None:
+            return await self.block(work)
+        try:
+            return await self._serial.run(work)
+        finally:
+            await self._until_replicated()
 
     async def block(self, work: Callable[[], T]) -> T:
         """Run something that blocks on a database of its own accord, such as a commit of claims."""
-        if self._limiter is None:
-            await trio.lowlevel.checkpoint()
-            return work()
-        return await trio.to_thread.run_sync(work, limiter=self._limiter)
+        try:
+            if self._limiter is None:
+                await trio.lowlevel.checkpoint()
+                return work()
+            return await trio.to_thread.run_sync(work, limiter=self._limiter)
+        finally:
+            await self._until_replicated()
+
+    async def _until_replicated(self) -> None:
+        if self._replicated is not None and self._reader is not None:
+            await self._replicated(self._reader.version())
 
     def _transact(self, work: Callable[[Connection], T]) -> T:
         with self.engine.begin() as connection:

@@ -1,4 +1,4 @@
-"""Holds the open destructive tasks in an image of the scheduler's database, before it replaces the database.
+"""Holds or frees the open tasks in an image of the scheduler's database, before it replaces the database.
 
 A restored backup, or a standby's copy after a crash, may be older than the pools. The pools' marks show that too
 (`scheduler.lifecycle.holds`), but not for tasks that an earlier release ran, nor in pools that keep no marks.
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
@@ -26,12 +27,23 @@ _JOURNAL_MODE: Final = slice(18, 20)
 
 def with_tasks_held(image: bytes, cause: str) -> bytes:
     """The same image if no such task is open. Blocks. Raises RingsteadError."""
+    return _changed(image, lambda database: _hold(database, cause))
+
+
+def with_leases_ended(image: bytes) -> bytes:
+    """The image without the task leases of a controller that has stopped. Blocks. Raises RingsteadError."""
+    statement = "UPDATE tasks SET lease_until_s = 0 WHERE state = 'open' AND lease_until_s > 0"
+    return _changed(image, lambda database: database.execute(statement).rowcount > 0)
+
+
+def _changed(image: bytes, change: Callable[[sqlite3.Connection], bool]) -> bytes:
     draft = bytearray(image)
     draft[_JOURNAL_MODE] = b"\x01\x01"
     try:
         with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
             database.deserialize(draft)
-            if not _hold(database, cause):
+            has_tasks = database.execute("SELECT 1 FROM pragma_table_info('tasks') WHERE name = 'kind'").fetchall()
+            if not (has_tasks and change(database)):
                 return image
             draft = bytearray(database.serialize())
     except (sqlite3.Error, ValueError) as error:
@@ -41,8 +53,6 @@ def with_tasks_held(image: bytes, cause: str) -> bytes:
 
 
 def _hold(database: sqlite3.Connection, cause: str) -> bool:
-    if not database.execute("SELECT 1 FROM pragma_table_info('tasks') WHERE name = 'kind'").fetchall():
-        return False
     found = database.execute("SELECT id, kind, data FROM tasks WHERE state = 'open' AND NOT cancelled").fetchall()
     changes = [
         (json.dumps({**json.loads(data), **TaskData(held=cause)}), NEVER_S, hold_text(number, cause), number)

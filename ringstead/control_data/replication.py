@@ -6,14 +6,19 @@ memory twice and undo each other's work in the pools.
 Idea: before a controller writes the head, it notes the head's random token beside its database. It is active while the
 stored token is one of its own. That holds after a crash, and fails for a machine that was replaced, for an old copy of
 the folder, and for one of two clones. Whoever takes over first installs the stored database. No clocks are compared: a
-lease has run out when the head has not changed for its length. See docs/decisions/the-database-follows-a-lease.md.
+lease has run out when neither head nor heartbeat has changed for its length.
+
+With automatic failover a copy is usually one entry in the journal. The holder writes the entry and then reads the head.
+Its successor writes the head and then reads the journal. So either the copy fails, or the successor has it.
+See docs/decisions/the-database-follows-a-lease.md.
 
 Invariants:
+- Every later controller has what was committed before a `copy` that succeeded.
 - Blocks are written only right after a successful write of the head. An earlier write of unknown outcome, which may list
   the same slots, can then no longer come into force.
 - With automatic failover `deadline_s` passes before any standby takes over.
 - A controller starts only after a majority has shown it the head, or on an operator's word.
-- A database that was never replicated is replaced only on an operator's word.
+- A database that was never replicated, or was restored, is replaced only on an operator's word.
 - Where the store has no copy, a standby continues with its own database, or with none, only on an operator's word.
 """
 
@@ -26,16 +31,18 @@ import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import structlog
 import trio
 
-from proxy.store.model import PreconditionFailed, StoreError
-from ringstead.control_data.held_tasks import TAKEN_OVER, with_tasks_held
+from proxy.store.model import PreconditionFailed, StoreError, Unavailable
+from ringstead.control_data.held_tasks import TAKEN_OVER, with_leases_ended, with_tasks_held
 from ringstead.control_data.sqlite_file import SqliteFile, write_whole
 from ringstead.control_data.stored_database import Head, StoredDatabase, blocks_of
+from ringstead.control_data.wal import Position, read_changes
 from ringstead.errors import RingsteadError
 
 log = structlog.get_logger("ringstead.controller")
@@ -43,6 +50,10 @@ log = structlog.get_logger("ringstead.controller")
 RENEW_SHARE: Final = 0.2
 STOP_SHARE: Final = 0.75
 """Of the lease. The rest is for calls to the pools that are under way."""
+YIELD_SHARE: Final = 0.5
+"""Of the lease. A controller that has stepped down gives the others this long to take over."""
+TOKEN_AGE_S_MAX: Final = 5.0
+"""While the journal grows the head gets a new token this often, so that an old copy of the folder does not own it."""
 TOKENS_KEPT: Final = 8
 LOCK_RETRY_S: Final = 0.05
 
@@ -63,6 +74,10 @@ class Marker:
     """Of the last heads that it tried to write."""
     standby: bool = False
     """It has seen the head of another."""
+    restored: bool = False
+    """The database is from a backup, and not in the store yet."""
+    stepped_down: bool = False
+    """The operator wants another controller to be active."""
 
     def owns(self, head: Head | None) -> bool:
         """Whether the database beside it is at least as new as the stored one."""
@@ -78,11 +93,26 @@ def read_marker(database: Path) -> Marker:
     """The marker of that database. A damaged one owns nothing."""
     try:
         values = json.loads(marker_path(database).read_bytes())
-        return Marker(tuple(values["tokens"]), bool(values["standby"]))
+        tokens, standby = tuple(values["tokens"]), bool(values["standby"])
+        return Marker(tokens, standby, bool(values.get("restored")), bool(values.get("stepped_down")))
     except FileNotFoundError:
         return Marker()
     except (ValueError, KeyError, TypeError):
         return Marker(standby=True)
+
+
+def write_marker(database: Path, marker: Marker) -> None:
+    """Replace it durably. Blocks. Raises OSError."""
+    write_whole(marker_path(database), json.dumps(asdict(marker)).encode())
+
+
+@dataclass(frozen=True, slots=True)
+class _JournalEnd:
+    """Where the next entry goes, and where its changes begin in SQLite's log."""
+
+    journal_id: int
+    index: int
+    position: Position
 
 
 class Replication:
@@ -98,13 +128,23 @@ class Replication:
         automatic: bool,
         now_s: Callable[[], float] = trio.current_time,
         random_bytes: Callable[[int], bytes] = os.urandom,
+        may_journal: Callable[[], bool] = lambda: False,
     ) -> None:
         self.file = file
         self.name = name
         self.lease_s = lease_s
         self.automatic = automatic
         self.seen: Head | None = None
-        """The head as it was last read."""
+        """The head as it was last read or written."""
+        self.heartbeat = 0
+        """The highest that was read for that head."""
+        self.journaling = False
+        """Whether commits must wait for `copy`. It begins when the cluster's data format allows it, and never ends."""
+        self._may_journal = may_journal
+        self._end: _JournalEnd | None = None
+        self._claim: Head | None = None
+        """The head by which this process has fenced the last holder."""
+        self._new_token_s = math.inf
         self._stored = stored
         self._now_s = now_s
         self._random_bytes = random_bytes
@@ -117,6 +157,17 @@ class Replication:
     def deadline_s(self) -> float:
         """When the controller must stop, unless the lease is renewed."""
         return self._renewed_s + STOP_SHARE * self.lease_s if self.automatic else math.inf
+
+    @property
+    def has_lease(self) -> bool:
+        """Whether the deadline is still ahead."""
+        return self._now_s() < self.deadline_s
+
+    @property
+    def has_own_records(self) -> bool:
+        """Whether this machine's database has records that were never in the store."""
+        marker = read_marker(self.file.path)
+        return self.file.exists and (marker.restored or not marker.tokens)
 
     @property
     def lag_s(self) -> float:
@@ -157,9 +208,13 @@ class Replication:
         if neither this machine nor the store has one, the controller starts empty.
         """
         async with self._locked():
-            marker = read_marker(self.file.path)
+            marker, asked_s = read_marker(self.file.path), self._now_s()
+            self._end = self._copied_version = None
             try:
                 head = await self._read()
+                if head is not None and (heartbeat := await self._stored.heartbeat(head)) > self.heartbeat:
+                    self._seen_changing |= self.heartbeat > 0 or self._seen_s < asked_s
+                    self.heartbeat, self._seen_s = heartbeat, self._now_s()
             except StoreError:
                 # Only the operator knows that no other controller took over while this one was off.
                 if not (promoted and keep_local and self.may_start_without_store):
@@ -170,26 +225,27 @@ class Replication:
                 raise RingsteadError(f"there is no database at {self.file.path} to keep")
             if head is not None and not marker.owns(head):
                 await self._note(replace(marker, standby=True))
-                unreplicated = self.file.exists and not marker.tokens
-                unasked = self.automatic and head.automatic and bool(head.blocks) and not unreplicated
-                if not (self.expired and (promoted or unasked)):
+                if not self._may_take_over(head, marker, max(0.0, asked_s - self._seen_s), promoted):
                     return False
+                previous = head.holder
+                if head.lease_s and head.has_heartbeat and previous != self.name:
+                    head = replace(head, failed_over=(previous, self._stored.now_us() // 1_000_000))
                 if not keep_local:
                     self._require_copy()
-                    await self._install(head)
-                await self._write(replace(head, term=self._random_bytes(8).hex()))
-                log.warning("this controller takes over", previous=head.holder)
+                    head = await self._install(head)
+                await self._write(self._with_new_term(head))
+                log.warning("this controller takes over", previous=previous)
             elif head is None and marker.standby and not (promoted and keep_local):
                 if promoted:
                     self._require_copy()
                 return False  # the store has lost the copy, and another machine has newer records
             else:
                 if head is not None and not self.file.exists:
-                    await self._install(head)
+                    head = await self._install(head)
                 try:
-                    await self._write(head)
+                    await self._write(self._with_new_term(head) if head and self.journaling else head)
                 except StoreError as error:  # a full store must not keep anybody from deleting images and backups
-                    if self.automatic or marker.standby or not self.file.exists:
+                    if self.automatic or marker.standby or not self.file.exists or (head and head.complete):
                         raise
                     if head is None and not promoted:
                         raise  # without a head in the store, a second controller would start too
@@ -199,33 +255,86 @@ class Replication:
             self._copied_s = self._now_s()
             return True
 
+    def _may_take_over(self, head: Head, marker: Marker, silent_s: float, promoted: bool) -> bool:
+        if head == self._claim:
+            return True
+        if promoted:
+            return silent_s >= head.lease_s
+        unasked = self.automatic and head.automatic and bool(head.blocks) and not self.has_own_records
+        return unasked and silent_s >= head.lease_s + marker.stepped_down * YIELD_SHARE * self.lease_s
+
     async def copy(self, *, release: bool = False) -> None:
-        """Store what has changed, and renew the lease or `release` it. Raises Replaced too."""
+        """Store what has changed, and `release` the lease. Without a journal it also renews it. Raises Replaced too."""
         async with self._locked():
             started_s = self._now_s()
             version = await trio.to_thread.run_sync(self.file.version)
             changed = version != self._copied_version
-            if changed or release or self._renewal_due():
-                head, marker = await self._read(), read_marker(self.file.path)
-                if head is not None and not marker.owns(head):
-                    await self._note(replace(marker, standby=True))
-                    raise Replaced(f"{head.holder} has taken over; this controller stands by from its next start")
-                head = await self._write(head)
+            if self.journaling:
+                changed = self._end is None or (changed and not await self._append(self._end))
+            if changed or release or (started_s >= self._new_token_s if self.journaling else self._renewal_due()):
+                head = await self._write(await self._own_head())
                 if changed or not head.blocks:
                     head = await self._upload(head)
                 if release:
                     await self._write(head, release=True)
             self._copied_version, self._copied_s = version, started_s
 
+    async def renew(self) -> None:
+        """Renew the lease by a heartbeat, if there is a journal. It may run beside `copy`. Raises Replaced too."""
+        started_s = self._now_s()
+        if self.journaling and (head := await self._own_head()) and head.has_heartbeat:
+            await self._stored.write_heartbeat(head)
+            if self.has_lease:  # otherwise a standby may have decided already
+                self._renewed_s = max(self._renewed_s, started_s)
+
+    async def step_down(self, *, undo: bool = False) -> None:
+        """From now on, let the other controllers take over first."""
+        async with self._locked():
+            await self._note(replace(read_marker(self.file.path), stepped_down=not undo))
+
+    def disown(self) -> None:
+        """Give up the right to continue with this machine's database, if the store has all that counts. Blocks."""
+        head, marker = self.seen, read_marker(self.file.path)
+        if self.automatic and head and (head.complete or not head.lease_s) and not marker.restored:
+            write_marker(self.file.path, replace(marker, tokens=(self._random_bytes(16).hex(),), standby=True))
+
+    async def _append(self, end: _JournalEnd) -> bool:
+        """Store the new commits in the journal; False if that takes a new image."""
+        self._end = None
+        if (found := await trio.to_thread.run_sync(read_changes, self.file.path, end.position)) is None:
+            return False
+        changes, position = found
+        if changes.pages:
+            if not (await self._stored.journal.append(end.journal_id, end.index, changes) and await self._counts(end)):
+                return False
+            end = _JournalEnd(end.journal_id, end.index + 1, position)
+            self._new_token_s = min(self._new_token_s, self._now_s() + TOKEN_AGE_S_MAX)
+        self._end = end
+        return True
+
+    async def _counts(self, end: _JournalEnd) -> bool:
+        """Whether every successor will read what the journal has by now."""
+        head = await self._own_head()
+        return head is not None and head.journal_id == end.journal_id
+
     async def _upload(self, head: Head) -> Head:
-        image = await trio.to_thread.run_sync(self.file.image)
+        """Store an image, and begin a new journal. `head` was just written."""
+        self._end, journal_id = None, head.timestamp if self.journaling else 0
+        if journal_id:
+            image, position = await trio.to_thread.run_sync(self.file.image_with_position)
+            end = _JournalEnd(journal_id, 0, position)
+        else:
+            image, end = await trio.to_thread.run_sync(self.file.image), None
         old, new = set(head.blocks), await trio.to_thread.run_sync(blocks_of, image, head)
         for block in new:
             if block not in old:
-                await self._stored.write_block(block, image)
+                if not await self._stored.write_block(block, image) and journal_id:
+                    raise Unavailable("too few devices answer to store the scheduler's database")
                 if self._renewal_due():
                     head = await self._write(head)
-        head = await self._write(replace(head, blocks=new))
+        head = await self._write(replace(head, blocks=new, journal_id=journal_id, complete=bool(journal_id)))
+        await self._note(replace(read_marker(self.file.path), restored=False))
+        self._end = end
         await self._stored.discard([block for block in old.difference(new) if block.term != head.term])
         return head
 
@@ -233,15 +342,38 @@ class Replication:
         if text := self.no_copy_text:
             raise NoCopy(text)
 
-    async def _install(self, head: Head) -> None:
-        if head.blocks:
-            self._copied_version = None
-            image = await self._stored.image(head)
-            if head.lease_s:  # its holder did not stop in order, so the last changes may be missing
-                image = await trio.to_thread.run_sync(with_tasks_held, image, TAKEN_OVER)
-            kept = await trio.to_thread.run_sync(self.file.install, image)
-            await self._next_token(head)  # from now on this is a replicated database
-            log.info("the database was fetched from the store", previous_kept_in=str(kept or ""))
+    async def _install(self, head: Head) -> Head:
+        """Replace this machine's database by the stored one. Returns the head as it is afterwards."""
+        if not head.blocks:
+            return head
+        may_lack_changes, has_stopped = bool(head.lease_s) and not head.complete, head.automatic
+        image = await self._stored.read_blocks(head)
+        if head.journal_id:
+            head = await self._fence(head)
+            image = await self._stored.journal.replay(head.journal_id, image)
+        if may_lack_changes:
+            image = await trio.to_thread.run_sync(with_tasks_held, image, TAKEN_OVER)
+        if has_stopped:
+            image = await trio.to_thread.run_sync(with_leases_ended, image)
+        if not self.file.exists:
+            await self._next_token(head)  # a crash must not leave what looks like records of its own
+        routine = head.complete and not self.has_own_records
+        kept = await trio.to_thread.run_sync(partial(self.file.install, image, routine=routine))
+        await self._next_token(head)  # from now on this is a replicated database
+        await self._note(replace(read_marker(self.file.path), restored=False))
+        log.info("the database was fetched from the store", previous_kept_in=str(kept or ""))
+        return head
+
+    async def _fence(self, head: Head) -> Head:
+        """Write a head that no marker owns: the last holder's copies fail, and this machine's old file does not count."""
+        if self._claim is None or head != self._claim:
+            claim = replace(head, token=self._random_bytes(16).hex(), holder=self.name, lease_s=self.lease_s)
+            self._claim = self._with_new_term(claim)
+            head = await self._stored.write_head(self._claim)
+        return head
+
+    def _with_new_term(self, head: Head) -> Head:
+        return replace(head, term=self._random_bytes(8).hex())
 
     def _renewal_due(self) -> bool:
         return self._now_s() - self._renewed_s >= RENEW_SHARE * self.lease_s
@@ -250,15 +382,28 @@ class Replication:
         head = await self._stored.head()
         if head != self.seen:
             self._seen_changing = self.seen is not None
-            self.seen, self._seen_s = head, self._now_s()
+            self.seen, self.heartbeat, self._seen_s = head, 0, self._now_s()
+        if self.automatic and not self.journaling:
+            self.journaling = bool(head and head.has_heartbeat) or self._may_journal()
+        return head
+
+    async def _own_head(self) -> Head | None:
+        head, marker = await self._read(), read_marker(self.file.path)
+        if head is not None and not marker.owns(head):
+            await self._note(replace(marker, standby=True))
+            raise Replaced(f"{head.holder} has taken over; this controller stands by from its next start")
+        if head is None:
+            self._end = None
         return head
 
     async def _write(self, head: Head | None, *, release: bool = False) -> Head:
         head, started_s = head or Head(self._random_bytes(8).hex()), self._now_s()
         token, lease_s = await self._next_token(head), 0.0 if release else self.lease_s
         head = replace(head, token=token, holder=self.name, lease_s=lease_s, automatic=self.automatic)
+        head = replace(head, has_heartbeat=self.journaling, complete=head.complete and self.journaling)
+        self._new_token_s = math.inf  # also if it fails: a lock on the head must not hold up the journal
         head = await self._stored.write_head(head)
-        self._renewed_s = started_s
+        self.seen, self._seen_s, self._renewed_s = head, self._now_s(), max(self._renewed_s, started_s)
         await self._note(replace(read_marker(self.file.path), standby=False))
         return head
 
@@ -273,7 +418,7 @@ class Replication:
 
     async def _note(self, marker: Marker) -> None:
         if marker != read_marker(self.file.path):
-            await trio.to_thread.run_sync(write_whole, marker_path(self.file.path), json.dumps(asdict(marker)).encode())
+            await trio.to_thread.run_sync(write_marker, self.file.path, marker)
 
     @asynccontextmanager
     async def _locked(self) -> AsyncIterator[None]:

@@ -29,7 +29,7 @@ from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecor
 from ringstead.control_data.backup import normal
 from ringstead.control_data.bucket_records import BUCKET_KINDS, would_change
 from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
-from ringstead.control_data.replication import marker_path
+from ringstead.control_data.replication import marker_path, read_marker, write_marker
 from ringstead.control_data.site_records import BACKUP_LINKS, SITE_KINDS
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
 from ringstead.control_data.store_records import (
@@ -201,6 +201,9 @@ def _install(backup: Backup, path: Path) -> None:
     assert like is not None
     _make_folder(path.parent, like)
     SqliteFile(path).install(with_tasks_held(backup.scheduler, RESTORED))
+    if marker_path(path).exists():
+        write_marker(path, replace(read_marker(path), restored=True))
+        _give(marker_path(path), like)
     _give(path, like)
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from ring.durable import sync_directory
+from ringstead.control_data.wal import Position, read_changes, start_of_log
 from ringstead.errors import RingsteadError
 from ringstead.settings.config import ControllerConfig
 
@@ -78,11 +79,25 @@ class SqliteFile:
         except sqlite3.Error as error:
             raise RingsteadError(f"{self.path} cannot be read: {error}") from error
 
-    def install(self, image: bytes) -> Path | None:
-        """Make the image the database, which nobody may have open; -> the folder that holds the previous one."""
+    def image_with_position(self) -> tuple[bytes, Position]:
+        """An image, and where the commits after it are in the write-ahead log."""
+        self.version()  # the log stays while a connection is open
+        start = start_of_log(self.path)
+        image = bytearray(self.image())
+        if (found := read_changes(self.path, start)) is None:
+            return bytes(image), Position(b"")
+        changes, position = found
+        changes.apply(image)
+        return bytes(image), position
+
+    def install(self, image: bytes, *, routine: bool = False) -> Path | None:
+        """Make the image the database, which nobody may have open; -> the folder that holds the previous one.
+
+        `routine`: the image has all that counts of the previous one, which is kept only until the next such call.
+        """
         same = False
         with suppress(RingsteadError):
-            same = self.exists and self.image() == image
+            same = not routine and self.exists and self.image() == image
         self.close()
         if same:
             return None
@@ -90,7 +105,7 @@ class SqliteFile:
         files = [self.path.with_name(self.path.name + suffix) for suffix in ("", "-wal", "-shm")]
         kept = None
         if self.exists:
-            kept = Path(tempfile.mkdtemp(prefix="replaced-", dir=self.path.parent))
+            kept = self._folder_for_replaced(routine)
             for file in filter(Path.exists, files):
                 shutil.move(file, kept)
         for file in files:  # an old log would be replayed onto the new database
@@ -103,6 +118,15 @@ class SqliteFile:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+    def _folder_for_replaced(self, routine: bool) -> Path:
+        if not routine:
+            return Path(tempfile.mkdtemp(prefix="replaced-", dir=self.path.parent))
+        folder = self.path.with_name("replaced-last")
+        with suppress(FileNotFoundError):
+            shutil.rmtree(folder)
+        folder.mkdir(0o700)
+        return folder
 
     def _open(self) -> sqlite3.Connection:
         if self._connection is None:

@@ -6,6 +6,9 @@ Idea: shadow paging. Each block has two slots. A changed block goes to the slot 
 conditional write of the head switches to all new blocks. Slots carry the term of their writer, so a controller that was
 replaced cannot overwrite its successor's blocks.
 
+With automatic failover the head also names a journal of later changes (journal.py), and the lease is renewed by a
+heartbeat beside it. Neither locks the head, so a controller that dies seldom leaves a lock for its successor to wait for.
+
 Rejected: blocks named by their content (several deletions a second, each a tombstone for two weeks).
 
 Invariants: the head is a stored record (`proxy.store.records.stored`), so it never goes back and is written only if
@@ -25,17 +28,22 @@ import xxhash
 
 from proxy.store.model import NoSuchObject, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.records.ballots import Ballots
 from proxy.store.records.stored import is_locked
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
+from ringstead.control_data.journal import Journal
 from ringstead.errors import RingsteadError
 
 CONTAINER: Final = b"\x00scheduler-database"
 BLOCK_BYTES: Final = 96 * 1024
 """Small enough to be written in one message."""
 FORMAT: Final = 1
+JOURNAL_FORMAT: Final = 2
+"""Of a head with a journal or a heartbeat. Release 0.3 can't read it."""
 _HEAD: Final = ObjectName(RESERVED_ACCOUNT, CONTAINER, b"head")
+_CHANGED: Final = "the scheduler's database changed while it was read; try again"
 
 
 class Block(NamedTuple):
@@ -57,18 +65,33 @@ class Head:
     """The newest complete copy, and the lease."""
 
     term: str
-    """Random; new whenever another controller takes over."""
+    """Random; new whenever another controller takes over, and at each start of one that keeps a journal."""
     token: str = ""
     """Random; new with every write. Whoever noted it before the write is the holder."""
     holder: str = ""
-    """For people."""
+    """`TITLE on ADDRESS`."""
     lease_s: float = 0.0
-    """The holder writes again within this time. 0: it has stopped."""
+    """The holder renews the lease within this time. 0: it has stopped."""
     automatic: bool = False
     """The holder stops by itself if it cannot renew the lease, so others may take over without an operator."""
     blocks: tuple[Block, ...] = ()
     etag: str = field(default="", compare=False)
     """Empty before the first write."""
+    timestamp: int = field(default=0, compare=False)
+    """Of its write. It is higher than that of every earlier head."""
+    has_heartbeat: bool = False
+    """The holder renews the lease without writing the head."""
+    journal_id: int = 0
+    """Of the changes that follow the blocks; 0 if there is no journal."""
+    complete: bool = False
+    """Blocks and journal have every change that was answered or acted on."""
+    failed_over: tuple[str, int] | None = None
+    """The last holder that was replaced without having stopped, and when, in seconds since 1970."""
+
+    @property
+    def node(self) -> str:
+        """The address of the holder's machine."""
+        return self.holder.rpartition(" on ")[2]
 
 
 def blocks_of(image: bytes, head: Head) -> tuple[Block, ...]:
@@ -87,35 +110,68 @@ class StoredDatabase:
     def __init__(self, store: ObjectStore, cluster_key: bytes) -> None:
         self._store = store
         self._sealer = Sealer(cluster_key, b"ringstead scheduler database 1")
+        self._ballots = Ballots(store.cluster)
+        self._heartbeat = 0
+        self._known: Head | None = None
+        """The last head that was read, if it has a heartbeat: then it seldom changes."""
+        self.journal = Journal(store.cluster, self._sealer, lambda index: _name(f"journal/{index}"))
+        self.now_us = store.now_us
 
     async def head(self) -> Head | None:
         """None if no controller has written one. Raises RingsteadError for a later format."""
+        known = self._known
         try:
-            record = await self._store.records.read(_HEAD)
+            record = await self._store.records.read(_HEAD, known_etag=known.etag if known else "")
         except Unavailable as error:
             if is_locked(error):
                 raise
             raise Unavailable("too few devices answer to tell which controller is active") from error
         if record.data is None:
             return None
-        version, *values = msgpack.unpackb(record.data)
-        if version != FORMAT:
+        if known and known.etag == record.etag:
+            return known
+        version, *values = msgpack.unpackb(record.data, use_list=False)
+        if version not in (FORMAT, JOURNAL_FORMAT):
             raise RingsteadError(
                 "the stored database was written by a later version of Ringstead; upgrade this machine"
             )
-        term, token, holder, lease_s, automatic, blocks = values
-        return Head(term, token, holder, lease_s, automatic, tuple(Block(*block) for block in blocks), record.etag)
+        term, token, holder, lease_s, automatic, blocks, *later = values
+        blocks = tuple(Block(*block) for block in blocks)
+        head = Head(term, token, holder, lease_s, automatic, blocks, record.etag, record.timestamp, *later)
+        self._known = head if head.has_heartbeat else None
+        return head
 
     async def write_head(self, head: Head) -> Head:
         """Replace the head that has `head.etag`. Raises PreconditionFailed if another controller was quicker."""
-        data = msgpack.packb((FORMAT, head.term, head.token, head.holder, head.lease_s, head.automatic, head.blocks))
-        return replace(head, etag=(await self._store.records.replace(_HEAD, head.etag, data)).etag)
+        values = head.term, head.token, head.holder, head.lease_s, head.automatic, head.blocks
+        later = head.has_heartbeat, head.journal_id, head.complete, head.failed_over
+        fields = (JOURNAL_FORMAT, *values, *later) if head.has_heartbeat or head.journal_id else (FORMAT, *values)
+        record = await self._store.records.replace(_HEAD, head.etag, msgpack.packb(fields))
+        head = replace(head, etag=record.etag, timestamp=record.timestamp)
+        self._known = head if head.has_heartbeat else None
+        return head
 
-    async def write_block(self, block: Block, image: bytes) -> None:
-        """Store that block of the image."""
+    async def heartbeat(self, head: Head) -> int:
+        """A number that rises with each `write_heartbeat` of that head's term."""
+        return await self._ballots.highest(_name(head.term)) if head.has_heartbeat else 0
+
+    async def write_heartbeat(self, head: Head) -> None:
+        """Tell a majority that the holder is alive. The heartbeat is a ballot: full devices take it, and reclaim it."""
+
+        async def attempt(timestamp: int) -> None:
+            self._heartbeat = timestamp
+            await self._ballots.store(_name(head.term), timestamp)
+
+        await self._ballots.bid(attempt, self._heartbeat)
+
+    async def write_block(self, block: Block, image: bytes) -> bool:
+        """Store that block of the image. Returns whether a majority of its primaries has it, without handoffs."""
         start = block.number * BLOCK_BYTES
         data = self._sealer.seal(zlib.compress(image[start : start + BLOCK_BYTES], 1), block.name)
-        await self._store.put_object(RESERVED_ACCOUNT, CONTAINER, block.name, BytesBody(data), PutObjectRequest())
+        info = await self._store.put_object(
+            RESERVED_ACCOUNT, CONTAINER, block.name, BytesBody(data), PutObjectRequest()
+        )
+        return not info.consistency.degraded
 
     async def discard(self, blocks: Sequence[Block]) -> None:
         """Delete both slots of blocks that earlier terms wrote and the head no longer lists."""
@@ -126,10 +182,21 @@ class StoredDatabase:
 
     async def image(self, head: Head) -> bytes:
         """The database that the head lists. Raises Unavailable if it was overwritten meanwhile."""
+        image = await self.journal.replay(head.journal_id, await self.read_blocks(head))
+        if head.journal_id and ((now := await self.head()) is None or now.journal_id != head.journal_id):
+            raise Unavailable(_CHANGED)
+        return image
+
+    async def read_blocks(self, head: Head) -> bytes:
+        """The same without the journal."""
         pieces = []
         for block in head.blocks:
             _, data = await self._store.read_object(RESERVED_ACCOUNT, CONTAINER, block.name)
             pieces.append(zlib.decompress(self._sealer.open(bytes(data), block.name)))
             if xxhash.xxh3_128_digest(pieces[-1]) != block.digest:
-                raise Unavailable("the scheduler's database changed while it was read; try again")
+                raise Unavailable(_CHANGED)
         return b"".join(pieces)
+
+
+def _name(text: str) -> ObjectName:
+    return ObjectName(RESERVED_ACCOUNT, CONTAINER, text.encode())

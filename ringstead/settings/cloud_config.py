@@ -99,7 +99,8 @@ class ControllerConfig(ServiceConfig):
     failover: str = setting(
         "manual",
         "How a standby controller takes over, using the copy of SQLite in the object store. manual: on `ringstead "
-        "controller promote`. automatic: after `lease_s`; a controller then stops when it cannot write to the store. "
+        "controller promote`. automatic: after `lease_s`; changes are then on a majority of the store before they are "
+        "answered, and a controller without a majority stops. "
         "off: no copy is kept.",
         choices=("manual", "automatic", "off"),
     )

@@ -4,34 +4,38 @@ A standby opens no database and no pool, and serves the HTTP APIs as a node with
 At its control socket it says who is active, and takes `promote`.
 
 A controller that loses its lease ends with an error, so that no thread or session outlives it; its supervisor
-starts it again.
+starts it again. One that steps down stops in order, and stands by in the same process.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import structlog
 import trio
 
 from proxy.monitoring.node_metrics import GAUGE, Family, leave, take_away
+from proxy.store.data_format import has_format_4
 from proxy.store.model import StoreError
 from proxy.store.records.stored import is_locked
 from proxy.store.replicas.locking import LEASE_MS
 from proxy.store.store import ObjectStore
-from ringstead.control_data.replication import RENEW_SHARE, Replaced, Replication
+from ringstead.control_data.group_commit import GroupCommit
+from ringstead.control_data.replication import RENEW_SHARE, Replaced, Replication, read_marker
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused, control_path, serve_control
 from ringstead.processes.life import Stop
+from ringstead.services.controller.watchdog import Watchdog
 from ringstead.settings.config import ApiConfig, ControllerConfig
 from ringstead.settings.config_file import load
+from storage_node.polling import next_poll, next_poll_s
 
 log = structlog.get_logger("ringstead.controller")
 
@@ -44,13 +48,26 @@ LOCK_WAIT_S: Final = LEASE_MS / 1000 + STORE_WAIT_S
 LOCKED: Final = f"the lease is locked by a write that has not ended; such a lock runs out after {LEASE_MS / 1000:g} s"
 STORE_RETRY_S: Final = 0.2
 FIGURES_INTERVAL_S: Final = 5.0
+HEARTBEATS_PER_LEASE: Final = 6
+KILL_SHARE: Final = 0.1
+"""Of the lease. The kernel kills a controller that has not ended itself this long after its deadline."""
+STALL_S_MAX: Final = 60.0
+"""A controller whose commits wait this long gives way to another, although it can renew its lease."""
 _FAILURES: Final = (StoreError, RingsteadError, OSError)
 
 
 class Failover:
-    """One controller's role."""
+    """One controller's role. Without a `watchdog`, the loss of the lease raises RingsteadError."""
 
-    def __init__(self, config: ControllerConfig, database: Path, store: ObjectStore, cluster_key: bytes) -> None:
+    def __init__(
+        self,
+        config: ControllerConfig,
+        database: Path,
+        store: ObjectStore,
+        cluster_key: bytes,
+        watchdog: Watchdog | None = None,
+    ) -> None:
+        self._watchdog = watchdog if config.failover == "automatic" else None
         self._config = config
         self._cluster = store.cluster
         self._replication = Replication(
@@ -59,15 +76,29 @@ class Failover:
             name=f"{config.title} on {config.node}",
             lease_s=config.lease_s,
             automatic=config.failover == "automatic",
+            may_journal=partial(has_format_4, store.cluster),
         )
+        self._commits = GroupCommit(self._replication, self._attempt)
+        self._in_office = trio.CancelScope()
+        """Cancelled when the active controller is to step down."""
         self._interval_s = min(COPY_INTERVAL_S, RENEW_SHARE * config.lease_s)
         self._active = False
         self._problem = ""
         self._turn = trio.Lock()
 
+    @property
+    def active_node(self) -> str:
+        """The address of the lease's last holder; empty if there is none, or it has stopped."""
+        head = self._replication.seen
+        return head.node if head and head.lease_s else ""
+
     def operations(self) -> dict[str, Operation]:
         """For the control socket, in both roles."""
-        return {"controller.role": self._role, "controller.promote": self._promote}
+        return {
+            "controller.role": self._role,
+            "controller.promote": self._promote,
+            "controller.step_down": self._step_down,
+        }
 
     async def stand_by(self, stop: Stop, ready: Callable[[], None]) -> bool:
         """Wait until this controller is the active one; False if it is told to stop first."""
@@ -90,24 +121,48 @@ class Failover:
                 await nursery.start(serve_api, load(ApiConfig, self._config.api_file), self._cluster, None, stop)
             ready()
             while not stop.asked and not await self._try_to_activate():
-                with trio.move_on_after(self._interval_s):
+                with trio.move_on_at(next_poll_s(self._interval_s)):
                     await stop.wait()
             nursery.cancel_scope.cancel()
         return not stop.asked
 
+    @asynccontextmanager
+    async def leading(self) -> AsyncIterator[None]:
+        """Keep the lease while the block runs as the active controller, and release it afterwards."""
+        self._commits = GroupCommit(self._replication, self._attempt)
+        async with trio.open_nursery() as nursery:
+            if self._replication.automatic:
+                await nursery.start(self._watch_lease)
+                nursery.start_soon(self._renew_lease)
+            try:
+                yield
+            except Exception:
+                self._give_way()  # one that fails at every start must not keep the lease by its restarts
+                raise
+            nursery.cancel_scope.cancel()
+        if self._watchdog is not None:
+            self._watchdog.disarm()
+        await self.release()
+        if self._in_office.cancel_called:
+            self._give_way()
+        self._active, self._in_office = False, trio.CancelScope()
+
+    async def until_relieved(self, stop: Stop) -> None:
+        """Wait until the active controller is told to stop, or to step down."""
+        with self._in_office:
+            await stop.wait()
+
+    async def replicated(self, version: object) -> None:
+        """For `scheduler.database.Database`. Like a commit, the wait can't be cancelled."""
+        if self._replication.journaling:
+            with trio.CancelScope(shield=True):
+                await self._commits.wait(version)
+
     async def replicate(self) -> None:
         """Copy changes until cancelled. Raises RingsteadError when this controller must stop."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch_lease)
-            while True:
-                try:
-                    await self._replication.copy()
-                    self._problem = ""
-                except Replaced:
-                    raise
-                except _FAILURES as error:
-                    self._failed("the database is not being copied to the store", error)
-                await trio.sleep(self._interval_s)
+        while True:
+            await self._commits.copy()
+            await (next_poll if self._replication.journaling else trio.sleep)(self._interval_s)
 
     async def release(self) -> None:
         """After the last transaction: copy it, and let a standby take over at once."""
@@ -135,10 +190,48 @@ class Failover:
             with suppress(OSError):
                 take_away(folder, name)
 
-    async def _watch_lease(self) -> None:
-        while (deadline_s := self._replication.deadline_s) > trio.current_time():  # noqa: ASYNC110 (the deadline moves)
-            await trio.sleep_until(deadline_s)
-        raise RingsteadError(
+    async def _attempt(self, step: Callable[[], Awaitable[None]]) -> bool:
+        try:
+            await step()
+        except Replaced as error:
+            self._end(str(error))
+        except _FAILURES as error:
+            self._failed("the database is not being copied to the store", error)
+            return False
+        self._problem = ""
+        return True
+
+    async def _renew_lease(self) -> None:
+        replication = self._replication
+        while not (replication.journaling and self._problem and replication.lag_s > STALL_S_MAX):
+            try:
+                await replication.renew()
+            except Replaced as error:
+                self._end(str(error))
+            except _FAILURES as error:
+                log.warning("the lease could not be renewed", reason=_reason(error))
+                await trio.sleep(self._interval_s / 2)
+            else:
+                await next_poll(self._config.lease_s / HEARTBEATS_PER_LEASE)
+        self._give_way()
+        self._end(f"the database could not be stored for {STALL_S_MAX:g} s ({self._problem}); the controller stops")
+
+    def _give_way(self) -> None:
+        with suppress(OSError):
+            self._replication.disown()
+
+    def _end(self, reason: str) -> NoReturn:
+        if self._watchdog is not None:
+            self._watchdog.end(reason)
+        raise RingsteadError(reason)
+
+    async def _watch_lease(self, task_status: trio.TaskStatus[None]) -> None:
+        task_status.started()
+        while (left_s := self._replication.deadline_s - trio.current_time()) > 0:
+            if self._watchdog is not None:
+                self._watchdog.arm(left_s + KILL_SHARE * self._config.lease_s)
+            await next_poll(min(left_s, self._interval_s))
+        self._end(
             f"the controller's lease was not renewed in time ({self._problem or 'no answer from the store'}); "
             "it stops, because another one may take over"
         )
@@ -172,6 +265,8 @@ class Failover:
         gone = f"{head.holder} has stopped or is cut off" if head else "none is active"
         if no_copy := self._replication.no_copy_text:
             return f"stands by; {gone}, and {no_copy}"
+        if self._replication.has_own_records:
+            gone += ", and this machine's records differ from the store's (`--keep-local` keeps them)"
         return f"stands by; {gone}. To take over: `ringstead controller promote`"
 
     async def _refuse(self, _: Mapping[str, Any]) -> Answer:
@@ -180,16 +275,37 @@ class Failover:
     async def _role(self, _: Mapping[str, Any]) -> Answer:
         head, lag_s = self._replication.seen, self._replication.lag_s
         text = f"is active; the copy of its database in the store is {lag_s:.0f} s old"
+        if (durable := bool(head and head.complete)) and not self._problem:
+            text = "is active; every change is on a majority of the store before it is answered"
         return {
             "active": self._active,
             "holder": self._replication.name if self._active else head and head.holder,
             "holder_alive": self._active or self._replication.holder_seen_alive,
-            "token": head and head.token,
+            "node": self.active_node,
+            "token": head and f"{head.token}.{self._replication.heartbeat}",
+            "durable": durable,
+            "stepped_down": read_marker(self._replication.file.path).stepped_down,
             "failover": self._config.failover,
             "lag_s": lag_s if self._active else None,
             "problem": self._problem,
             "text": text + f": {self._problem}" * bool(self._problem) if self._active else self._standby_text(),
         }
+
+    async def _step_down(self, message: Mapping[str, Any]) -> Answer:
+        """Hand over to a standby, and let the others take over first from now on. `undo` ends the latter."""
+        undo = bool(message.get("undo"))
+        if not (undo or self._replication.automatic):
+            raise Refused(
+                'this controller has failover = "manual"; stop it, and run `ringstead controller promote` on a standby'
+            )
+        async with self._turn:
+            try:
+                await self._replication.step_down(undo=undo)
+            except OSError as error:
+                raise Refused(f"this controller cannot write beside its database: {error}") from error
+            if self._active and not undo:
+                self._in_office.cancel()
+        return await self._role(message)
 
     async def _promote(self, message: Mapping[str, Any]) -> Answer:
         """One attempt. The command repeats it until the lease has run out, or its holder shows that it lives."""

@@ -48,13 +48,14 @@ from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.services.controller.replica_buckets import open_for_recovery
+from ringstead.services.controller.watchdog import Watchdog
 from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.config import ApiConfig, ControllerConfig, ProxyConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
 from scheduler.claims.sql import SqlClaims
-from scheduler.database import Database
+from scheduler.database import Database, lengthen_sqlite_log
 from scheduler.drivers import network_plan, table
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import RequestError, SchedulerError
@@ -180,12 +181,12 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         if path is None:
             await _control(config, key, objects, None, stop, ready)
         else:
-            failover = Failover(config, path, objects, key)
+            failover = Failover(config, path, objects, key, Watchdog())
             ready = cache(ready)  # said once, by the standby or the active controller
             nursery.start_soon(failover.show_figures)
-            if await failover.stand_by(stop, ready):
-                await _control(config, key, objects, failover, stop, ready)
-                await failover.release()
+            while not stop.asked and await failover.stand_by(stop, ready):
+                async with failover.leading():
+                    await _control(config, key, objects, failover, stop, ready)
         nursery.cancel_scope.cancel()
 
 
@@ -208,12 +209,10 @@ async def _control(
     ready: Callable[[], None],
 ) -> None:
     """Be an active controller until told to stop."""
-    try:
-        engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"), one_connection=True)
-    except SchedulerError as error:
-        raise RingsteadError(str(error)) from error
+    engine = await trio.to_thread.run_sync(_open_database, config)  # the lease is renewed meanwhile
+    database = Database(engine, replicated=failover.replicated if failover and config.failover == "automatic" else None)
     host_list = HostList(config.hosts_file)
-    controller, cloud = _assemble(config, key, objects, engine, host_list)
+    controller, cloud = _assemble(config, key, objects, database, host_list)
     async with trio.open_nursery() as nursery:
         if failover is not None:
             nursery.start_soon(failover.replicate)
@@ -238,16 +237,27 @@ async def _control(
             with trio.move_on_after(SIMULATOR_WAIT_S):
                 await added.wait()
         ready()
-        await stop.wait()
+        await (failover.until_relieved(stop) if failover else stop.wait())
         nursery.cancel_scope.cancel()
     engine.dispose()
 
 
+def _open_database(config: ControllerConfig) -> Engine:
+    try:
+        engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"), one_connection=True)
+    except SchedulerError as error:
+        raise RingsteadError(str(error)) from error
+    if config.failover == "automatic" and sqlite_path(config):
+        with engine.begin() as connection:
+            lengthen_sqlite_log(connection)
+    return engine
+
+
 def _assemble(
-    config: ControllerConfig, key: bytes, objects: ObjectStore, engine: Engine, host_list: HostList
+    config: ControllerConfig, key: bytes, objects: ObjectStore, database: Database, host_list: HostList
 ) -> tuple[Controller, CloudService]:
     """The controller, and the service that takes requests for it. Neither runs yet."""
-    cluster = objects.cluster
+    cluster, engine = objects.cluster, database.engine
     images = StoreImages(objects)
     secrets = PoolSecrets(key)
     claims = SqlClaims(engine, time.time)
@@ -258,7 +268,6 @@ def _assemble(
         draw_seed=config.writer,
         settings=placement_settings(config),
     )
-    database = Database(engine)
     hosts = ClusterHosts(
         Access(key, client_context(config.cluster_key_file)), host_list, partial(DatabaseNotes, database)
     )

@@ -48,8 +48,10 @@ _OF_DELETIONS: Final = (
     b"\x00whiteouts\x00",
     b"\x00expired-copies",
     b"\x00nodes",
+    b"\x00scheduler-database",
 )
-"""The same for those that a deletion writes to, and for the list of nodes."""
+"""The same for those that a deletion writes to, and for the list of nodes. The scheduler's database records the
+deletion of images and backups; its copy overwrites a limited number of objects."""
 _MARKER_TYPE: Final = b"\xc4\x08\x00deleted"
 """A delete marker's content type, packed. It follows the version of the metadata and an ETag of at most 8 bytes."""
 _MARKER_TYPE_END: Final = 21

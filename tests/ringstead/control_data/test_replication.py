@@ -41,10 +41,11 @@ class Breaking(StoredDatabase):
         self._count()
         return written
 
-    async def write_block(self, block: Block, image: bytes) -> None:
-        await super().write_block(block, image)
+    async def write_block(self, block: Block, image: bytes) -> bool:
+        on_majority = await super().write_block(block, image)
         self.block_count += 1
         self._count()
+        return on_majority
 
     def _count(self) -> None:
         self.writes_left -= 1
@@ -254,8 +255,9 @@ async def test_a_crash_at_any_write_loses_nothing_that_was_copied(site: Site, se
         active = following
 
 
-async def test_a_manual_holder_starts_when_most_devices_are_full(site: Site) -> None:
+async def test_a_manual_holder_starts_when_most_devices_are_full(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its last renewal reached only the device that had room. It must start, so that images can be deleted."""
+    monkeypatch.setattr("storage_node.device.writes.reserve._OF_DELETIONS", ())  # as release 0.3 treats the head
     one = await site.first(automatic=False)
     with full(*site.small.primaries(ObjectName(RESERVED_ACCOUNT, CONTAINER, b"head").key)[1:]):
         site.now_s += LEASE_S

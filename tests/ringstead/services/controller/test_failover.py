@@ -102,7 +102,8 @@ async def test_automatic_failover_stops_a_controller_without_the_store(memory_pa
         assert await failover.stand_by(Stop(lambda: config), lambda: None)
         await small.nodes[0].stop()
         with trio.fail_after(120), pytest.raises(ExceptionGroup) as ended:
-            await failover.replicate()
+            async with failover.leading():
+                await failover.replicate()
     assert ended.group_contains(RingsteadError, match="lease was not renewed in time")
 
 
