@@ -111,6 +111,7 @@ class SteppedDatabase(Database):
         """As `Database.block`."""
         await self._step("database", "before", "")
         answer = work()
+        await self._until_replicated()
         await self._step("database", "after", "")
         return answer
 

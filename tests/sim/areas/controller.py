@@ -9,6 +9,7 @@ Invariants:
 - No acknowledged server, volume or snapshot is destroyed without a request.
 - At most one controller is active, and one that was replaced never acts.
 - No controller starts without a database.
+- With a journal, only a restore loses an answered request or holds a task.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 import itertools
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -30,6 +31,8 @@ import trio
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.control_data import held_tasks
+from ringstead.control_data.group_commit import GroupCommit
+from ringstead.control_data.journal import Journal
 from ringstead.control_data.replication import NoCopy, Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import StoredDatabase
@@ -90,6 +93,7 @@ HABITS = {
     "volume reverts": {"revert volume": 5, "decide": 3, "fail over": 1, "restore": 3, "reconcile": 1},
 }
 """What the operator does, with weights. Three seeds in eight draw "all"."""
+JOURNAL_FOCUS = {"habit": "failovers", "automatic failover": True, "journal": True}
 
 
 @dataclass
@@ -134,6 +138,11 @@ class Controllers(Clients):
         self._keeps_marks = self._world.choice("pools keep marks", random.random() < 0.7)
         self._habit = self._world.choice("habit", random.choice((*HABITS, *2 * ["all"])))
         self._copy_is_late = self._world.choice("first copy is late", random.random() < 0.3) and not self._automatic
+        self._has_journal = self._automatic and self._world.choice("journal", random.random() < 0.8)
+        self._answered: set[tuple[int, str, float]] = set()
+        """The tasks that the operator was shown since the last restore."""
+        self._was_restored = False
+        self._asked = trio.Event()
         self._nodes = [Node(number, cluster.folder / f"controller{number}" / "controller.db") for number in (0, 1)]
         self._holder = self._nodes[0]
         """The last that became active."""
@@ -213,6 +222,7 @@ class Controllers(Clients):
                     lease_s=LEASE_S,
                     automatic=self._automatic,
                     random_bytes=proxy.process.random_bytes,
+                    may_journal=lambda: self._has_journal,
                 )
                 while not await self._activate(node, lease):
                     await trio.sleep(TICK_S)
@@ -249,7 +259,16 @@ class Controllers(Clients):
         self._tools, self._has_started = tools, True
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_replicate, lease, nursery.cancel_scope, delay_s)
+                if self._has_journal:
+                    self._check_nothing_is_lost()
+                    attempt = partial(_attempt, nursery.cancel_scope)
+                    commits = GroupCommit(lease, attempt)
+                    tools.database._replicated = commits.wait
+                    nursery.start_soon(_repeat, commits.copy)
+                    nursery.start_soon(_repeat, partial(attempt, lease.renew))
+                    nursery.start_soon(self._answer, tools)
+                else:
+                    nursery.start_soon(_replicate, lease, nursery.cancel_scope, delay_s)
                 nursery.start_soon(_watch, lease, nursery.cancel_scope)
                 cloud.ask(lambda desk: tasks.give_back_all(desk.connection, "controller"))
                 await Refresher(tools.database, tools.claims, tools.pools, chooser).look()
@@ -265,6 +284,15 @@ class Controllers(Clients):
         finally:
             self._tools = None
             cloud.engine.dispose()
+
+    async def _answer(self, tools: Tools) -> None:
+        """Show the operator the tasks after each request."""
+        while True:
+            self._asked = trio.Event()
+            shown = await tools.database.transact(lambda connection: store.all_of(connection, TaskRecord))
+            self._answered |= set(map(_identity, shown))
+            self._check_nothing_is_lost()
+            await self._asked.wait()
 
     async def _step(self, verb: str, step: str, subject: str) -> None:
         """Between any two changes of a pool."""
@@ -298,6 +326,7 @@ class Controllers(Clients):
         self._acknowledge()
         with suppress(SchedulerError):
             self._cloud.ask(partial(draw, random))
+            self._asked.set()
             self._world.note(f"     the operator asks for {draw.__name__}")
             self._world.counts[f"operation: {draw.__name__[1:]}"] += 1
             if not self._backup or random.random() < 0.5:
@@ -363,6 +392,7 @@ class Controllers(Clients):
         self._world.note(f"     the database of {node.number} is restored{' by hand' * by_hand}")
         self._world.counts["fault: the database is restored"] += 1
         await self._switch_off(node)
+        self._answered, self._was_restored = set(), True
         SqliteFile(node.path).install(image if by_hand else held_tasks.with_tasks_held(image, held_tasks.RESTORED))
         node.is_on = True
 
@@ -382,6 +412,13 @@ class Controllers(Clients):
         self._acknowledged |= {each.disk_id for each in records(ServerRecord) if each.state is ServerState.ACTIVE}
         self._acknowledged |= {each.id for each in records(VolumeRecord) if each.state is VolumeState.AVAILABLE}
         self._acknowledged |= {each.id for each in records(SnapshotRecord) if each.volume_id}
+
+    def _check_nothing_is_lost(self) -> None:
+        present = self._cloud.records(TaskRecord)
+        if lost := sorted(self._answered - set(map(_identity, present))):
+            self._world.fail(Violation(f"the answered tasks {lost} are lost"))
+        if not self._was_restored and (held := [task.id for task in present if holds.is_held(task)]):
+            self._world.fail(Violation(f"the tasks {held} are held, though no change can be missing"))
 
     def _count_revert(self, noun: str, subject: str) -> None:
         self._reverts[subject] -= 1
@@ -409,6 +446,26 @@ def _any(random: Random, desk: TransactionContext, kind: type[Any], suits: Calla
     return random.choice(found)
 
 
+def _identity(task: TaskRecord) -> tuple[int, str, float]:
+    return task.id, task.kind, task.created_s
+
+
+async def _attempt(controller: trio.CancelScope, step: Callable[[], Awaitable[None]]) -> bool:
+    try:
+        with suppress(*FAILURES):
+            await step()
+            return True
+    except Replaced:
+        controller.cancel()
+    return False
+
+
+async def _repeat(step: Callable[[], Awaitable[object]]) -> None:
+    while True:
+        await step()
+        await trio.sleep(TICK_S)
+
+
 async def _replicate(lease: Replication, controller: trio.CancelScope, delay_s: float) -> None:
     await trio.sleep(delay_s)
     with suppress(Replaced):
@@ -430,6 +487,14 @@ async def _watch(lease: Replication, controller: trio.CancelScope) -> None:
 
 async def _no_guard(guard: TaskGuard) -> None:
     """Tasks are neither checked nor marked."""
+
+
+async def _no_wait(commits: GroupCommit, version: object) -> None:
+    """Changes are copied in the background."""
+
+
+async def _no_replay(journal: Journal, journal_id: int, image: bytes) -> bytes:
+    return image
 
 
 @contextmanager
@@ -475,6 +540,20 @@ AREA = Area(
     fault_intervals_s=(10.0, 20.0),
     shape=lambda shape, random: replace(small(shape, random), daemons=()),
     canaries=(
+        Canary(
+            "a commit is answered before it is stored",
+            (1,),
+            replaced=lambda: patch.object(GroupCommit, "wait", _no_wait),
+            kinds=MILD,
+            focus=JOURNAL_FOCUS,
+        ),
+        Canary(
+            "a takeover skips the journal",
+            (1,),
+            replaced=lambda: patch.object(Journal, "replay", _no_replay),
+            kinds=MILD,
+            focus=JOURNAL_FOCUS,
+        ),
         Canary(
             "reconcile deletes what is forgotten",
             (2,),
