@@ -33,7 +33,8 @@ INSIDE: dict[str, frozenset[str]] = {
     "processes": frozenset(),
     "rings": frozenset({"settings", "processes"}),
     "one_machine": frozenset({"settings", "processes", "rings"}),
-    "api": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
+    "health": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
+    "api": frozenset({"health", "node", "settings", "processes", "rings", "one_machine"}),
     "control_data": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services/controller": frozenset({"control_data", "settings", "processes", "rings", "one_machine", "api"}),
@@ -42,10 +43,20 @@ INSIDE: dict[str, frozenset[str]] = {
     "node": frozenset({"settings", "processes", "rings", "one_machine"}),
     "commands": frozenset({"control_data", "node", "settings", "processes", "rings", "one_machine"}),
     "commands/cloud": frozenset(
-        {"settings", "processes", "rings", "one_machine", "services/controller", "api", "commands", "commands/cluster"}
+        {
+            "settings",
+            "processes",
+            "rings",
+            "one_machine",
+            "services/controller",
+            "api",
+            "health",
+            "commands",
+            "commands/cluster",
+        }
     ),
     "commands/cluster": frozenset(
-        {"settings", "processes", "rings", "one_machine", "node", "commands", "commands/ring"}
+        {"settings", "processes", "rings", "one_machine", "node", "health", "commands", "commands/ring"}
     ),
     "commands/node": frozenset(
         {
@@ -54,6 +65,7 @@ INSIDE: dict[str, frozenset[str]] = {
             "rings",
             "one_machine",
             "node",
+            "health",
             "control_data",
             "services",
             "services/storage",

@@ -41,8 +41,9 @@ from ringstead.node.registry import Registry, put_in_force
 from ringstead.node.settings import inheritable
 from ringstead.node.state import AGENT, Node
 from ringstead.processes.control import Answer, ask, control_path, serve_control
+from ringstead.processes.controller_news import cloud_news
 from ringstead.processes.life import Stop
-from ringstead.processes.liveness import silent_services
+from ringstead.processes.liveness import crashed_services, silent_services
 from ringstead.processes.ring_disks import controller_news, host_news
 from ringstead.processes.sockets import listen, tcp_address
 from ringstead.rings.files import RingFiles
@@ -215,7 +216,7 @@ class Agent:
                 return await self._admit(request)
             if request["do"] == "report" and hmac.compare_digest(request["proof"], self._proof):
                 silent = {one.name: one.pid for one in await silent_services(self._node.directory.run_dir)}
-                report = await trio.to_thread.run_sync(self._report, silent)
+                report = await trio.to_thread.run_sync(self._report, silent, request.get("cloud_without"))
                 if request.get("host") and self._node.settings.config.run_compute:
                     report = replace(report, host=await host_report(self._node.compute()))
                 return asdict(report)
@@ -259,7 +260,7 @@ class Agent:
             "rings": [ring.dumps() for ring in self._follower.rings],
         }
 
-    def _report(self, silent: Mapping[str, int]) -> protocol.Report:
+    def _report(self, silent: Mapping[str, int], cloud_without: list[str] | None = None) -> protocol.Report:
         def status(service: str) -> Mapping[str, Any]:
             return {} if service in silent else self._status(service)
 
@@ -267,11 +268,21 @@ class Agent:
         daemons = status("daemons").get("daemons", {})
         replicator, bodies = daemons.get("replicator", {}).get("statistics", {}), BodyCounts.of_daemons(daemons)
         controller = self._node.settings.config.run_controller
-        ring = controller_news(self._node.directory.run_dir) if controller and "controller" not in silent else None
+        run_dir, can_ask = self._node.directory.run_dir, controller and "controller" not in silent
+        cloud = None if cloud_without is None else cloud_news(run_dir, cloud_without) if can_ask else {}
+        ring = controller_news(run_dir) if can_ask and (cloud is None or cloud.get("active")) else None
         if ring is None and self._node.settings.config.run_compute:
             ring = host_news([self._node.compute().data_dir])
         return protocol.Report(
-            self._version, controller, open_disks, replicator, silent, bodies=bodies._asdict(), ring_disks=ring
+            self._version,
+            controller,
+            open_disks,
+            replicator,
+            silent,
+            bodies=bodies._asdict(),
+            ring_disks=ring,
+            cloud=cloud,
+            crashed=crashed_services(status("supervisor").get("services", ())),
         )
 
     def _status(self, service: str) -> Mapping[str, Any]:

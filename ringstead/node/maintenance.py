@@ -38,10 +38,12 @@ class Permission:
 
     may_stop: bool
     reason: str
+    details: tuple[str, ...] = ()
+    """What would become of each part of the cluster."""
 
 
 def may_stop(
-    address: str,
+    address: str | Sequence[str],
     rings: Sequence[Ring],
     states: Mapping[int, DeviceState],
     replicators: Mapping[str, Mapping[str, Any]],
@@ -49,7 +51,8 @@ def may_stop(
 ) -> Permission:
     """`replicators` has the statistics of nodes' replicators by address; empty ones for those that do not answer."""
     running = {disk.id: disk.node for ring in reversed(rings) for disk in ring.disks if states.get(disk.id, DOWN).up}
-    own = {number for number, node in running.items() if node == address}
+    addresses = [address] if isinstance(address, str) else address
+    own = {number for number, node in running.items() if node in addresses}
     if not own and running:
         return Permission(True, "none of its disks is in use")
     verdict = judge(rings, {**states, **dict.fromkeys(own, DOWN)}, census=census)

@@ -54,6 +54,10 @@ class Report:
     """Its `BodyCounts` by name. Earlier versions report none."""
     ring_disks: Mapping[str, Any] | None = None
     """See `ringstead.processes.ring_disks.News`."""
+    cloud: Mapping[str, Any] | None = None
+    """Its controller's `cloud_news`, if that was asked for. Earlier versions report none."""
+    crashed: Sequence[str] = ()
+    """See `crashed_services`."""
 
 
 def member_proof(key_file: Path) -> bytes:
@@ -93,12 +97,17 @@ async def ask_with_token(token: Token, request: Mapping[str, Any]) -> dict[str, 
 
 
 async def ask_reports(
-    members: Sequence[Member], key_file: Path, within_s: float = math.inf, *, of_hosts: bool = False
+    members: Sequence[Member],
+    key_file: Path,
+    within_s: float = math.inf,
+    *,
+    of_hosts: bool = False,
+    cloud_without: Sequence[str] | None = None,
 ) -> dict[int, Report]:
-    """The reports of the members that answer in time, by their numbers."""
+    """The reports of the members that answer in time, by their numbers. `cloud_without` asks for `cloud_news`."""
     context = client_context(key_file)
     assert context is not None
-    request = {"do": "report", "proof": member_proof(key_file), "host": of_hosts}
+    request = {"do": "report", "proof": member_proof(key_file), "host": of_hosts, "cloud_without": cloud_without}
     reports: dict[int, Report] = {}
 
     async def ask(member: Member) -> None:
@@ -118,6 +127,8 @@ async def ask_reports(
                 host,
                 said.get("bodies", {}),
                 said.get("ring_disks"),
+                said.get("cloud"),
+                said.get("crashed", ()),
             )
 
     async with trio.open_nursery() as nursery:

@@ -13,18 +13,59 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import Final
 
 from proxy.monitoring.health.verdict import Level, Verdict
 from ringstead.processes.liveness import SUPERVISOR, SilentService
 
+_OUTAGES: Final = {
+    "servers-down": "Some servers are down",
+    "servers-paused": "Some servers are paused",
+    "routers-down": "Some routers are down",
+    "balancers-down": "Some load balancers are down",
+    "storage-full": "VM storage is full",
+    "no-controller": "No controller is active",
+    "servers-unknown": "The state of the servers is unknown",
+    "pool-down": "A pool does not answer",
+    "host-down": "A host is down",
+}
+"""The headline of each kind that means that something is down, the worst first."""
+_HEADLINES: Final = {
+    **_OUTAGES,
+    "single-copy": "Some servers have a single copy",
+    "one-controller": "There is only one controller",
+    "no-room": "Not all servers could restart after a failure",
+}
+_BY_LEVEL: Final = {
+    Level.FEWER_COPIES: "Some data has fewer copies than it should",
+    Level.FAILING: "Requests are failing",
+}
+
 
 @dataclass(frozen=True)
 class Finding:
-    """Something that an operator should act on."""
+    """Something that an operator should act on. At the level WELL it is advice: nothing has failed."""
 
     level: Level
     text: str
     remedy: str
+    kind: str = ""
+    subject: str = ""
+
+    @property
+    def key(self) -> str:
+        """The same on every node, for as long as the problem lasts."""
+        return f"{self.kind}:{self.subject}"
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether a part of the cloud is down. The levels above ATTENTION are reserved for data."""
+        return self.kind in _OUTAGES
+
+    @property
+    def headline(self) -> str:
+        """A title without names, which any user may read."""
+        return _HEADLINES.get(self.kind) or _BY_LEVEL.get(self.level, "Something needs attention")
 
     def __str__(self) -> str:
         return f"{self.text}; {self.remedy}"
@@ -42,8 +83,8 @@ def of_silent(service: SilentService, *, is_proxy: bool) -> Finding:
     else:
         remedy = "`ringstead status` there says more" if service.node else "restart it"
     if is_proxy:
-        return Finding(Level.FAILING, f"some requests hang: {text}", remedy)
-    return Finding(Level.ATTENTION, text, remedy)
+        return Finding(Level.FAILING, f"some requests hang: {text}", remedy, "service", service.name)
+    return Finding(Level.ATTENTION, text, remedy, "service", service.name)
 
 
 def of_all_silent(services: Sequence[SilentService], proxy_title: str) -> list[Finding]:
@@ -51,9 +92,15 @@ def of_all_silent(services: Sequence[SilentService], proxy_title: str) -> list[F
     return [of_silent(one, is_proxy=one.name == proxy_title or one.name.startswith("proxy")) for one in services]
 
 
+def worst_first(findings: Sequence[Finding]) -> list[Finding]:
+    """By level, and within a level the outages first."""
+    ranks = {kind: rank for rank, kind in enumerate(_OUTAGES)}
+    return sorted(findings, key=lambda finding: (-finding.level, ranks.get(finding.kind, len(ranks))))
+
+
 def with_findings(verdict: Verdict, findings: Sequence[Finding]) -> tuple[Verdict, list[Finding]]:
     """The verdict on all of it, and the findings that its sentence leaves out, the worst first."""
-    ordered = sorted(findings, key=lambda finding: -finding.level)
+    ordered = worst_first(findings)
     if not ordered or ordered[0].level <= verdict.level:
         return verdict, ordered
     worst, *others = ordered

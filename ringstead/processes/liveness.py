@@ -12,6 +12,7 @@ Rejected: heartbeats to the supervisor (they wake idle processes, and show a fau
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -55,6 +56,11 @@ async def silent_services(socket_dir: Path, timeout_s: float = PROBE_TIMEOUT_S) 
     silent = {name for name, answer in answers.items() if answer is None} - starting
     silent |= {name for name, one in supervised.items() if one.get("suspended")}
     return [SilentService(name, supervised.get(name, {}).get("pid", 0)) for name in sorted(silent)]
+
+
+def crashed_services(services: Iterable[Mapping[str, Any]]) -> list[str]:
+    """The names of those in a supervisor's status that have died, and are not back yet."""
+    return [one["name"] for one in services if one["state"] != "ready" and one["deaths"]]
 
 
 def is_suspended(pid: int) -> bool:

@@ -88,11 +88,20 @@ def is_host(address: str, news: Iterable[News]) -> bool:
 def ring_findings(health: RingHealth | None) -> list[Finding]:
     """Their levels are those that objects in the same state have."""
     troubles = health.troubles if health else ()
-    return [Finding(_LEVELS.get(each.state.value, Level.FEWER_COPIES), each.text, each.remedy) for each in troubles]
+    return [
+        Finding(
+            _LEVELS.get(each.state.value, Level.FEWER_COPIES),
+            each.text,
+            each.remedy,
+            "ring-disks",
+            each.subject or each.state.value,
+        )
+        for each in troubles
+    ]
 
 
 def of_objects_only(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:
-    """The store's verdict, which must not say "all data" beside these `ring_findings`."""
-    if any(finding.level >= Level.FEWER_COPIES for finding in findings):
+    """The store's verdict, which must not say "all data" beside findings about the copies of disks."""
+    if any(one.kind == "single-copy" or (one.kind == "ring-disks" and one.level > Level.ATTENTION) for one in findings):
         return replace(verdict, text=verdict.text.replace("all data has", "every object has"))
     return verdict

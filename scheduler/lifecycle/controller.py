@@ -119,7 +119,7 @@ class Controller:
             vcpu_ratio=self._settings.vcpu_ratio,
             thin_ratio=self._settings.thin_ratio,
         )
-        servers = ServerCache()
+        self.servers = servers = ServerCache()
         self.watcher = Watcher(tools, servers)
         self.image_transfers = ImageTransfers(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)

@@ -11,7 +11,6 @@ from sqlalchemy import Connection, select
 from scheduler.lifecycle.safety.disks import NOT_REPORTED, DiskSafety, Safety
 from scheduler.lifecycle.safety.pool import PoolDisks
 from scheduler.lifecycle.safety.ring import (
-    NAMES_MAX,
     Loss,
     RingDisk,
     RingHealth,
@@ -20,6 +19,7 @@ from scheduler.lifecycle.safety.ring import (
     ring_disks,
     ring_health,
 )
+from scheduler.lifecycle.safety.words import NAMES_MAX
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.service.service import Context, Request
@@ -61,7 +61,11 @@ class ShowRingHealth(Request[RingHealth | None]):
             return None
         health, links = ring_health(*found), context.controller.tools.pools.links.values()
         remedy = "the controller keeps trying; see `ringstead volume ring show`"
-        failed = (Trouble(Safety.SAFE, each, remedy) for link in links for each in link.ring_problems[:NAMES_MAX])
+        failed = (
+            Trouble(Safety.SAFE, each, remedy, each.partition(":")[0])
+            for link in links
+            for each in link.ring_problems[:NAMES_MAX]
+        )
         return replace(health, troubles=(*health.troubles, *failed))
 
 

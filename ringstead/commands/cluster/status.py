@@ -1,7 +1,7 @@
 """`ringstead status`: the verdict on the cluster, then what each device says of itself, which processes run, and what waits.
 
 The first line and the exit code say whether there is anything to do (`proxy/monitoring/health/verdict.py`), the rest
-why. Silent services and changes that wait for approval count too (status_findings.py). What does not answer is shown as
+why. It covers servers, routers and controllers too (`ringstead.health.survey`). What does not answer is shown as
 down, not waited for.
 """
 
@@ -9,19 +9,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import click
-import trio
 
 from proxy.monitoring.health.forecast import Forecast, rough_duration
 from ringstead.commands.access import Target, open_cluster, run_command
 from ringstead.commands.cluster.daemon_output import daemon_table
 from ringstead.commands.cluster.device_status import (
-    ASK_TIMEOUT_S,
     DeviceStatus,
     device_statuses,
     device_table,
@@ -31,10 +28,8 @@ from ringstead.commands.cluster.device_status import (
 )
 from ringstead.commands.figures import size_text
 from ringstead.commands.output import count_text
-from ringstead.errors import ClusterDown
 from ringstead.one_machine.layout import DataDirectory
-from ringstead.processes.control import ask, control_path
-from ringstead.processes.liveness import PROBE_TIMEOUT_S, SilentService, silent_services
+from ringstead.processes.liveness import SilentService
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ProxyConfig
 from storage_node.cluster_time import ClockReport
@@ -43,12 +38,11 @@ if TYPE_CHECKING:
     from proxy.monitoring.health.capacity import Room
     from proxy.monitoring.health.verdict import Verdict
     from proxy.sites.watch import LinkReport
-    from proxy.store.replicas.cluster import Cluster
-    from ringstead.commands.cluster.status_findings import Finding
+    from ringstead.health.controllers import Controller
     from ringstead.node.pending import Pending
-    from ringstead.node.record import Member
-    from ringstead.processes.ring_disks import News
+    from ringstead.processes.findings import Finding
     from ringstead.rings.change import Progress
+    from scheduler.lifecycle.safety.report import CloudHealth
     from scheduler.lifecycle.safety.ring import RingHealth
 
 EXIT_CODES: Final = (0, 0, 3, 4)
@@ -100,12 +94,22 @@ class ClusterStatus:
     is_copy: bool = False
     ring_disks: RingHealth | None = None
     """None if the cluster has no storage `ring`."""
+    cloud: CloudHealth | None = None
+    """None without pools, and while no controller answers."""
+    controllers: list[Controller] = field(default_factory=list)
+    problems: list[Finding] = field(default_factory=list)
+    """All findings, also those that the verdict speaks of."""
+
+    @property
+    def has_outage(self) -> bool:
+        """Whether a host, server, router, pool or the controller is down."""
+        return any(finding.is_outage for finding in self.problems)
 
     @property
     def healthy(self) -> bool:
-        """Every device is up and takes writes, no service hangs, and no disk on the ring is in trouble."""
+        """Every device is up and takes writes, no service hangs, no ring disk is in trouble, and nothing is down."""
         troubles = self.ring_disks and self.ring_disks.troubles
-        return all(device.well for device in self.devices) and not self.silent and not troubles
+        return all(device.well for device in self.devices) and not self.silent and not troubles and not self.has_outage
 
 
 def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool = False) -> None:
@@ -121,12 +125,13 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     if as_json:
         shown = {**asdict(found), "rebalance": found.rebalance.as_json(), "verdict": _verdict_json(found.verdict)}
         shown["replication"] = links_json(found.replication, found.now_us) if found.replication else None
+        shown["problems"] = [{**asdict(one), "level": one.level.name.lower(), "key": one.key} for one in found.problems]
         del shown["now_us"]
         click.echo(json.dumps({**shown, "findings": list(map(str, found.findings)), "healthy": found.healthy}))
     else:
         _print(found)
     require_one_up(found.devices, "node start" if _is_node(settings) else "up")
-    cloud_waits = found.controller.get("held") or found.controller.get("pools_down")
+    cloud_waits = found.has_outage or any(finding.kind == "tasks-held" for finding in found.problems)
     needs_operator = found.silent or wrong_clocks(found.clocks) or cloud_waits
     code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
@@ -137,178 +142,48 @@ def _is_node(settings: ProxyConfig) -> bool:
 
 
 async def _gather(settings: ProxyConfig) -> ClusterStatus:
-    from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
-    from proxy.monitoring.health.bodies import BodyCounts, layout_health
-    from proxy.monitoring.health.capacity import room_of
-    from proxy.monitoring.health.census import CensusTaker
-    from proxy.monitoring.health.clocks import with_clocks
-    from proxy.monitoring.health.room_history import RoomHistory
-    from proxy.monitoring.health.verdict import judge
-    from proxy.store.policy_table import PolicyTable
     from proxy.store.store import ObjectStore
-    from ringstead.commands.cluster.status_findings import of_copy, of_held_tasks, of_pending, of_pools_down, of_wait
-    from ringstead.commands.cluster.status_replication import link_findings, read_links
-    from ringstead.processes.findings import of_all_silent, with_findings
-    from ringstead.processes.ring_disks import local_news, of_objects_only, ring_findings
+    from ringstead.health.survey import survey_cluster
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
-    from ringstead.rings.move_rules import Conditions, layouts_in_use, waits
-    from ringstead.rings.policy_advice import known_policies
 
-    on_node = _is_node(settings)
-    here: list[SilentService] = []
-
-    async def probe() -> None:
-        here.extend(await silent_services(settings.socket_dir))
-
-    async with trio.open_nursery() as nursery, open_cluster(settings) as cluster:
-        nursery.start_soon(probe)
-        answers = await ask_statistics(cluster, ASK_TIMEOUT_S)
-        devices, states = device_statuses(cluster, answers), states_of(cluster, answers)
-        rings, clocks = cluster.rings, cluster.time.report()
-        behind = await _who_is_behind(cluster)
+    async with open_cluster(settings) as cluster:
         store = ObjectStore(cluster)
-        census = await CensusTaker(store).take(up_in(states), sizes=True)
-        forecast = await RoomHistory(store).soonest(room_of(rings[0], states), layout_health(census, rings[0], states))
-        pending, elsewhere, counted, closed, news, unasked = (
-            await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [], [], [], [])
-        )
-        can_read = EXIT_CODES[judge(rings, states).level] != EXIT_FAILING
-        held_up = []
-        if len(rings) > 1 and up_in(states):
-            table = await known_policies(store) if can_read else PolicyTable()
-            held_up = waits(rings, Conditions(states, layouts_in_use(table, census)))
-        links, now_us = await read_links(settings, store) if can_read else None, store.now_us()
-
-    def ask_process(name: str, operation: str) -> dict[str, Any]:
-        return {} if any(service.name == name for service in here) else _ask_process(settings, name, operation)
-
-    daemons = ask_process("daemons", "status").get("daemons", {})
-    unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
-    problem = _ring_problem(settings, ask_process) or behind
-    census = replace(census, counts=BodyCounts.total([BodyCounts.of_daemons(daemons)._asdict(), *counted]))
-    verdict = with_clocks(judge(rings, states, unsettled=unsettled, problem=problem, census=census), clocks)
-    devices_failing = EXIT_CODES[verdict.level] == EXIT_FAILING
-    silent = [*here, *elsewhere]
-    findings = of_all_silent(silent, settings.title)
-    controller = _controller_figures(ask_process)
-    news += local_news(settings.socket_dir, settings.ring_file.parent, ask_controller=bool(controller))
-    ring_disks = await _ring_health(news, unasked, settings.cluster_key_file)
-    findings += (of_ring := ring_findings(ring_disks))
-    findings += map(of_wait, held_up)
-    if pending is not None:
-        findings.append(of_pending(pending, verdict))
-    if controller.get("pools_down"):
-        findings.append(of_pools_down(controller["pools_down"], controller.get("pool_problems", {})))
-    if controller.get("held"):
-        findings.append(of_held_tasks(controller["held"]))
-    if cluster.is_copy:
-        findings.insert(0, of_copy())
-    elif links is not None:
-        findings += link_findings(links)
-    verdict, findings = with_findings(of_objects_only(verdict, of_ring), findings)
-    host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
-    scheme = "https" if on_node and settings.tls_certificate_file else "http"
-    move = progress(settings, load_generations(settings.ring_file), ask_replicator=bool(daemons))
+        health = await survey_cluster(settings, store)
+        facts, machines, now_us = health.store, health.machines, store.now_us()
+        ring, clocks, devices = cluster.rings[0], cluster.time.report(), device_statuses(cluster, facts.statistics)
+    closed = [
+        disk.id for one, said in machines.others if said for disk in one.disks if disk.name not in said.open_disks
+    ]
+    host = settings.node if machines.is_node and settings.listen in ("0.0.0.0", "::") else settings.listen
+    scheme = "https" if machines.is_node and settings.tls_certificate_file else "http"
+    move = progress(settings, load_generations(settings.ring_file), ask_replicator=bool(machines.daemons))
     return ClusterStatus(
         f"{scheme}://{tcp_address(host, settings.port)}",
-        rings[0].epoch,
-        rings[0].replica_count,
-        with_reasons(with_fragments(devices, census), settings, closed),
-        ask_process("supervisor", "status").get("services", []),
-        replace(move, waits=tuple(map(str, held_up))),
-        daemons,
-        controller,
-        verdict,
-        problem,
-        forecast,
-        silent,
-        pending,
-        findings,
+        ring.epoch,
+        ring.replica_count,
+        with_reasons(with_fragments(devices, facts.census), settings, closed),
+        machines.services,
+        replace(move, waits=tuple(map(str, facts.waits))),
+        machines.daemons,
+        _controller_figures(machines.ask_process),
+        health.verdict,
+        facts.ring_problem,
+        facts.forecast,
+        health.silent,
+        health.pending,
+        health.others,
         clocks,
-        devices_failing,
-        census.counts._asdict(),
-        links,
+        EXIT_CODES[facts.verdict.level] == EXIT_FAILING,
+        facts.census.counts._asdict(),
+        facts.links,
         now_us,
         cluster.is_copy,
-        ring_disks,
+        health.ring,
+        health.cloud,
+        health.controllers,
+        health.findings,
     )
-
-
-async def _ask_nodes(
-    settings: ProxyConfig, cluster: Cluster, devices: list[DeviceStatus]
-) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]], list[int], list[News], list[Member]]:
-    """What waits for approval, and other nodes' silent services, counts of bodies, ids of closed disks and ring news.
-
-    Last come the other nodes that were not asked, if the cluster has hosts. Nothing without the record.
-    """
-    from proxy.store.model import StoreError
-    from proxy.store.store import ObjectStore
-    from ringstead.node.pending import pending_changes
-    from ringstead.node.protocol import ask_reports
-    from ringstead.node.registry import Registry
-    from ringstead.node.state import AGENT
-
-    record, has_hosts, registry = None, True, Registry(ObjectStore(cluster))
-    with suppress(StoreError), trio.move_on_after(ASK_TIMEOUT_S):
-        record = await registry.read()
-        has_hosts = bool((await registry.read_hosts()).ports)
-    if record is None:
-        return None, [], [], [], [], []
-    up = {device.node for device in devices if device.up} - {settings.node}
-    running = [member for member in record.members if member.place.address in up]
-    reports = await ask_reports(running, settings.cluster_key_file, PROBE_TIMEOUT_S + ASK_TIMEOUT_S)
-    silent = [
-        SilentService(name, pid, str(member))
-        for member in running
-        for name, pid in (reports[member.number].silent if member.number in reports else {AGENT: 0}).items()
-    ]
-    closed = [
-        disk.id
-        for member in running
-        for disk in member.disks
-        if member.number in reports and disk.name not in reports[member.number].open_disks
-    ]
-    bodies, news = [each.bodies for each in reports.values()], [each.ring_disks for each in reports.values()]
-    unasked = [member for member in record.members if has_hosts and member.place.address not in {*up, settings.node}]
-    return pending_changes(record, cluster.rings[0]), silent, bodies, closed, news, unasked
-
-
-async def _ring_health(news: list[News], unasked: list[Member], key_file: Path) -> RingHealth | None:
-    """Nodes without an object disk that answers may be down, so they are asked only if no controller has told."""
-    from ringstead.processes.ring_disks import health_of
-
-    if unasked and not any(news):
-        from ringstead.node.protocol import ask_reports
-
-        reports = await ask_reports(unasked, key_file, ASK_TIMEOUT_S)
-        news = [*news, *(report.ring_disks for report in reports.values())]
-    return health_of(news)
-
-
-async def _who_is_behind(cluster: Cluster) -> str:
-    """Which other nodes do not have the newest ring; empty if all do that answer."""
-    from ringstead.rings.spread import sources_of
-    from storage_node.wire.operations import GetRings
-
-    newest = cluster.rings[0].epoch
-    behind = []
-    for source in {source.node: source for source in sources_of(cluster.replicas) if source.client.connected}.values():
-        held = (await source.client.call(GetRings(), timeout_s=ASK_TIMEOUT_S)).held
-        if held and held[0].epoch < newest:
-            behind.append(
-                f"{source.node} still has epoch {held[0].epoch}, not {newest} (`ringstead status` there says why)"
-            )
-    return ", ".join(behind)
-
-
-def _ring_problem(settings: ProxyConfig, ask_process: _Ask) -> str:
-    """What keeps the services of this node from following the ring, as they say themselves."""
-    for name, operation in ((settings.title, "statistics"), ("daemons", "rings")):
-        problem = ask_process(name, operation).get("ring_problem")
-        if problem:
-            return str(problem)
-    return ""
 
 
 def _controller_figures(ask_process: _Ask) -> dict[str, Any]:
@@ -318,13 +193,6 @@ def _controller_figures(ask_process: _Ask) -> dict[str, Any]:
     if "active" not in role:
         return figures
     return {**(figures if role["active"] else {}), "role": role}
-
-
-def _ask_process(settings: ProxyConfig, name: str, operation: str) -> dict[str, Any]:
-    try:
-        return ask(control_path(settings.socket_dir, name), operation, timeout_s=ASK_TIMEOUT_S)
-    except ClusterDown:
-        return {}
 
 
 def _print(found: ClusterStatus) -> None:
@@ -340,11 +208,12 @@ def _print(found: ClusterStatus) -> None:
         """Wrapped at words on a terminal; one line for programs that read it."""
         console.print(sentence, style=style, markup=False, emoji=False, soft_wrap=not console.is_terminal)
 
-    say(str(verdict), "yellow" if verdict.caveat and not verdict.level else _COLOURS[verdict.level])
+    colour = "yellow" if (verdict.caveat or found.problems) and not verdict.level else _COLOURS[verdict.level]
+    say(str(verdict), "red" if found.has_outage else colour)
     if verdict.detail:
         say(verdict.detail)
     for finding in found.findings:
-        say(str(finding), _COLOURS[finding.level])
+        say(str(finding), "red" if finding.is_outage else _COLOURS[max(1, finding.level)])
     console.print(f"{found.endpoint}  ring epoch {found.epoch}, {found.replicas:g} replicas{_room_text(found)}")
     if found.forecast is not None:
         say(_forecast_line(found.forecast), "yellow" if found.forecast.soon else "")
@@ -382,6 +251,10 @@ def _print(found: ClusterStatus) -> None:
         console.print("daemons    [red]do not answer[/]")
     if found.controller:
         console.print(_controller_line(found.controller))
+    if found.controllers[bool(found.controller) :]:
+        say(f"{'' if found.controller else 'controller':11}{', '.join(map(str, found.controllers))}")
+    if found.cloud and found.cloud.text:
+        say(f"servers    {found.cloud.text}")
     if found.ring_disks:
         say(f"ring disks {found.ring_disks.text}", "yellow" * bool(found.ring_disks.troubles))
     for pool, reason in found.controller.get("mark_refusals", {}).items():

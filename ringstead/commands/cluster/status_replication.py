@@ -8,38 +8,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from proxy.monitoring.health.verdict import Level
-from proxy.sites.registry import SEALING_PURPOSE
-from proxy.sites.service import Sites
 from proxy.sites.status import LinkStatus
-from proxy.sites.watch import LinkReport, LinkWatch, source_name, trouble_text
-from proxy.store.sealing import Sealer
-from proxy.store.store import ObjectStore
+from proxy.sites.watch import LinkReport, source_name
 from ringstead.commands.cluster.bucket_replicate import printable, status_fields
-from ringstead.commands.cluster.device_status import ASK_TIMEOUT_S
-from ringstead.commands.cluster.status_findings import Finding
 from ringstead.commands.output import count_text
-from ringstead.settings.cluster_key import load_cluster_key
-from ringstead.settings.config import ProxyConfig
 from ringstead.settings.figures import age_text
 
 LINKS_SHOWN: Final = 5
 _INDENT: Final = " " * len("processes  ")
-
-
-async def read_links(settings: ProxyConfig, store: ObjectStore) -> LinkReport:
-    """The links that can be read in time."""
-    sites = Sites(store, Sealer(load_cluster_key(settings.cluster_key_file), SEALING_PURPOSE))
-    return await LinkWatch(sites).poll(ASK_TIMEOUT_S)
-
-
-def link_findings(report: LinkReport) -> list[Finding]:
-    """At most one, however many links have trouble."""
-    if not (troubled := report.troubled):
-        return []
-    several = f"replication to {len(troubled):,} targets is blocked or failing"
-    text = several if len(troubled) > 1 else printable(trouble_text(troubled[0]).encode())
-    return [Finding(Level.ATTENTION, text, "see `ringstead bucket replicate`")]
 
 
 def links_json(report: LinkReport, now_us: int) -> dict[str, Any]:

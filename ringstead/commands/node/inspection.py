@@ -5,31 +5,24 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Mapping, Set
-from contextlib import suppress
+from collections.abc import Set
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
-from proxy.monitoring.health.census import THOROUGH_S_MAX, CensusTaker
-from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import cluster_settings, open_cluster, run_command
 from ringstead.commands.figures import size_text
 from ringstead.commands.node.session import survey, this_node
 from ringstead.commands.options import json_option
 from ringstead.commands.output import print_table
-from ringstead.errors import ClusterDown, UsageError
+from ringstead.health import loss
 from ringstead.node import maintenance
 from ringstead.node.approval import Survey
 from ringstead.node.planning import holders
-from ringstead.node.protocol import ask_reports
 from ringstead.node.record import Member, canonical
-from ringstead.node.registry import Registry
-from ringstead.processes.control import ask, control_path
-from ringstead.processes.ring_disks import health_of, is_host, local_news
 from ringstead.settings.config import ProxyConfig
 
 EXIT_NO: Final = 3
@@ -110,57 +103,38 @@ def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]
     metavar="FILE",
     help="Settings of a service, on a machine that runs `ringstead serve`.",
 )
+@click.option("--power-off", is_flag=True, help="Judge the whole machine, with its guests, routers and controller.")
 @json_option
-def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool) -> None:
+def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool, power_off: bool = False) -> None:
     """Check whether a node can be stopped safely now.
 
-    Safely means without harm to clients or data. NODE is this one by default.
+    Safely means without harm to clients or data. NODE is this one by default. The answer is about stopping its services,
+    which leaves guests running. Before you switch the machine off or reboot it, add --power-off.
 
     Exit codes: 0 yes, 3 no. It reserves nothing: ask for one node at a time.
     """
     settings = this_node().proxy() if config is None else cluster_settings(Path(), config)
     name = canonical(name or settings.node)
     answer = maintenance.wait_for_permission(
-        lambda: run_command(lambda: _permission(settings, name, has_record=config is None)),
+        lambda: run_command(lambda: _permission(settings, name, power_off=power_off)),
         wait_s,
         now_s=time.monotonic,
         pause=threading.Event().wait,
         on_waiting=lambda reason: click.echo(f"waiting: {reason}", err=True),
     )
     if as_json:
-        click.echo(json.dumps({"node": name, "may_stop": answer.may_stop, "reason": answer.reason}))
+        click.echo(json.dumps({"node": name, **asdict(answer)}))
     else:
-        click.echo(f"{f'Yes, {name} may stop' if answer.may_stop else f'No, do not stop {name}'}: {answer.reason}.")
+        verb = "power off" if power_off else "stop"
+        click.echo(f"{f'Yes, {name} may {verb}' if answer.may_stop else f'No, do not {verb} {name}'}: {answer.reason}.")
+        for line in answer.details:
+            click.echo(f"  {line}")
     click.get_current_context().exit(0 if answer.may_stop else EXIT_NO)
 
 
-async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> maintenance.Permission:
-    """Without a record, only this machine's replicator and controller can be asked."""
-    replicators: dict[str, Mapping[str, Any]] = {settings.node: {}}
-    news = local_news(settings.socket_dir, settings.ring_file.parent)
+async def _permission(settings: ProxyConfig, name: str, *, power_off: bool) -> maintenance.Permission:
     async with open_cluster(settings) as cluster:
-        if has_record:
-            try:
-                record = await Registry(ObjectStore(cluster)).read()
-            except StoreError:
-                return maintenance.Permission(False, "too few disks answer; see `ringstead status`")
-            name = record.member(name).place.address
-            reports = await ask_reports(record.members, settings.cluster_key_file)
-            news += [report.ring_disks for report in reports.values()]
-            for member in record.members:
-                replicators[member.place.address] = (
-                    reports[member.number].replicator if member.number in reports else {}
-                )
-        elif all(replica.device.node != name for replica in cluster.replicas.values()) and not is_host(name, news):
-            raise UsageError(f"the ring has no disk at {name}; name the machine by its address")
-        else:
-            with suppress(ClusterDown, KeyError):
-                status = ask(control_path(settings.socket_dir, "daemons"), "status")
-                replicators[settings.node] = status["daemons"]["replicator"]["statistics"]
-        states = states_of(cluster, await ask_statistics(cluster))
-        census = await CensusTaker(ObjectStore(cluster)).take(up_in(states), thorough=True, within_s=THOROUGH_S_MAX)
-        objects = maintenance.may_stop(name, cluster.rings, states, replicators, census)
-        return maintenance.with_ring_disks(objects, name, health_of(news))
+        return await loss.may_stop(settings, ObjectStore(cluster), [name], power_off=power_off)
 
 
 COMMANDS: Final = (list_, may_stop)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cached_property
 
 from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES, AttachedDisk, DiskFacts, PoolInventory, VmFacts
 from scheduler.drivers.replication import RING, CopyFacts
@@ -49,6 +50,13 @@ class PoolDisks:
             attached = self._vms[server_id].disks if server_id in self._vms else ()
             self._of_servers[server_id] = tuple(filter(None, map(self._of_attached, attached)))
         return self._of_servers[server_id]
+
+    @cached_property
+    def local_servers(self) -> frozenset[str]:
+        """The ids of the servers with a disk on one host's own storage."""
+        srs = {sr.uuid for sr in self._srs.values() if not sr.shared and sr.type not in SYSTEM_SR_TYPES}
+        local = {disk.uuid for disk in self.inventory.disks if disk.sr in srs and not disk.replication}
+        return frozenset(key for key, vm in self._vms.items() for each in vm.disks if each.disk in local)
 
     def on_ring(self) -> Iterator[tuple[DiskFacts, VmFacts | None]]:
         """One finished disk for each set of copies, with the VM that has it. A snapshot only where it outlived its disk."""

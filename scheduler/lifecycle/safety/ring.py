@@ -26,8 +26,8 @@ from scheduler.lifecycle.safety.disks import (
     members,
 )
 from scheduler.lifecycle.safety.pool import PoolDisks
+from scheduler.lifecycle.safety.words import listed
 
-NAMES_MAX: Final = 4
 RECOVER: Final = "ringstead volume ring recover"
 RING_STATES: Final = (Safety.SAFE, Safety.DEGRADED, Safety.STALLED, Safety.DAMAGED, Safety.UNKNOWN)
 
@@ -49,6 +49,8 @@ class Trouble:
     state: Safety
     text: str
     remedy: str
+    subject: str = ""
+    """Tells it from other troubles in the same state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +115,10 @@ def ring_health(pool: PoolDisks, disks: Sequence[RingDisk]) -> RingHealth:
     copies = [copy for disk in disks for copy in disk.safety.copies]
     repairs = [copy.progress or 0.0 for copy in copies if copy.state == BEHIND]
     remedy = "its guests on the ring may be paused, so run `ringstead status` there"
-    unusable = [Trouble(Safety.SAFE, f"the ring cannot be used by {each}", remedy) for each in pool.ring.problems]
+    unusable = [
+        Trouble(Safety.SAFE, f"the ring cannot be used by {each}", remedy, each.partition(":")[0])
+        for each in pool.ring.problems
+    ]
     return RingHealth(
         True,
         by_state,
@@ -169,7 +174,7 @@ def _stops(pool: PoolDisks, disks: Sequence[RingDisk]) -> dict[str, Loss]:
     for address in {*addresses.values(), *held}:
         loss = loss_of(pool, held[address], {name for name in addresses if addresses[name] == address})
         if loss.harmless and (names := sorted(guests[address])):
-            who = f"server {names[0]} pauses" if len(names) == 1 else f"servers {_listed(names)} pause"
+            who = f"server {names[0]} pauses" if len(names) == 1 else f"servers {listed(names)} pause"
             loss = Loss(True, (*loss.lines, f"{who} until this node's disk service is back"))
         stops[address] = loss
     return stops
@@ -192,7 +197,7 @@ def _troubles(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
         yield Trouble(Safety.UNKNOWN, text, _remedy(found))
     if found := those(Safety.DEGRADED):
         fewest = min(current_without(disk.safety.copies, ()) for disk in found)
-        needed = _listed(_hosts(_members(found), CURRENT), "or")
+        needed = listed(_hosts(_members(found), CURRENT), "or")
         text = (
             f"{_disks(len(found), 'has', 'have')} {fewest} of {COPIES} copies ({_titles(found)}): do not stop {needed}"
         )
@@ -207,7 +212,7 @@ def _failures(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
     for storage, copies in sorted(failed.items()):
         count = "1 copy has" if len(copies) == 1 else f"{len(copies):,} copies have"
         why = f" ({copies[0].problem})" if copies[0].problem else ""
-        yield Trouble(Safety.SAFE, f"{count} failed in {storage}{why}", "make room there, or check its drive")
+        yield Trouble(Safety.SAFE, f"{count} failed in {storage}{why}", "make room there, or check its drive", storage)
 
 
 def _remedy(disks: Sequence[RingDisk]) -> str:
@@ -215,9 +220,9 @@ def _remedy(disks: Sequence[RingDisk]) -> str:
     copies, steps = _members(disks), []
     absent = (AWAY,) if disks[0].safety.state is Safety.STALLED else (AWAY, UNKNOWN)
     if any(copy.state in absent for copy in copies):
-        steps.append(f"bring back {_listed(_hosts(copies, *absent)) or 'the hosts that are down'}")
+        steps.append(f"bring back {listed(_hosts(copies, *absent)) or 'the hosts that are down'}")
     if failed := _hosts(copies, FAILED):
-        steps.append(f"repair the storage of {_listed(failed)}")
+        steps.append(f"repair the storage of {listed(failed)}")
     if behind := [copy.progress or 0.0 for disk in disks for copy in disk.safety.copies if copy.state == BEHIND]:
         steps.append(f"wait for the repair ({percent(sum(behind) / len(behind))} done)")
     return ", or ".join(steps) or "add a host in a further zone"
@@ -237,9 +242,4 @@ def _disks(count: int, singular: str = "", plural: str = "") -> str:
 
 
 def _titles(disks: Iterable[RingDisk]) -> str:
-    return _listed(list(dict.fromkeys(disk.title for disk in disks)))
-
-
-def _listed(names: Sequence[str], word: str = "and") -> str:
-    shown = [*names[: NAMES_MAX - 1], f"{len(names) - NAMES_MAX + 1:,} more"] if names[NAMES_MAX:] else names
-    return f" {word} ".join(filter(None, (", ".join(shown[:-1]), *shown[-1:])))
+    return listed(list(dict.fromkeys(disk.title for disk in disks)))

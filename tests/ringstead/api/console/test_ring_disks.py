@@ -14,8 +14,6 @@ import trio
 from proxy.monitoring.health.verdict import Level, Verdict
 from ringstead.commands.cloud.servers import server
 from ringstead.commands.cloud.volumes import volume
-from ringstead.commands.cluster.status import _ring_health
-from ringstead.node import protocol
 from ringstead.node.maintenance import Permission, with_ring_disks
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.findings import with_findings
@@ -115,20 +113,6 @@ def test_without_a_controller_a_hosts_folder_tells_that_disks_are_unknown(tmp_pa
     health = health_of(local_news(tmp_path, tmp_path))
     assert status(health).text.startswith("the state of the ring disks is unknown")
     assert not with_ring_disks(OBJECTS, "10.0.0.1", health).may_stop
-
-
-async def test_status_asks_nodes_without_object_disks_unless_a_controller_has_told(tmp_path: Path, monkeypatch) -> None:
-    """The controller may run on one of them."""
-    asked = []
-
-    async def ask_reports(members, *_):
-        asked.extend(members)
-        return {4: protocol.Report("", True, (), {}, ring_disks={"known": True})}
-
-    monkeypatch.setattr(protocol, "ask_reports", ask_reports)
-    for news in (None, {}, {"known": True}):
-        assert (await _ring_health([news], ["n4"], tmp_path)).known
-    assert asked == ["n4", "n4"]
 
 
 @pytest.mark.slow

@@ -5,16 +5,11 @@ from __future__ import annotations
 from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.verdict import Level, Verdict, judge
 from ring.ring import Ring
-from ringstead.commands.cluster.status_findings import (
-    of_held_tasks,
-    of_pending,
-    of_pools_down,
-    of_silent,
-    with_findings,
-)
+from ringstead.health.findings import of_held_tasks, of_pending, of_pools_down
 from ringstead.node.pending import pending_changes
 from ringstead.node.planning import first_ring, plan_change
 from ringstead.node.record import NewDisk, Place, Record
+from ringstead.processes.findings import of_silent, with_findings
 from ringstead.processes.liveness import SilentService
 
 DISK = NewDisk("sdb", 100.0)
@@ -84,9 +79,8 @@ def test_held_tasks_name_the_commands_that_end_them() -> None:
 
 
 def test_pools_that_are_down_are_named() -> None:
-    """One pool with its reason, several by name, and only counted where an older controller names none."""
-    assert str(of_pools_down(1, {"east": "pool east: cannot connect"})) == (
+    """One pool with its reason, several by name."""
+    assert str(of_pools_down({"east": "pool east: cannot connect"})) == (
         "pool east does not answer (cannot connect); check its master and the network to it, and see `ringstead pool list`"
     )
-    assert of_pools_down(2, {"west": "?", "east": "?"}).text == "pools east and west do not answer"
-    assert of_pools_down(1, {}).text == "1 pool does not answer"
+    assert of_pools_down({"west": "?", "east": "?"}).text == "pools east and west do not answer"

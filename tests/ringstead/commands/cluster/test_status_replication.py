@@ -7,7 +7,8 @@ import requests
 from proxy.sites.watch import LinkReport
 from proxy.store.names import RESERVED_ACCOUNT
 from ringstead.cli import cli
-from ringstead.commands.cluster.status_replication import link_findings, link_lines
+from ringstead.commands.cluster.status_replication import link_lines
+from ringstead.health.findings import link_findings
 from tests.support.command_line import call
 from tests.support.link_statuses import NOW_US, link_status
 from tests.support.minio import s3_client

@@ -1,0 +1,41 @@
+"""What this machine's controller says of its role and of the cloud. Nodes pass it on in their reports.
+
+It stays JSON here, so that agents and clusters without pools do not load the scheduler.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from ringstead.errors import ClusterDown
+from ringstead.processes.control import ask, control_path
+
+ROLE_S_MAX: Final = 3.0
+JUDGE_S_MAX: Final = 10.0
+
+
+def cloud_news(socket_dir: Path, without: Sequence[str] = ()) -> dict[str, Any]:
+    """Empty if no controller answers. Blocks.
+
+    An active one adds `answer`, unless it fails to: a `CloudHealth`, or the `CloudLoss` of the machines at the addresses
+    `without`. That is None in a cluster without pools.
+    """
+    call = partial(ask, control_path(socket_dir, "controller"))
+    news: dict[str, Any] = {}
+    with suppress(ClusterDown):
+        role = call("controller.role", ROLE_S_MAX)
+        # A controller whose database is not replicated has no role, and is always active.
+        news = {"active": role.get("active", True), "failover": role.get("failover", "off")}
+        news |= {"term": role.get("token") or 0, "problem": role.get("problem", "")}
+        if news["active"]:
+            kind, fields = ("ShowCloudLoss", {"addresses": list(without)}) if without else ("ShowCloudHealth", {})
+            said = call("request", JUDGE_S_MAX, type=kind, fields=fields)
+            if "answer" in said:
+                news["answer"] = said["answer"]
+            elif said.get("unknown"):  # an earlier release
+                news["figures"] = call("statistics", ROLE_S_MAX)
+    return news

@@ -1,0 +1,203 @@
+"""What is down now, and what has a single copy: hosts, servers, routers, load balancers, VM storage and backups. Pure.
+
+A server is down if it should run and does not. One that its user stopped, paused or never got built is not. Servers with one
+cause share a concern, so a dead host makes two lines however many servers it had.
+
+Invariant: the servers of a pool that does not answer are unknown. They count neither as running nor as down.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES
+from scheduler.drivers.replication import RING
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.observed.repair import LOST
+from scheduler.lifecycle.safety.facts import SUBJECTS_MAX, CloudFacts
+from scheduler.lifecycle.safety.report import CloudHealth, Concern, StorageSpace
+from scheduler.lifecycle.safety.words import listed, named
+from scheduler.placement.resources import is_full
+from scheduler.records.balancers import BalancerRecord
+from scheduler.records.networks import RouterRecord
+from scheduler.records.types import ServerRecord, ServerState, VolumeRecord
+
+NEARLY_FULL_SHARE: Final = 0.9
+START_S: Final = 30.0
+"""How long a new router or load balancer may be without a host."""
+_OF_HOSTS: Final = ("servers-paused", "storage-full", "storage-low")
+_OF_POOLS: Final = (*_OF_HOSTS, "host-down", "servers-down", "routers-down", "balancers-down", "single-copy", "no-room")
+_SHOW: Final = "see `ringstead server show`"
+
+
+class _Cause(NamedTuple):
+    """Why a server does not run. `state` is `down`, `paused` or `unknown`."""
+
+    state: str
+    subject: str = ""
+    text: str = ""
+    remedy: str = _SHOW
+
+
+def cloud_health(
+    facts: CloudFacts,
+    backups: Sequence[tuple[ServerRecord | VolumeRecord, str]],
+    stranded: Mapping[str, str],
+) -> CloudHealth:
+    """`backups` are the `backup_problems`. `stranded` says by id why servers of dead hosts are not restarted."""
+    troubled = [(server, cause) for server in facts.records.servers if (cause := _cause(facts, server, stranded))]
+    not_running = {server.id for server, _ in troubled}
+    single = [server for server in facts.records.servers if server.id in facts.single_copy]
+    counts = {"running": sum(s.state is ServerState.ACTIVE and s.id not in not_running for s in facts.awake)}
+    counts |= {state: sum(cause.state == state for _, cause in troubled) for state in ("down", "paused", "unknown")}
+    counts |= {"single_copy": len(single), "no_backup": len(facts.without_backup(single))}
+    routers = [r for r in facts.other.routers if (_has_no_host(facts, r) if r.on_hosts else r.id in not_running)]
+    balancers = [each for each in facts.other.balancers if _has_no_host(facts, each)]
+    storages = tuple(_storages(facts))
+    concerns, unknown = _bounded(
+        [
+            *_of_servers(facts, troubled),
+            *_of_hosts(facts),
+            *_of_network(facts, "routers-down", "router", routers),
+            *_of_network(facts, "balancers-down", "load balancer", balancers),
+            *_of_storages(storages),
+            *_of_backups(backups),
+            *_of_single_copies(facts, single),
+        ]
+    )
+    problems = {link.record.name: link.problem for link in facts.links.values() if link.problem}
+    unknown += _OF_POOLS if problems else () if all(host.live for host in facts.hosts.values()) else _OF_HOSTS
+    closed = (facts.hosts.get(host.id) for host in facts.records.hosts if host.maintenance)
+    return CloudHealth(
+        tuple(concerns),
+        tuple(unknown),
+        counts,
+        {"routers_down": len(routers), "balancers_down": len(balancers), "backups_failing": len(backups)},
+        storages=storages,
+        maintenance=tuple(host.address for host in closed if host and not host.fenced),
+        held_tasks=facts.other.held_tasks,
+        pool_problems=problems,
+    )
+
+
+def backup_words(facts: CloudFacts, servers: Sequence[ServerRecord]) -> str:
+    """Ends a sentence in which these servers have a local disk."""
+    bare = facts.without_backup(servers)
+    if len(bare) in (0, len(servers)):
+        return "and no backup" if bare else "but a backup"
+    return f"and there is no backup of {listed(facts.names(bare))}"
+
+
+def _cause(facts: CloudFacts, server: ServerRecord, stranded: Mapping[str, str]) -> _Cause | None:
+    link, host = facts.links.get(server.pool_id), facts.hosts.get(server.host_id)
+    if server.state is ServerState.STOPPED and server.id in facts.other.restarts:
+        error = facts.other.restarts[server.id]
+        return _Cause("down", "restart", error or "a restart is under way", "see `ringstead task list`")
+    if (server.state is ServerState.ERROR and server.fault.startswith(LOST)) or (link and server.id in link.missing):
+        return _Cause("down", "missing", "no host has the VM")
+    if server.state is not ServerState.ACTIVE:
+        return None
+    if link is None or link.problem or host is None or host.unverified:
+        return _Cause("unknown")
+    if not host.live:
+        text = f"host {host.name} does not answer"
+        if server.id in facts.single_copy:
+            restore = "" if facts.without_backup([server]) else ", or restore a backup"
+            return _Cause("down", f"{host.name}/local", f"{text}, and has the only copy", f"start {host.name}{restore}")
+        if why := stranded.get(server.id):
+            return _Cause("down", host.name, f"{text}; {why}", f"start {host.name}, or {_SHOW}")
+        return _Cause("down", host.name, text)
+    if stall := link.stalls.get(server.id):
+        subject = f"{host.name}/{stall.reason.name.lower()}"
+        return _Cause("paused" if stall.is_paused else "down", subject, f"on {host.name}: {stall.text}")
+    return None
+
+
+def _of_servers(facts: CloudFacts, troubled: Iterable[tuple[ServerRecord, _Cause]]) -> Iterator[Concern]:
+    groups: dict[tuple[str, str], list[tuple[ServerRecord, _Cause]]] = defaultdict(list)
+    for server, cause in troubled:
+        if cause.state != "unknown":
+            groups[cause.state, cause.subject].append((server, cause))
+    for (state, subject), group in sorted(groups.items()):
+        names, cause = facts.names(server for server, _ in group), group[0][1]
+        why = cause.text if all(other.text == cause.text for _, other in group) else f"{names[0]}: {cause.text}"
+        yield Concern(
+            f"servers-{state}", subject, f"{named('server', names, 'is', 'are')} {state} ({why})", cause.remedy
+        )
+
+
+def _of_hosts(facts: CloudFacts) -> Iterator[Concern]:
+    for record in facts.records.hosts:
+        host, link, name = facts.hosts.get(record.id), facts.links.get(record.pool_id), record.name
+        if host is None or link is None:
+            continue
+        if record.maintenance and not host.fenced:
+            text = f"host {name} is in maintenance{'' if host.live else ', and does not answer'}"
+            yield Concern("host-maintenance", name, text, f"`ringstead host enable {name}` ends that")
+        elif not host.live and not link.problem:
+            what = "has a certificate that is refused" if host.unverified else "is down"
+            yield Concern("host-down", name, f"host {name} {what}", "check it, and see `ringstead host list`")
+
+
+def _has_no_host(facts: CloudFacts, record: RouterRecord | BalancerRecord) -> bool:
+    return record.id not in facts.fabric.active and abs(facts.now_s - record.created_s) > START_S
+
+
+def _of_network(
+    facts: CloudFacts, kind: str, noun: str, down: Sequence[RouterRecord | BalancerRecord]
+) -> Iterator[Concern]:
+    if down:
+        why = next((f" ({problem})" for each in down for problem in facts.fabric.problems.get(each.id, ())), "")
+        text = f"{named(noun, [displayed(each) for each in down], 'is', 'are')} down{why}"
+        yield Concern(kind, "", text, "see `ringstead host list`")
+
+
+def _storages(facts: CloudFacts) -> Iterator[StorageSpace]:
+    """The ring has no space of its own. Thick storage that is used up harms no guest."""
+    for sr in (sr for link in facts.links.values() if link.inventory for sr in link.inventory.srs):
+        if sr.size_bytes > 0 and sr.type != RING and sr.type not in SYSTEM_SR_TYPES and sr.thin is not False:
+            name = sr.name if sr.shared or not sr.hosts else f"{sr.name} on {facts.host_name(min(sr.hosts))}"
+            yield StorageSpace(sr.uuid, name, sr.size_bytes, max(0, sr.size_bytes - sr.used_bytes))
+
+
+def _of_storages(storages: Iterable[StorageSpace]) -> Iterator[Concern]:
+    remedy = "free space on its file system, or move disks to other storage"
+    for each in storages:
+        used_bytes, title = each.size_bytes - each.free_bytes, f"VM storage {each.name}"
+        if is_full(each.size_bytes, used_bytes):
+            yield Concern("storage-full", each.id, f"{title} is full, so guests can't write to it", remedy)
+        elif used_bytes > NEARLY_FULL_SHARE * each.size_bytes:
+            text = f"{title} is {100 * used_bytes // each.size_bytes}% full ({each.free_bytes / 2**30:,.1f} GiB left)"
+            yield Concern("storage-low", each.id, text, remedy)
+
+
+def _of_backups(problems: Iterable[tuple[ServerRecord | VolumeRecord, str]]) -> Iterator[Concern]:
+    for source, problem in problems:
+        title = f"{'server' if isinstance(source, ServerRecord) else 'volume'} {displayed(source)}"
+        remedy = f"see `ringstead backup status --project {source.project}`"
+        yield Concern("backup-failed", source.id, f"the backups of {title} are failing ({problem})", remedy)
+
+
+def _of_single_copies(facts: CloudFacts, servers: Sequence[ServerRecord]) -> Iterator[Concern]:
+    if servers:
+        text = f"{named('server', facts.names(servers), 'has', 'have')} a disk with a single copy"
+        remedy = "use the ring or shared storage" + ", or `ringstead backup create`" * bool(
+            facts.without_backup(servers)
+        )
+        yield Concern("single-copy", "", f"{text}, {backup_words(facts, servers)}", remedy, is_advice=True)
+
+
+def _bounded(concerns: Iterable[Concern]) -> tuple[list[Concern], list[str]]:
+    """The first of each kind, and the kinds that have more."""
+    by_kind: dict[str, list[Concern]] = defaultdict(list)
+    for concern in concerns:
+        by_kind[concern.kind].append(concern)
+    kept, cut = [], []
+    for kind, alike in by_kind.items():
+        kept += alike[:SUBJECTS_MAX]
+        if more := alike[SUBJECTS_MAX:]:
+            kept.append(Concern(kind, "more", f"{len(more):,} more of the kind {kind}", "solve the others to see them"))
+            cut.append(kind)
+    return kept, cut

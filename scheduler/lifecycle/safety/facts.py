@@ -1,0 +1,174 @@
+"""What the judgement of the cloud rests on: the records, and what the pools said last.
+
+It is asked for every few seconds. So servers come from their cache, and backups are summed up by the database.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import ColumnElement, Connection, case, func, select
+
+from scheduler.backups import policy
+from scheduler.drivers.fabric import FabricStatus
+from scheduler.drivers.hypervisor import HostFacts
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.held_operations import held_count
+from scheduler.lifecycle.networking.fabric import fabric_status
+from scheduler.lifecycle.observed.recorded import Records, read_records
+from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.tools import Tools
+from scheduler.records import store
+from scheduler.records.backups import BACKUPS, BackupRecord, BackupState, ScheduleRecord
+from scheduler.records.balancers import BalancerRecord
+from scheduler.records.networks import PortRecord, RouterRecord
+from scheduler.records.server_cache import ServerCache
+from scheduler.records.tables import TASKS
+from scheduler.records.types import ServerRecord, ServerState, TaskState, VolumeRecord
+
+SUBJECTS_MAX: Final = 8
+"""Concerns of one kind that are listed. The others are counted."""
+
+
+class BackupSummary(NamedTuple):
+    """Of one server or volume. `good_s` is the time of its newest good backup, or 0."""
+
+    good_s: float
+    has_failed: bool
+
+
+@dataclass(frozen=True)
+class OtherRecords:
+    """All that is read beside `Records`."""
+
+    routers: Sequence[RouterRecord]
+    balancers: Sequence[BalancerRecord]
+    """Both without those that need no host: they are switched off, or have no port."""
+    backups: Mapping[str, BackupSummary]
+    schedules: Sequence[ScheduleRecord]
+    restarts: Mapping[str, str]
+    """By server id, if its last task is an automatic start that has not succeeded: the error so far."""
+    held_tasks: int
+
+
+@dataclass(frozen=True)
+class CloudFacts:
+    """The cloud at one moment."""
+
+    records: Records
+    other: OtherRecords
+    links: Mapping[str, PoolLink]
+    fabric: FabricStatus
+    now_s: float
+
+    @cached_property
+    def hosts(self) -> dict[str, HostFacts]:
+        """By id, as last seen."""
+        return {host.uuid: host for link in self.links.values() if link.inventory for host in link.inventory.hosts}
+
+    @cached_property
+    def awake(self) -> list[ServerRecord]:
+        """The servers that should be in a host's memory."""
+        states = (ServerState.ACTIVE, ServerState.PAUSED)
+        return [server for server in self.records.servers if server.state in states]
+
+    @cached_property
+    def single_copy(self) -> set[str]:
+        """The ids of the servers with a disk on one host's own storage. A router's VM holds no data."""
+        pools = filter(None, (link.disks() for link in self.links.values()))
+        return {key for pool in pools for key in pool.local_servers} - {router.id for router in self.other.routers}
+
+    def without_backup(self, servers: Iterable[ServerRecord]) -> list[ServerRecord]:
+        """Those that have no good backup."""
+        backups = self.other.backups
+        return [server for server in servers if server.id not in backups or not backups[server.id].good_s]
+
+    def names(self, servers: Iterable[ServerRecord]) -> list[str]:
+        """With the project, where several use the name."""
+        return [displayed(s) if self._uses[displayed(s)] == 1 else f"{s.project}/{displayed(s)}" for s in servers]
+
+    def host_name(self, host_id: str) -> str:
+        """Its id, if its pool no longer lists it."""
+        return self.hosts[host_id].name if host_id in self.hosts else host_id
+
+    @cached_property
+    def _uses(self) -> Counter[str]:
+        return Counter(map(displayed, self.records.servers))
+
+
+async def read_facts(tools: Tools, servers: ServerCache) -> CloudFacts:
+    """No pool is asked."""
+    records = await tools.database.read_cached(read_records, servers)
+    other = await tools.database.read_cached(_read_other)
+    return CloudFacts(records, other, dict(tools.pools.links), fabric_status(tools.pools), tools.now_s())
+
+
+async def backup_problems(tools: Tools, facts: CloudFacts) -> list[tuple[ServerRecord | VolumeRecord, str]]:
+    """The sources whose backups fail or are late. The first SUBJECTS_MAX come with the words of `backup status`."""
+    found: list[tuple[ServerRecord | VolumeRecord, str]] = []
+    for source, covering in _suspects(facts):
+        if len(found) >= SUBJECTS_MAX:
+            found.append((source, ""))
+        elif text := policy.problem(covering, await tools.database.read_cached(_backups_of, source.id), facts.now_s):
+            found.append((source, text))
+    return found
+
+
+def _suspects(facts: CloudFacts) -> Iterator[tuple[ServerRecord | VolumeRecord, list[ScheduleRecord]]]:
+    by_key: dict[tuple[str, str], list[ScheduleRecord]] = {}
+    for schedule in facts.other.schedules:
+        for key in (*schedule.servers, *schedule.volumes, *schedule.tags):
+            by_key.setdefault((schedule.project, key), []).append(schedule)
+    for source in facts.records.servers + facts.records.volumes:
+        if summary := facts.other.backups.get(source.id):
+            keys = (source.id, *source.tags) if isinstance(source, ServerRecord) else (source.id,)
+            covering = [schedule for key in keys for schedule in by_key.get((source.project, key), ())]
+            is_late = summary.good_s and any(facts.now_s - summary.good_s > 2 * each.every_s for each in covering)
+            if summary.has_failed or is_late:
+                yield source, covering
+
+
+def _backups_of(connection: Connection, source_id: str) -> list[BackupRecord]:
+    return store.all_of(connection, BackupRecord, source_id=source_id)
+
+
+def _read_other(connection: Connection) -> OtherRecords:
+    routers = store.all_of(connection, RouterRecord, up=True)
+    connected = set(connection.scalars(select(store.TABLES[PortRecord].c.server_id))) if routers else set()
+    later = TASKS.alias()
+    restarts = select(TASKS.c.subject, TASKS.c.error).where(
+        TASKS.c.state.in_((TaskState.OPEN.value, TaskState.FAILED.value)),
+        TASKS.c.kind == "restart",
+        ~select(later.c.id).where(later.c.subject == TASKS.c.subject, later.c.id > TASKS.c.id).exists(),
+    )
+    return OtherRecords(
+        [router for router in routers if router.id in connected or not router.on_hosts],
+        [each for each in store.all_of(connection, BalancerRecord) if each.enabled],
+        _backup_summaries(connection),
+        store.all_of(connection, ScheduleRecord, paused=False),
+        {row.subject: row.error for row in connection.execute(restarts)},
+        held_count(connection),
+    )
+
+
+def _backup_summaries(connection: Connection) -> dict[str, BackupSummary]:
+    def newest(column: ColumnElement[Any], where: ColumnElement[bool]) -> ColumnElement[Any]:
+        return func.max(case((where, column), else_=0.0))
+
+    columns = BACKUPS.c
+    is_good, has_passed = columns.state == BackupState.AVAILABLE.value, columns.test_fault == ""
+    ended = [state.value for state in (BackupState.AVAILABLE, BackupState.DAMAGED, BackupState.FAILED)]
+    query = select(
+        columns.source_id,
+        *(newest(columns.created_s, where) for where in (is_good, ~is_good)),
+        *(newest(columns.tested_s, where) for where in (has_passed, ~has_passed)),
+    )
+    rows = connection.execute(query.where(columns.state.in_(ended)).group_by(columns.source_id))
+    return {
+        key: BackupSummary(good_s, bad_s > good_s or failed_s > passed_s)
+        for key, good_s, bad_s, passed_s, failed_s in rows
+    }

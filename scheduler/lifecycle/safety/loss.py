@@ -1,0 +1,55 @@
+"""What would become of servers, routers and load balancers if some hosts lost power. Pure.
+
+Where servers would restart is the plan of the failover itself, so that prediction and action agree. Each part's worst line
+comes first.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Set
+
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.safety.cloud import backup_words
+from scheduler.lifecycle.safety.facts import CloudFacts
+from scheduler.lifecycle.safety.ring import Loss
+from scheduler.lifecycle.safety.words import NAMES_MAX, listed, named
+from scheduler.records.types import ServerRecord
+
+
+def servers_without(
+    facts: CloudFacts, host_ids: Set[str], targets: Mapping[str, str], stranded: Mapping[str, str]
+) -> Loss:
+    """`targets` and `stranded` are the plan's. A stopped server is named only if its disk would be lost."""
+    running = [server for server in facts.awake if server.host_id in host_ids]
+    lines = []
+    if local := [s for s in facts.records.servers if s.host_id in host_ids and s.id in facts.single_copy]:
+        who = named("server", facts.names(local))
+        whose = "it has" if len(local) == 1 else "each has"
+        lines.append(f"{who} could not start elsewhere: {whose} a disk on local storage, {backup_words(facts, local)}")
+    by_reason: dict[str, list[ServerRecord]] = defaultdict(list)
+    for server in running:
+        if server.id not in targets and server.id not in facts.single_copy:
+            by_reason[stranded.get(server.id, "it is being changed")].append(server)
+    reasons = list(by_reason.items())
+    lines += [f"{named('server', facts.names(alike))} would stay down: {why}" for why, alike in reasons[:NAMES_MAX]]
+    if rest := [server for _, alike in reasons[NAMES_MAX:] for server in alike]:
+        lines.append(f"{named('server', facts.names(rest))} would stay down too")
+    if moved := [server for server in running if server.id in targets]:
+        hosts = sorted({facts.host_name(targets[server.id]) for server in moved})
+        lines.append(f"{named('server', facts.names(moved))} would restart on {listed(hosts)}")
+    return Loss(len(moved) == len(running), tuple(lines))
+
+
+def routers_without(facts: CloudFacts, host_ids: Set[str], voters: Set[str]) -> Loss:
+    """A host needs a majority of `voters` to take a lease, and half of them to keep one. A router's VM is a server."""
+    left = sum(host.live for key, host in facts.hosts.items() if key in voters and key not in host_ids)
+    can_move, can_stay = 2 * left > len(voters), 2 * left >= len(voters)
+    fate = "would move to another host" if can_move else f"would stop: only {left} of {len(voters)} hosts would be left"
+    hit = {key for key, host in facts.fabric.active.items() if host in host_ids or (voters & host_ids and not can_stay)}
+    lines = [
+        f"{named(noun, names)} {fate}"
+        for noun, records in (("router", facts.other.routers), ("load balancer", facts.other.balancers))
+        if (names := [displayed(each) for each in records if each.id in hit])
+    ]
+    return Loss(can_move or not lines, tuple(lines))

@@ -1,0 +1,65 @@
+"""The health of the whole cloud, and what the loss of hosts would cost. `scheduler.lifecycle.safety` judges both."""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from dataclasses import dataclass
+from typing import ClassVar
+
+from scheduler.drivers.table import is_own_nodes
+from scheduler.lifecycle.networking.fabric import cluster_fabric
+from scheduler.lifecycle.safety.cloud import cloud_health
+from scheduler.lifecycle.safety.facts import backup_problems, read_facts
+from scheduler.lifecycle.safety.loss import routers_without, servers_without
+from scheduler.lifecycle.safety.report import CloudHealth, CloudLoss
+from scheduler.service.disk_safety import ring_without
+from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.service import Context, Request
+
+
+@dataclass(frozen=True)
+class ShowCloudHealth(Request[CloudHealth | None]):
+    """Of all projects; None in a cluster without pools."""
+
+    action: ClassVar[str] = "cloud.health-show"
+
+    async def perform(self, context: Context) -> CloudHealth | None:
+        context.require_operator("see the health of all projects")
+        controller, tools = context.controller, context.controller.tools
+        if not tools.pools.links:
+            return None
+        facts = await read_facts(tools, controller.servers)
+        return cloud_health(facts, await backup_problems(tools, facts), {})
+
+
+@dataclass(frozen=True)
+class ShowCloudLoss(Request[CloudLoss | None]):
+    """If the machines at these addresses lost power; None in a cluster without pools."""
+
+    action: ClassVar[str] = "cloud.loss-show"
+    addresses: tuple[str, ...] = ()
+
+    async def perform(self, context: Context) -> CloudLoss | None:
+        context.require_operator("see the health of all projects")
+        links = context.controller.tools.pools.links.values()
+        if not links:
+            return None
+        if any(link.inventory is None and is_own_nodes(link.record.url) for link in links):
+            raise ServiceError(ErrorKind.UNAVAILABLE, "the hosts have not answered this controller yet")
+        hosts = (host for pool in context.inventories() for host in pool.hosts)
+        return await cloud_without(context, {host.uuid for host in hosts if host.address in self.addresses})
+
+
+async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:
+    """For operators only: it names the servers of all projects."""
+    tools = context.controller.tools
+    facts, fabric = await read_facts(tools, context.controller.servers), cluster_fabric(tools.pools)
+    voters = {key for key, host in facts.hosts.items() if fabric and key in fabric.network.hosts and not host.fenced}
+    return CloudLoss(
+        sum(server.host_id in host_ids for server in facts.awake),
+        servers_without(
+            facts, host_ids, {}, {server.id: "it needs `ringstead host evacuate`" for server in facts.awake}
+        ),
+        routers_without(facts, host_ids, voters),
+        await ring_without(context, set(map(facts.host_name, host_ids))),
+    )
