@@ -104,10 +104,14 @@ class Peer:
     ring_address: str = ""
     """The IP address of its disk service, which guests must not reach. Empty if it has none."""
     ring_port: int = 0
+    stale_macs: tuple[str, ...] = ()
+    """Of guests that it may still run, although their servers were restarted elsewhere or deleted. While it has any, the
+    other hosts refuse their tunnelled frames, and it gets no lease."""
 
     def __post_init__(self) -> None:
         check_ids(self.id)
         check_addresses(self.address, self.ring_address)
+        check_macs(*self.stale_macs)
         check_range("port", 0, 65535, self.ring_port)
 
 

@@ -9,6 +9,7 @@ from typing import Final
 from scheduler.drivers.network_plan import Peer, version_of
 from scheduler.libvirt.calls.networks import SWITCHED, NetworkStatus
 from scheduler.libvirt.model import Report, Vm
+from scheduler.libvirt.view import View
 from scheduler.libvirt.wire import split_address
 
 VXLAN_BYTES: Final = {4: 50, 6: 70}
@@ -32,6 +33,18 @@ def peer_of(report: Report) -> Peer | None:
         address, port = split_address(report.ring_address)
         peer = replace(peer, ring_address=address, ring_port=port)
     return peer
+
+
+def stale_macs(report: Report, view: View) -> tuple[str, ...]:
+    """See `Peer.stale_macs`. `report` is as the host sent it, and `view` lacks the VMs that it has lost since.
+
+    Reports from before or during a migration make neither of its hosts stale.
+    """
+    host = report.host.uuid
+    records = (each for each in view.records if each.host == host)
+    valid = {each.vm.uuid for each in records if view.is_current(each) or view.is_live(host) or each.vm.move}
+    nics = (nic for each in report.vms if each.vm.uuid not in valid for nic in each.vm.nics)
+    return tuple(sorted({nic.mac for nic in nics if nic.bridge == SWITCHED}))
 
 
 def largest_mtu(peer: Peer, status: NetworkStatus, device: str) -> int:

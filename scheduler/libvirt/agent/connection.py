@@ -13,12 +13,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final, TypeAlias
+from xml.etree.ElementTree import fromstring
 
 import libvirt
 import structlog
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, TryAgain, Unreachable, WrongState
+from scheduler.drivers.stalls import Ending
+from scheduler.libvirt.agent.runs import Runs
+from scheduler.libvirt.locks import Locks
 
 Domain: TypeAlias = Any
 """A `libvirt.virDomain`. Its methods block: pass them to `Libvirt.call`."""
@@ -29,6 +33,11 @@ IO_ERROR: Final = (libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_IOERROR)
 """State and reason of a domain that QEMU has paused because a request to a disk failed."""
 RECONNECT_S: Final = 1.0
 THREADS_MAX: Final = 200
+STALLING_MAX: Final = 2
+"""A pause hangs while the disk service does, and libvirtd serves only five calls of one connection at a time."""
+_STALL_MARK: Final = "urn:ringstead:stall"
+"""The namespace of an element in the metadata of a domain that this host has paused for its disks."""
+_CRASHES: Final = (libvirt.VIR_DOMAIN_EVENT_STOPPED_FAILED, libvirt.VIR_DOMAIN_EVENT_STOPPED_CRASHED)
 _ERRORS: Final[dict[int, type[HypervisorError]]] = {
     libvirt.VIR_ERR_NO_DOMAIN: Gone,
     libvirt.VIR_ERR_OPERATION_INVALID: WrongState,
@@ -54,14 +63,36 @@ def _start_events() -> None:
     threading.Thread(target=run, name="libvirt events", daemon=True).start()
 
 
+def is_stalled(domain: Domain) -> bool:
+    """Whether QEMU or this host has paused it for a disk: see `scheduler.libvirt.agent.stalls`. Blocks."""
+    state = tuple(domain.state())
+    is_asked = state == (libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_USER)
+    return state == IO_ERROR or (is_asked and _is_marked(domain))
+
+
+def _is_marked(domain: Domain) -> bool:
+    return fromstring(domain.XMLDesc(0)).find(f"metadata/{{{_STALL_MARK}}}stalled") is not None
+
+
+def mark_stalled(domain: Domain, marked: bool) -> None:
+    """The mark ends with the domain, outlasts the agent, and needs no room on a disk. Blocks."""
+    if marked != _is_marked(domain):
+        element, live = "<stalled/>" if marked else None, libvirt.VIR_DOMAIN_AFFECT_LIVE
+        domain.setMetadata(libvirt.VIR_DOMAIN_METADATA_ELEMENT, element, "stall", _STALL_MARK, live)
+
+
 class Libvirt:
     """One connection, opened again whenever the daemon restarts."""
 
-    def __init__(self, uri: str, host_name: str, changed: Callable[[], None]) -> None:
+    def __init__(self, uri: str, host_name: str, changed: Callable[[], None], runs: Runs) -> None:
         """`changed` is called after each event in a domain's life, and when the connection comes or goes."""
         self.uri = uri
         self._host_name = host_name
         self._changed = changed
+        self._runs = runs
+        self._signalled: set[str] = set()
+        """The uuids of the domains whose process has got a signal to end."""
+        self._pausing, self._stalling = Locks(), trio.CapacityLimiter(STALLING_MAX)
         self._connection: Any = None
         self._problem = "not connected yet"
         self._threads = trio.CapacityLimiter(THREADS_MAX)
@@ -106,11 +137,14 @@ class Libvirt:
             self.reboots[uuid] += 1
             self._changed()
 
+        def lived(_: Any, domain: Domain, event: int, detail: int, __: Any) -> None:
+            soon(partial(self._on_lifecycle, domain.UUIDString(), event, detail))
+
         connection = libvirt.open(self.uri)
         connection.setKeepAlive(10, 6)
         connection.registerCloseCallback(lambda *_: soon(closed.set), None)
         for event, callback in (
-            (libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, lambda *_: soon(self._changed)),
+            (libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, lived),
             (libvirt.VIR_DOMAIN_EVENT_ID_DEVICE_REMOVED, lambda *_: soon(self._changed)),
             (libvirt.VIR_DOMAIN_EVENT_ID_REBOOT, lambda _, domain, __: soon(partial(rebooted, domain.UUIDString()))),
         ):
@@ -118,7 +152,21 @@ class Libvirt:
                 connection.domainEventRegisterAny(None, event, callback, None)
             except libvirt.libvirtError as error:
                 log.warning("libvirt does not report one kind of event", event_id=event, reason=str(error))
+        active = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
+        soon(partial(self._runs.catch_up, {domain.UUIDString() for domain in active}))
         return connection
+
+    def _on_lifecycle(self, uuid: str, event: int, detail: int) -> None:
+        if event == libvirt.VIR_DOMAIN_EVENT_STARTED:
+            self._signalled.discard(uuid)
+            self._runs.note(uuid, None)
+        elif (event, detail) == (libvirt.VIR_DOMAIN_EVENT_SHUTDOWN, libvirt.VIR_DOMAIN_EVENT_SHUTDOWN_HOST):
+            self._signalled.add(uuid)
+        elif event == libvirt.VIR_DOMAIN_EVENT_STOPPED:
+            was_killed = uuid in self._signalled and detail == libvirt.VIR_DOMAIN_EVENT_STOPPED_SHUTDOWN
+            self._signalled.discard(uuid)
+            self._runs.note(uuid, Ending.FAILURE if was_killed or detail in _CRASHES else Ending.ORDERLY)
+        self._changed()
 
     async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Run a function that uses libvirt. Raises HypervisorError, whose `code` is libvirt's number."""
@@ -140,16 +188,28 @@ class Libvirt:
         except Gone:
             return None
 
-    async def has_io_error(self, domain: Domain) -> bool:
-        """Whether the domain is paused for one."""
-        return tuple(await self.call(domain.state)) == IO_ERROR
-
     async def pause(self, domain: Domain) -> None:
-        """Raises TryAgain if the domain is paused for an I/O error: libvirt keeps that reason, and such a pause is ended."""
-        await self.call(domain.suspend)
-        state, reason = await self.call(domain.state)
-        if state != libvirt.VIR_DOMAIN_PAUSED or (state, reason) == IO_ERROR:
-            raise TryAgain(f"a guest on host {self._host_name} waits for one of its disks")
+        """Raises TryAgain if the domain is stalled: libvirt keeps that reason, and such a pause is ended."""
+        async with self._pausing[domain.UUIDString()]:
+            if not await self.call(is_stalled, domain):
+                await self.call(mark_stalled, domain, False)  # an agent that has died may have left the mark
+                await self.call(domain.suspend)
+            if (await self.call(domain.state))[0] != libvirt.VIR_DOMAIN_PAUSED or await self.call(is_stalled, domain):
+                raise TryAgain(f"a guest on host {self._host_name} waits for one of its disks")
+
+    async def stall(self, domain: Domain) -> None:
+        """Pause a running domain for its disks."""
+        async with self._pausing[domain.UUIDString()], self._stalling:
+            if (await self.call(domain.state))[0] == libvirt.VIR_DOMAIN_RUNNING:
+                await self.call(mark_stalled, domain, True)
+                await self.call(domain.suspend)
+
+    async def end_stall(self, domain: Domain) -> None:
+        """Resume the domain if it is stalled."""
+        async with self._pausing[domain.UUIDString()]:
+            if await self.call(is_stalled, domain):
+                await self.call(domain.resume)
+                await self.call(mark_stalled, domain, False)
 
     def _silent(self, reason: str) -> Unreachable:
         return Unreachable(f"libvirt on host {self._host_name} does not answer: {reason}", NO_LIBVIRT)

@@ -18,10 +18,12 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable, WrongState
+from scheduler.drivers.stalls import Stall
 from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.connection import Domain, Libvirt
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.machine import MIB, Machine, boot_id, default_uri, read_machine
+from scheduler.libvirt.agent.runs import Runs
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage.base import Running, Storage
 from scheduler.libvirt.agent.storage.watch import Watch
@@ -67,11 +69,14 @@ class Host:
         if self.identity.boot != (boot := boot_id() + (settings.boot_file.read_text() if settings.boot_file else "")):
             self.set_identity(boot=boot, booted_s=max(time.time(), self.identity.booted_s + 1))
         self.uuid = self.identity.uuid
-        self.libvirt = Libvirt(settings.libvirt_uri or default_uri(), settings.name, self.changed)
+        self.runs = Runs(self.vms, self.identity.boot, self.changed)
+        self.libvirt = Libvirt(settings.libvirt_uri or default_uri(), settings.name, self.changed, self.runs)
         self.storages: dict[str, Storage] = {}
         """By uuid."""
         self.guests: dict[str, Guest] = {}
         """By server id: see `scheduler.libvirt.agent.guests`."""
+        self.stalls: dict[str, Stall | None] = {}
+        """By server id: the guests that have trouble with a disk, with the reason once they are paused for it."""
         self.definitions: dict[str, Definition] = {}
         """By id, with their secrets."""
         self.watch = Watch(self.changed)

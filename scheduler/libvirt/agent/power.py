@@ -28,11 +28,12 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     WrongState,
 )
+from scheduler.drivers.stalls import Ending
 from scheduler.libvirt.agent import holding, ports, xen, xen_xml
 from scheduler.libvirt.agent.access import create_nvram, keep_readable
 from scheduler.libvirt.agent.adopted_xml import description
 from scheduler.libvirt.agent.channel import Channel, Handlers
-from scheduler.libvirt.agent.connection import IO_ERROR, Domain
+from scheduler.libvirt.agent.connection import Domain, is_stalled
 from scheduler.libvirt.agent.domain_xml import Platform, firmware_probe_xml, relocated
 from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.host import Host
@@ -69,11 +70,11 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def state_of(host: Host, vm: Vm) -> tuple[PowerState, Domain | None]:
-    """Its power state, and its domain if it has one. A guest that waits for a disk on the ring counts as running."""
+    """Its power state, and its domain if it has one. A guest that waits for a disk counts as running."""
     if (domain := await host.domain(vm)) is not None:
         with suppress(Gone):
-            state, reason = await host.libvirt.call(domain.state)
-            is_paused = state == libvirt.VIR_DOMAIN_PAUSED and not ((state, reason) == IO_ERROR and ring_slots(vm))
+            state, _ = await host.libvirt.call(domain.state)
+            is_paused = state == libvirt.VIR_DOMAIN_PAUSED and not await host.libvirt.call(is_stalled, domain)
             return PowerState.PAUSED if is_paused else PowerState.RUNNING, domain
     return PowerState.SUSPENDED if await host.is_suspended(vm) else PowerState.HALTED, None
 
@@ -85,6 +86,8 @@ async def power(host: Host, call: Power, channel: Channel) -> None:
     async with host.locked_vm(call.server_id) as vm:
         state, domain = await state_of(host, vm)
         if state is PowerState.PAUSED and action in (PowerAction.UNPAUSE, PowerAction.RESET):
+            for slot in ring_slots(vm):  # the server may have restarted elsewhere
+                host.require_holder(await host.disk(slot.sr, slot.disk_id))
             for sr in sorted({slot.sr for slot in vm.slots}):
                 await end_copies(host.storage(sr), vm.uuid)
             state, domain = await state_of(host, vm)
@@ -122,9 +125,11 @@ async def _switch(host: Host, vm: Vm, action: PowerAction, state: PowerState, do
             await host.libvirt.call(domain.resume)
 
 
-async def cut(host: Host, vm: Vm) -> None:
-    """Stop it at once, from any state."""
+async def cut(host: Host, vm: Vm, *, is_failure: bool = False) -> None:
+    """Stop it at once, from any state. After a failure, the controller starts it again if this host stays its home."""
     if (domain := await host.domain(vm)) is not None:
+        if is_failure:
+            host.runs.note(vm.uuid, Ending.FAILURE)
         with suppress(Gone, WrongState):  # it has just stopped by itself
             await host.libvirt.call(domain.destroy)
         if (await host.machine()).is_xen:

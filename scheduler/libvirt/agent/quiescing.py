@@ -19,11 +19,10 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Unreachable, WrongState
-from scheduler.libvirt.agent.connection import Domain
+from scheduler.libvirt.agent.connection import Domain, mark_stalled
 from scheduler.libvirt.agent.domain_xml import GUEST_AGENT
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.ring import ring_slots
 from scheduler.libvirt.model import Vm
 
 GUEST_S_MAX: Final = 30
@@ -54,7 +53,7 @@ async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[
     """
     domain = await host.domain(vm)
     if domain is None or (await host.libvirt.call(domain.state))[0] != libvirt.VIR_DOMAIN_RUNNING:
-        if pause and domain is not None and ring_slots(vm):
+        if pause and domain is not None:
             await host.libvirt.pause(domain)  # or it may be resumed at any moment
         yield False
         return
@@ -110,7 +109,10 @@ async def _release(host: Host, vm: Vm) -> None:
         with suppress(Gone):
             if note.paused:
                 with suppress(WrongState):  # it runs
-                    await host.libvirt.call(domain.resume)
+                    if vm.server_id in host.stalls:  # it is resumed when it has its disks
+                        await host.libvirt.call(mark_stalled, domain, True)
+                    else:
+                        await host.libvirt.call(domain.resume)
                 await trio.to_thread.run_sync(write_record, path, Stillness(note.domain_id, note.frozen, False))
             if note.frozen and await _has_agent(host, domain):
                 await _thaw(host, domain)

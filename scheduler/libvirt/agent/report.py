@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import HostFacts, PowerState, VmFacts
+from scheduler.drivers.stalls import Ending, Stall, StallReason
 from scheduler.libvirt.agent.channel import Channel, Handlers
-from scheduler.libvirt.agent.connection import IO_ERROR
+from scheduler.libvirt.agent.connection import is_stalled
 from scheduler.libvirt.agent.foreign import with_devices
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import MIB
-from scheduler.libvirt.agent.ring import ring_of, ring_slots, service_address
+from scheduler.libvirt.agent.ring import ring_of, service_address
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
-from scheduler.libvirt.model import Guest, Report, Vm, VmReport
+from scheduler.libvirt.model import Guest, Report, SrReport, Vm, VmReport
 from scheduler.records.types import Firmware
 
 _POWER: Final = {
@@ -43,7 +45,7 @@ class DomainFacts:
     power: PowerState
     memory_bytes: int
     vcpu_count: int
-    has_io_error: bool = False
+    is_stalled: bool = False
 
 
 def read_domains(connection: Any) -> dict[str, DomainFacts]:
@@ -53,6 +55,7 @@ def read_domains(connection: Any) -> dict[str, DomainFacts]:
         try:
             (state, reason), (_, memory_kib, _, vcpu_count, _) = domain.state(), domain.info()
             is_transient = state == libvirt.VIR_DOMAIN_SHUTOFF and not domain.isPersistent()
+            stalled = state == libvirt.VIR_DOMAIN_PAUSED and is_stalled(domain)
         except libvirt.libvirtError as error:
             if error.get_error_code() == libvirt.VIR_ERR_NO_DOMAIN:
                 continue
@@ -62,9 +65,7 @@ def read_domains(connection: Any) -> dict[str, DomainFacts]:
         is_passing |= is_transient
         power = PowerState.RUNNING if is_passing else _POWER.get(state, PowerState.RUNNING)
         if domain.ID() != 0:
-            found[domain.UUIDString()] = DomainFacts(
-                domain.name(), power, memory_kib << 10, vcpu_count, (state, reason) == IO_ERROR
-            )
+            found[domain.UUIDString()] = DomainFacts(domain.name(), power, memory_kib << 10, vcpu_count, stalled)
     return found
 
 
@@ -114,7 +115,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         machine.version,
         await host.bridges(),
         srs,
-        tuple(reports),
+        tuple(_with_reason(host, each, srs) for each in reports),
         foreign,
         definitions,
         await service_address(host),
@@ -125,13 +126,35 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
 def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_bytes: int) -> VmReport:
     files = host.vms.files(vm.server_id)
     if vm.uuid in domains:
-        is_stalled = domains[vm.uuid].has_io_error and ring_slots(vm)  # it goes on by itself: see `stalls.py`
-        power = PowerState.RUNNING if is_stalled else domains[vm.uuid].power
+        power = PowerState.RUNNING if domains[vm.uuid].is_stalled else domains[vm.uuid].power
     else:
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
     guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()
     nvram = b"" if vm.firmware is Firmware.BIOS else host.vms.read_nvram(vm.server_id)
     return VmReport(vm, power, overhead_bytes, nvram, guest)
+
+
+def _with_reason(host: Host, report: VmReport, srs: Sequence[SrReport]) -> VmReport:
+    vm, run = report.vm, host.runs.of(report.vm)
+    if report.power is not PowerState.HALTED:
+        return replace(report, stall=host.stalls.get(vm.server_id))
+    stall = run.back_off(time.monotonic()) or missing_storage(vm, host.uuid, srs)
+    return replace(report, stall=stall, ending=run.ending or Ending.UNKNOWN)
+
+
+def missing_storage(vm: Vm, host: str, srs: Sequence[SrReport]) -> Stall | None:
+    """What keeps that host from opening the VM's disks, and may pass. Pure."""
+    for slot, sr in ((slot, sr) for slot in vm.media for sr in srs if sr.facts.uuid == slot.sr):
+        disk = next((each for each in sr.disks if each.disk_id == slot.disk_id), None)
+        if disk is None or (sr.problem and disk.replication is None):
+            problem = sr.problem and f"its host cannot use storage {sr.facts.name}"
+        elif disk.replication is not None and not disk.replication.has_majority:
+            problem = f"too few copies of disk {disk.name} answer"
+        else:
+            problem = "" if disk.holder in ("", host) else f"another host has disk {disk.name}"
+        if problem:
+            return Stall(StallReason.NO_STORAGE, f"{problem}; the server starts when its disks are back")
+    return None
 
 
 def _foreign(host: Host, uuid: str, domain: DomainFacts, overhead_bytes: int) -> VmFacts:

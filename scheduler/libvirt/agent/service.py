@@ -90,7 +90,8 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     ports.tend_taps,
     added_storage.tend_added_storage,
     ring.follow_ring,
-    stalls.resume_stalled,
+    stalls.watch_stalls,
+    lambda host: host.runs.keep(),
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 

@@ -55,7 +55,7 @@ async def _cut_if_shut_out(host: Host, vm: Vm, holders: tuple[str, ...]) -> None
     """A guest that has lost a disk on the ring must not get it back: another one may have written to it meanwhile."""
     for slot in ring_slots(vm):
         if (disk := await host.storage(RING_SR).find(slot.disk_id)) is not None and disk.holder in holders:
-            await cut(host, vm)
+            await cut(host, vm, is_failure=True)
             break
 
 
@@ -190,7 +190,7 @@ async def cut_dispossessed(host: Host, vm: Vm) -> None:
     # A disk is taken before it enters a record and released after it has left, so the record must not have changed.
     if host.vms.find(vm.server_id) is vm:
         log.error("a running server's disk was taken or deleted; its power is cut", server=vm.name)
-        await cut(host, vm)
+        await cut(host, vm, is_failure=True)
 
 
 HANDLERS: Final[Handlers] = {

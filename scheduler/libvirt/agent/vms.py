@@ -43,6 +43,11 @@ class VmFiles:
         return self.folder / "vm.json"
 
     @property
+    def run(self) -> Path:
+        """How its guest's last run has ended."""
+        return self.folder / "run.json"
+
+    @property
     def memory(self) -> Path:
         """Its memory, while it is suspended."""
         return self.folder / "memory"

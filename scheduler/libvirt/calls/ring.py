@@ -13,6 +13,7 @@ from typing import Final
 
 from scheduler.drivers.replication import RING_SR as RING_SR
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.pausing import DiskAccess
 from scheduler.libvirt.wire import Call, pack
 
 FOLDER: Final = "ring"
@@ -107,6 +108,28 @@ class FindRingDisk(Call[Disk | None]):
     changes = False
 
     disk_id: str
+
+
+@dataclass(frozen=True)
+class CheckRingDisks(Call[tuple[DiskAccess, ...]]):
+    """Whether guests on this host can use their disks. Without `fresh`, no other host is asked."""
+
+    changes = False
+    cancellable = True
+
+    disks: tuple[tuple[str, str], ...]
+    """The id of each disk, and of its server."""
+    fresh: bool = False
+
+
+@dataclass(frozen=True)
+class FailRequests(Call[None]):
+    """Fail a guest's waiting requests, and its new ones for a time, so that QEMU can pause it. QEMU repeats them later."""
+
+    changes = False
+
+    server_id: str
+    for_s: float
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ tried again within seconds. Twice a minute each namespace is compared with the k
 What is inside a router or load balancer is finished in the background, because a project can make that slow. No pass
 waits for it.
 
-Invariant: a tap is connected only while the plan has a port with its MAC and its server.
+Invariant: a tap is connected only while the plan has a port with its MAC and its server, and does not call it stale.
 """
 
 from __future__ import annotations
@@ -142,7 +142,8 @@ class Switch:
         plan, own = self.plan, self.own
         everything: dict[str, Leased] = {**plan.routers, **plan.balancers}
         leased = {key: everything[key] for key in self.leased if key in everything}
-        owners = {**self.taps, **{each.mac: key for key, thing in leased.items() for each in thing.interfaces}}
+        taps = {mac: key for mac, key in self.taps.items() if own is None or mac not in own.stale_macs}
+        owners = {**taps, **{each.mac: key for key, thing in leased.items() for each in thing.interfaces}}
         networks = self._local_networks(owners)
         names = {key: sites.namespace_of("network", key) for key in networks}
         names |= {key: sites.namespace_of(type(thing).__name__.lower(), key) for key, thing in leased.items()}

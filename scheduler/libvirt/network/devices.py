@@ -122,7 +122,7 @@ async def make_uplink(namespace: Namespace, links: Links, network: Network, clus
     elif links[UPLINK]["mtu"] != network.mtu:
         await namespace.batch("ip", f"link set dev {UPLINK} mtu {network.mtu}")
     if network.vni:
-        await _flood_to(namespace, {host.address for host in cluster.hosts if host != own})
+        await _flood_to(namespace, [host for host in cluster.hosts if host != own])
 
 
 async def _provider_uplink(namespace: Namespace, network: Network, there: str) -> tuple[str, list[str], bool]:
@@ -146,12 +146,12 @@ async def _provider_uplink(namespace: Namespace, network: Network, there: str) -
     return f"bridge {network.device}", commands, is_up(outer, name) and outer[name].get("master") == network.device
 
 
-async def _flood_to(namespace: Namespace, peers: set[str]) -> None:
-    """Frames for unknown MACs go to each other host. The device learns the rest."""
+async def _flood_to(namespace: Namespace, hosts: Collection[Peer]) -> None:
+    """Frames for unknown MACs go to each other host. The device learns the rest, and forgets where stale guests are."""
+    peers, stale = {host.address for host in hosts}, {(mac, host.address) for host in hosts for mac in host.stale_macs}
     entries = json.loads(await namespace.run("bridge", "-json", "fdb", "show", "dev", UPLINK) or "[]")
     known = [(entry["mac"], entry["dst"]) for entry in entries if "dst" in entry]
-    await namespace.batch(
-        "bridge", *(f"fdb del {mac} dev {UPLINK} dst {dst}" for mac, dst in known if dst not in peers), check=False
-    )
+    wrong = [(mac, dst) for mac, dst in known if dst not in peers or (mac, dst) in stale]
+    await namespace.batch("bridge", *(f"fdb del {mac} dev {UPLINK} dst {dst}" for mac, dst in wrong), check=False)
     missing = peers - {dst for mac, dst in known if mac == _FLOOD}
     await namespace.batch("bridge", *(f"fdb append {_FLOOD} dev {UPLINK} dst {dst}" for dst in sorted(missing)))

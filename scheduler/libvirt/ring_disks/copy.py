@@ -26,7 +26,7 @@ from scheduler.libvirt.ring_disks.files import Files
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.header import Header
 from scheduler.libvirt.ring_disks.messages import NO_DIGEST, PAIR, TAG_MASK, WRITE, ZERO, region_key, split_key
-from scheduler.libvirt.ring_disks.record import Record, Status
+from scheduler.libvirt.ring_disks.record import FULL, Record, Status
 from scheduler.libvirt.ring_disks.spans import Buffer
 
 Request: TypeAlias = tuple[int, int, int, int, int, Buffer]
@@ -167,7 +167,7 @@ class Copy:
     def fail(self, error: OSError) -> str:
         """End the promise's connection after an error, and return what to tell people. Raises nothing."""
         is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        self._problem = "its file system is full" if is_full else f"its disk fails: {error.strerror or error}"
+        self._problem = FULL if is_full else f"its disk fails: {error.strerror or error}"
         self.session, self._writer = None, ""
         self._header = replace(self._header, boot="")
         self._stamps.doubt()

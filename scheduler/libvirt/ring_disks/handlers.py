@@ -8,12 +8,16 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
+from scheduler.drivers.hypervisor import NextSr
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.pausing import DiskAccess
 from scheduler.libvirt.ring_disks import calls, operations
 from scheduler.libvirt.ring_disks.catalog import Listing
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.node import Node
+from scheduler.libvirt.ring_disks.quorum import has_quorum
+from scheduler.libvirt.ring_disks.record import FULL
 from scheduler.libvirt.ring_disks.upkeep import tend_store
 from scheduler.libvirt.wire import Call
 
@@ -57,6 +61,28 @@ async def find_disk(node: Node, call: ring.FindRingDisk) -> Disk | None:
     return None if found is None else found[1].disk
 
 
+async def check_disks(node: Node, call: ring.CheckRingDisks) -> tuple[DiskAccess, ...]:
+    """See `CheckRingDisks`."""
+    if call.fresh:
+        await node.refresh()
+    return tuple(_access(node, *each) for each in call.disks)
+
+
+def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
+    try:
+        found = node.catalog.find(disk_id)
+    except NextSr:
+        return DiskAccess.NO_MAJORITY
+    if found is None or (found[1].disk.holder, found[1].disk.attached_to) != (node.host, server_id):
+        return DiskAccess.TAKEN
+    group, opened = found[0], node.opened.get(found[0].id)
+    if opened is None:
+        return DiskAccess.HELD
+    with_room = [store for store, status in group.answers.items() if status.problem != FULL]
+    is_full = opened.writer.waits_for_room or not has_quorum(with_room, group.record)
+    return DiskAccess.FULL if is_full else DiskAccess.HELD
+
+
 async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
     """See `ListCopies`."""
 
@@ -93,6 +119,7 @@ FOR_AGENT: Final[Handlers] = {
     ring.Configure: configure,
     ring.ListRingDisks: list_disks,
     ring.FindRingDisk: find_disk,
+    ring.CheckRingDisks: check_disks,
     ring.CreateRingDisk: operations.create,
     ring.ChangeRingDisk: _on_seen,
     ring.GrowRingDisk: _on_seen,

@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+import trio
+
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.drivers.nbd import ALLOCATION
 from scheduler.libvirt.ring_disks.exports import Export
@@ -52,7 +54,18 @@ class Connection:
         self._is_structured = False
         self._reading_bytes = 0
         self._volume: Volume | None = None
-        self._open_count = 0
+        self._open: set[int] = set()
+        """The cookies of the requests that the volume has."""
+        self._waiting = trio.CancelScope()
+        self._failing_until_s = 0.0
+
+    def fail_requests(self, for_s: float) -> None:
+        """See `FailRequests`. A failed write may still take effect, but only before the client's next one."""
+        failed, self._open = self._open, set()  # a new set, since the client uses these cookies again
+        for cookie in failed:
+            self._fail(cookie, errno.EIO)
+        self._failing_until_s = trio.current_time() + for_s
+        self._waiting.cancel()
 
     async def run(self) -> None:
         """Until the client leaves. Raises nothing."""
@@ -119,19 +132,28 @@ class Connection:
                     break
                 data, at = buffer[at + _REQUEST.size : end], end
                 if kind == _DISCONNECT:
-                    await self._until(lambda: not self._open_count)
+                    await self._until(lambda: not self._open)
                     return
                 if self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
-                    await self._until(lambda: not self._reading_bytes)
+                    with trio.CancelScope() as self._waiting:
+                        await self._until(lambda: not self._reading_bytes or self._is_failing())
                     await self._pipe.sent()
                 if not _is_valid(kind, offset, length, export.size_bytes):
                     self._fail(cookie, errno.EINVAL)
+                elif self._failing_until_s and self._is_failing():
+                    self._fail(cookie, errno.EIO)
                 elif kind != _BLOCK_STATUS and (volume := export.ready(writes=kind != _READ)) is not None:
                     self._submit(export, volume, flags, kind, cookie, offset, length, data)
                 else:
-                    await self._submit_later(export, flags, kind, cookie, offset, length, data)
+                    with trio.CancelScope() as self._waiting:
+                        await self._submit_later(export, flags, kind, cookie, offset, length, data)
+                    if self._waiting.cancelled_caught:
+                        self._fail(cookie, errno.EIO)
                     self._pipe.require_open()  # the client may have died meanwhile, with more requests in the buffer
             rest = buffer[at:]
+
+    def _is_failing(self) -> bool:
+        return trio.current_time() < self._failing_until_s
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         if self._volume is not None:
@@ -159,28 +181,32 @@ class Connection:
         self, export: Export, volume: Volume, flags: int, kind: int, cookie: int, offset: int, length: int, data: Buffer
     ) -> None:
         self._volume = volume
-        self._open_count += 1
+        self._open.add(cookie)
         if kind == _READ:
             self._reading_bytes += length
-            volume.read(export.chain, offset, length, partial(self._got, cookie, offset, length))
+            volume.read(export.chain, offset, length, partial(self._got, self._open, cookie, offset, length))
         elif kind == _FLUSH:
-            volume.stream.flush(partial(self._done, cookie))
+            volume.stream.flush(partial(self._done, self._open, cookie))
         else:
-            done = partial(self._done, cookie)
+            done = partial(self._done, self._open, cookie)
             volume.write(
                 export.chain[0], offset, length, data if kind == _WRITE else None, done, syncs=bool(flags & _FUA)
             )
 
-    def _done(self, cookie: int, is_done: bool) -> None:
-        self._open_count -= 1
+    def _done(self, among: set[int], cookie: int, is_done: bool) -> None:
+        if among is not self._open:
+            return
+        among.discard(cookie)
         if is_done:
             self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
         else:  # the writer has ended: the client connects again, and repeats the request
             self._pipe.close()
 
-    def _got(self, cookie: int, offset: int, length: int, data: Buffer | None) -> None:
-        self._open_count -= 1
+    def _got(self, among: set[int], cookie: int, offset: int, length: int, data: Buffer | None) -> None:
         self._reading_bytes -= length
+        if among is not self._open:
+            return
+        among.discard(cookie)
         if data is None and self._volume is not None and self._volume.stream.is_ended:
             self._pipe.close()
         elif data is None:

@@ -6,8 +6,12 @@ They are stored and sent, so a new field needs a default.
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from scheduler.libvirt.ring_disks.layout import Layout
+
+FULL: Final = "its file system is full"
+"""One value of `Status.problem`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,7 +62,12 @@ class Service:
         self.node: Node = Node(
             self.name, Machine(self.sockets, StoreFolder, blocking, soon, boot, Random(), time.time), nursery
         )
-        own = {ring.Configure: self._configure, ring.ExportRingDisk: self._export, ring.Reconnect: self._reconnect}
+        own = {
+            ring.Configure: self._configure,
+            ring.ExportRingDisk: self._export,
+            ring.Reconnect: self._reconnect,
+            ring.FailRequests: self._fail_requests,
+        }
         self.answer_agent = partial(answer, self, _for_channels({**handlers.FOR_AGENT, **own}))  # type: ignore[dict-item]
         self.answer_peer = partial(self.sockets.accept, partial(answer, self, _for_channels(handlers.FOR_PEERS)))
 
@@ -97,6 +102,11 @@ class Service:
                 and export.size_bytes != entry.disk.size_bytes
             ):
                 scope.cancel()
+
+    async def _fail_requests(self, node: Node, call: ring.FailRequests) -> None:
+        for client in self._clients:
+            if client.export is not None and client.export.opening.server_id == call.server_id:
+                client.fail_requests(call.for_s)
 
     async def _open(self, name: str) -> Export:
         if (opening := opening_of(name, self.access.key)) is None:

@@ -69,7 +69,9 @@ class Stream:
         """Position, file, offset, length, and the data or None for zeros."""
         self._pending: deque[tuple[int, Done]] = deque()
         self._parked: list[Callable[[], None]] = []
-        self._flush_sent = self._flushed = 0
+        self._flush_sent = 0
+        self.flushed = 0
+        """The position up to which all changes are durable."""
         self._watchers: list[tuple[int, Spans]] = []
         self._room_until = LOG_BYTES_MAX
 
@@ -124,7 +126,7 @@ class Stream:
         self._count()
 
     def _trim(self, position: int, done: Done, is_done: bool) -> None:
-        self._flushed = position
+        self.flushed = position
         while self._log and self._log[0][0] < position:
             self._log.popleft()
         done(is_done)
@@ -193,7 +195,7 @@ class Stream:
         """
         self._current, self._targets = current, [*current, *learners]
         for link in learners:
-            link.acknowledged = self._flushed
+            link.acknowledged = self.flushed
         if self._log or self._pending:
             covered: defaultdict[int, Spans] = defaultdict(Spans)
             for _, file, offset, length, data in reversed(self._log):
@@ -222,7 +224,7 @@ class Stream:
             while pending and pending[0][0] <= position:
                 pending.popleft()[1](True)
         learners = self._targets[len(self._current) :]
-        self._room_until = min([self._flushed, *(each.acknowledged for each in learners)]) + LOG_BYTES_MAX
+        self._room_until = min([self.flushed, *(each.acknowledged for each in learners)]) + LOG_BYTES_MAX
         self.changed.notify()
 
     def end(self) -> None:

@@ -25,7 +25,7 @@ from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Signal
 from scheduler.libvirt.ring_disks.links import TICK_S, Connect, Failures, Links
 from scheduler.libvirt.ring_disks.messages import PAIR, PING, RECORD, STAMPS, Hello, split_key
 from scheduler.libvirt.ring_disks.quorum import has_quorum, next_members
-from scheduler.libvirt.ring_disks.record import Record, Tenure
+from scheduler.libvirt.ring_disks.record import FULL, Record, Tenure
 from scheduler.libvirt.ring_disks.repair import Repair, Turn, Unreadable, at_once, differing
 from scheduler.libvirt.ring_disks.stream import Stream, Superseded
 from scheduler.libvirt.wire import pack
@@ -81,6 +81,8 @@ class Writer:
         self.copied_bytes = 0
         self.is_equalizing = False
         """Whether an election has its promises, and is making a majority equal."""
+        self._full_at = 0
+        """The stream's position when a current copy last ran out of room."""
         self._has_tenure = False
         self._failures = Failures()
         self._epoch = 0
@@ -104,6 +106,11 @@ class Writer:
     def is_working(self) -> bool:
         """Whether it repairs, scrubs or changes members, or is about to."""
         return self._is_working or self._scrub is not None or bool(self.progress) or self.is_equalizing
+
+    @property
+    def waits_for_room(self) -> bool:
+        """Whether a change that a full copy has refused is not durable yet. Full copies can still join an election."""
+        return self.stream.flushed < self._full_at
 
     @property
     def is_scrubbing(self) -> bool:
@@ -195,7 +202,7 @@ class Writer:
             self.changed.notify()
 
     async def _attempt(self) -> bool | None:
-        """One election, and its epoch. Whether there was one; None if the writer is to end."""
+        """One election, and its epoch. Whether there was one that had room; None if the writer is to end."""
         around = self._around
         async with trio.open_nursery() as nursery:
             links = Links(
@@ -208,8 +215,9 @@ class Writer:
             try:
                 nursery.start_soon(self._keep_time, links)
                 await self._elect(links)
+                flushed, was_full = self.stream.flushed, self.waits_for_room
                 await self._serve(links)
-                return True
+                return not was_full or self.stream.flushed > flushed
             except LinkFailed as error:
                 self._show(str(error))
                 return False
@@ -224,6 +232,8 @@ class Writer:
         self.stream.heard(link)
         if link.failure and self._links is not None and link in self._links.voting:
             self._is_ending = True
+            if link.failure == FULL:
+                self._full_at = self.stream.position
         if link.failure or self.stream.unreadable:
             self.changed.notify()
 

@@ -28,7 +28,7 @@ from scheduler.drivers.fabric import BalancerStatus, Fabric, FabricStatus, PlanS
 from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerState, TryAgain, Unreachable
 from scheduler.drivers.network_plan import Peer, Plan, difference
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
-from scheduler.libvirt.carriers import is_switched, largest_mtu, peer_of, why_not_carried
+from scheduler.libvirt.carriers import is_switched, largest_mtu, peer_of, stale_macs, why_not_carried
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.view import View, network_uuid
@@ -99,7 +99,9 @@ class HostFabric(Fabric):
         view = self._hosts.view
         if self._peers[0] is not view:
             peers = {
-                peer.id: replace(peer, fenced=link.dead, fenced_boot=link.fenced_boot)
+                peer.id: replace(
+                    peer, fenced=link.dead, fenced_boot=link.fenced_boot, stale_macs=stale_macs(link.report, view)
+                )
                 for link in self._hosts.links.values()
                 if link.report and not link.has_left and (peer := peer_of(link.report))
             }

@@ -23,15 +23,18 @@ from scheduler.drivers.hypervisor import (
     Hypervisor,
     ImageFormat,
     NextHost,
+    NextSr,
     NicSpec,
     PoolInventory,
     PowerAction,
     Refused,
     ServerSpec,
     TryAgain,
+    Unreachable,
     VmFacts,
     WrongState,
 )
+from scheduler.drivers.stalls import Ending
 from scheduler.errors import NoValidHost, RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
@@ -432,9 +435,18 @@ async def start_again(job: Job) -> Outcome:
     await _prepare_start(job, server)
     try:
         vm = await job.tools.pools.hypervisor(server.pool_id).power(server.id, PowerAction.START, held.host.host_id)
-    except NextHost as error:
+    except (NextHost, NextSr, Unreachable) as error:
+        if _must_wait(job.tools.pools.seen(server.pool_id), server.id):
+            return Outcome(Event.IMPOSSIBLE, str(error), changes=[_state(server.id, ServerState.ACTIVE)])
         return Outcome(Event.AGAIN, str(error))
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
+
+
+def _must_wait(inventory: PoolInventory, server_id: str) -> bool:
+    """Whether its storage or its host has gone again. It then waits without a task: see `observed.waiting`."""
+    away = {host.uuid for host in inventory.hosts if not host.live}
+    failed = (vm for vm in inventory.vms if vm.server_id == server_id and vm.ending is Ending.FAILURE)
+    return any(vm.stall is not None or vm.home in away for vm in failed)
 
 
 async def snapshot_server(job: Job) -> Outcome:

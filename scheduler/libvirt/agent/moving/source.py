@@ -25,7 +25,7 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.libvirt.agent import ports
 from scheduler.libvirt.agent.channel import Channel, Handlers
-from scheduler.libvirt.agent.connection import Domain
+from scheduler.libvirt.agent.connection import Domain, is_stalled
 from scheduler.libvirt.agent.copying import discard
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.moving.tunnels import send_domain
@@ -148,7 +148,8 @@ async def _keep_running(host: Host, move: Move, domain: Domain) -> None:
         if (await host.libvirt.call(domain.jobInfo))[0] != libvirt.VIR_DOMAIN_JOB_NONE:
             await host.libvirt.call(domain.abortJob)
             raise TryAgain("libvirt has not ended the migration yet")
-        if move.power is PowerState.RUNNING and (await host.libvirt.call(domain.state))[0] == libvirt.VIR_DOMAIN_PAUSED:
+        is_paused = (await host.libvirt.call(domain.state))[0] == libvirt.VIR_DOMAIN_PAUSED
+        if move.power is PowerState.RUNNING and is_paused and not await host.libvirt.call(is_stalled, domain):
             await host.libvirt.call(domain.resume)
     except (Gone, WrongState) as error:
         raise TryAgain(f"libvirt is ending the migration: {error}") from error

@@ -6,6 +6,9 @@ Idea: the host drops packets with our VNIs from other addresses. Guests must the
 from a guest to the hosts' network drops VXLAN packets that do. The operator's network must do the same for other machines.
 The same ways drop packets for the disk services. Those ask for the cluster key, but a guest could use up their connections.
 
+A host that has lost a server may still run its guest, with an old plan. So the other hosts drop that guest's frames before
+their tunnels can learn from them.
+
 Invariant: only packets for the VXLAN port or a disk service are touched, and no rule turns conntrack on. VXLAN between
 guests, and the operator's with other VNIs, passes.
 """
@@ -14,11 +17,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from scheduler.drivers.network_plan import Cluster, Plan, version_of
+from scheduler.drivers.network_plan import Cluster, Peer, Plan, version_of
 from scheduler.libvirt.network.firewall.groups import IP
 from scheduler.libvirt.network.firewall.tables import Table, hook, named_set
 
 _VNI: Final = "@th,96,24"
+_INNER_SOURCE_MAC: Final = "@th,176,48"
 _BEFORE_CONNTRACK: Final = -300
 
 
@@ -48,6 +52,13 @@ def guest_rules(cluster: Cluster) -> list[str]:
     ]
 
 
+def refused_macs(plan: Plan, host: Peer) -> list[str]:
+    """For a host with stale guests: their MACs, their address pairs', and those of all routers and load balancers."""
+    stale, leased = set(host.stale_macs), plan.routers.keys() | plan.balancers.keys()
+    ports = [p for network in plan.networks.values() for p in network.ports if p.mac in stale or p.owner_id in leased]
+    return sorted({*stale, *(port.mac for port in ports), *(pair.mac for port in ports for pair in port.pairs)})
+
+
 def tunnels_table(plan: Plan) -> Table | None:
     """Of the `inet` family. None without an overlay."""
     vnis = sorted(network.vni for network in plan.networks.values() if network.vni)
@@ -68,7 +79,13 @@ def tunnels_table(plan: Plan) -> Table | None:
             *(f"{vxlan} {ours} {ip} daddr @hosts{v} {ip} saddr != @hosts{v} drop" for v, ip in IP.items()),
         ],
     }
-    return Table([named_set("vnis", f"typeof {_VNI}", map(str, vnis)), *host_sets(plan.cluster)], chains)
+    sets = [named_set("vnis", f"typeof {_VNI}", map(str, vnis)), *host_sets(plan.cluster)]
+    for index, host in enumerate(each for each in plan.cluster.hosts if each.stale_macs and each.address):
+        macs = (f"0x{mac.replace(':', '')}" for mac in refused_macs(plan, host))
+        sets.append(named_set(f"stale{index}", f"typeof {_INNER_SOURCE_MAC}", macs))
+        source = f"{IP[version_of(host.address)]} saddr {host.address}"
+        chains["admit"].append(f"{vxlan} {source} {ours} {_INNER_SOURCE_MAC} @stale{index} drop")
+    return Table(sets, chains)
 
 
 def plain_bridges_table(plan: Plan) -> Table | None:

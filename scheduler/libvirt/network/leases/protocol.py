@@ -56,6 +56,8 @@ class Situation:
     is_confirmed: bool = True
     """Whether a controller has confirmed the plan since the host booted. Until then, the host only votes."""
     fenced_boot: str = ""
+    barred: frozenset[str] = frozenset()
+    """Hosts that vote, but get no lease: a router there would lead to their stale guests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,7 +269,7 @@ class Leases:
         situation, is_member = self._situation, ask.host in self.voters.members
         outdated: frozenset[str] = frozenset()
         if situation.serial > ask.serial:
-            current = situation.versions if is_member else {}
+            current = situation.versions if is_member and ask.host not in situation.barred else {}
             outdated = frozenset(key for key, version in ask.wanted.items() if current.get(key) != version)
         granted = None
         if is_member and now_s >= self._votes_from_s and self._promises.is_fresh(ask):

@@ -109,14 +109,17 @@ class LeaseRunner:
                 port = cluster.lease_port
                 self._problem = f"it cannot use UDP port {port} for the leases of routers: {error.strerror}"
         now_s = time.monotonic()
+        barred = frozenset(host.id for host in cluster.hosts if host.stale_macs)
+        is_unable = self._is_leaving or switch.host_id in barred
         situation = Situation(
             frozenset(addresses),
             self._head.serial,
             self._versions,
-            Fitness.UNABLE if self._is_leaving else Fitness.DRAINING if own and own.draining else Fitness.READY,
+            Fitness.UNABLE if is_unable else Fitness.DRAINING if own and own.draining else Fitness.READY,
             self._unsupported | self._failures.update(self._versions, self._outcomes(), now_s),
             self._is_confirmed,
             own.fenced_boot if own else "",
+            barred,
         )
         outbox = self._leases.tick(situation, now_s)
         if self._leases.is_able or not self._versions:

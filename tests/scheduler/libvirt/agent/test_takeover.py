@@ -15,6 +15,7 @@ from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.calls.ring import RING_SR, RingConfig
 from scheduler.libvirt.calls.takeover import DiscardLeftover, TakeOver
 from scheduler.libvirt.model import Move, Slot, Vm
+from scheduler.libvirt.pausing import DiskAccess
 from scheduler.libvirt.wire import Access
 from tests.scheduler.libvirt.ring_disks.services import services
 
@@ -78,12 +79,14 @@ async def test_a_guest_that_waits_for_a_deleted_disk_is_cut(tmp_path, monkeypatc
     """Unless the disk has left its record meanwhile."""
     destroyed = []
 
-    async def cut(host, vm):
+    async def cut(host, vm, is_failure):
         destroyed.append(vm)
 
     monkeypatch.setattr(takeover, "cut", cut)
     async with agent_of_b(tmp_path) as (host, _, _):
         vm = await host.vms.save(replace(VM, slots=(Slot(1, "deleted", RING_SR),)))
-        assert (await stalls._has_disks(host, vm), destroyed) == (False, [vm])
+        assert await stalls.access_of(host, [vm], fresh=True) == {"web": DiskAccess.TAKEN}
+        await takeover.cut_dispossessed(host, vm)
         await host.vms.save(vm.without(["deleted"]))
-        assert (await stalls._has_disks(host, vm), destroyed) == (False, [vm])
+        await takeover.cut_dispossessed(host, vm)
+        assert destroyed == [vm]
