@@ -142,6 +142,11 @@ class Agent:
         hosts = await self._registry.enter_host(self._node.member, is_host=self._node.settings.config.run_compute)
         assert self._record is not None
         write_hosts(self._hosts_file, hosts.addresses(self._record))
+        marker = self._node.directory.maintenance_file
+        if self._node.member.number not in hosts.maintenance:
+            marker.unlink(missing_ok=True)
+        elif not marker.exists():
+            write_private(marker, "This node is in maintenance; `ringstead node maintenance off` ends that.\n")
 
     async def _repeat(self, follow: Callable[[], Awaitable[None]]) -> None:
         logged = ""

@@ -6,12 +6,15 @@ write their controllers' list of hosts.
 That record is a second one beside the cluster record, and names nodes only by number. Release 0.2 would fail on a new field
 in the cluster record, and never reads or writes this one. Addresses, and the end of a membership, come from the cluster
 record, so they are right even after a node of release 0.2 has changed them.
+
+The record also lists the nodes that are in maintenance, hosts or not, because every agent reads it anyway. Release 0.3
+ignores that list.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgpack
@@ -38,11 +41,13 @@ class HostPorts:
     """The ports of the hosts' agents, by node number."""
 
     ports: Mapping[int, int] = field(default_factory=dict)
+    maintenance: frozenset[int] = frozenset()
+    """The numbers of the nodes in maintenance. Some may have left the cluster since."""
 
     def with_node(self, member: Member, *, is_host: bool) -> HostPorts:
         """With this node entered or left out."""
         others = {number: port for number, port in self.ports.items() if number != member.number}
-        return HostPorts(others | ({member.number: compute_port(member.place.port)} if is_host else {}))
+        return replace(self, ports=others | ({member.number: compute_port(member.place.port)} if is_host else {}))
 
     def addresses(self, record: Record) -> dict[str, str]:
         """By name, for those that are members."""
@@ -51,7 +56,8 @@ class HostPorts:
 
     def dumps(self) -> bytes:
         """As it is stored."""
-        return bytes(msgpack.packb({"version": VERSION, "ports": sorted(self.ports.items())}))
+        listed = {"maintenance": sorted(self.maintenance)} if self.maintenance else {}
+        return bytes(msgpack.packb({"version": VERSION, "ports": sorted(self.ports.items()), **listed}))
 
     @classmethod
     def loads(cls, data: bytes | None) -> HostPorts:
@@ -61,7 +67,7 @@ class HostPorts:
         plain = msgpack.unpackb(data)
         if plain["version"] != VERSION:
             raise RingsteadError("the list of hosts was written by a newer version of Ringstead; upgrade this node")
-        return cls(dict(plain["ports"]))
+        return cls(dict(plain["ports"]), frozenset(plain.get("maintenance", ())))
 
 
 @dataclass(frozen=True)

@@ -200,6 +200,11 @@ class DataDirectory:
         return self.path / "credentials.env"
 
     @property
+    def maintenance_file(self) -> Path:
+        """Exists while this node is in maintenance. The node's agent keeps it up to date."""
+        return self.member_file.with_name("maintenance")
+
+    @property
     def member_file(self) -> Path:
         """There if this is the state folder of `ringstead node`."""
         return self.path / "node.json"

@@ -46,6 +46,11 @@ class Traits:
         return _BUSES.get(self.disk_prefix, "")
 
     @property
+    def migrates_live(self) -> bool:
+        """Whether a running server can move."""
+        return self.kind != "Xen"
+
+    @property
     def root_device(self) -> str:
         """The first disk's path in a guest."""
         return f"/dev/{self.disk_prefix}a"

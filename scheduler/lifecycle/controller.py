@@ -44,6 +44,7 @@ from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.returns import keep_returning
 from scheduler.lifecycle.ring_upkeep.keeper import keep_ring
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.storage_choice import ring_problem
@@ -149,6 +150,7 @@ class Controller:
             nursery.start_soon(self._keep_looking)
             nursery.start_soon(self._keep_house)
             nursery.start_soon(self.image_transfers.run)
+            nursery.start_soon(keep_returning, self.tools, self.chooser)
             nursery.start_soon(keep_sweeping, self.tools)
             nursery.start_soon(keep_limits, self.tools, self._settings.look_s)
             if self.fencer is not None:

@@ -8,7 +8,7 @@ from typing import Final
 
 from ring.messages import short
 from scheduler.errors import RequestError
-from scheduler.records.types import ServerRecord
+from scheduler.records.types import LEAVE_ZONE, ServerRecord
 
 TAGS_MAX: Final = 50
 TAG_CHARACTERS_MAX: Final = 60
@@ -37,6 +37,8 @@ def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
                 f"tag {short(tag)!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, no comma or slash, "
                 "and no space at either end"
             )
+    if (leaves := change.metadata.get(LEAVE_ZONE, "false")).lower() not in ("true", "false"):
+        raise RequestError(f"metadata {LEAVE_ZONE} is {short(leaves)!r}; write true or false")
     tags = {tag for tag in server.tags if not change.clear_tags and tag not in change.remove_tags} | {*change.tags}
     if len(tags) > TAGS_MAX:
         raise RequestError(f"a server has at most {TAGS_MAX} tags")

@@ -98,11 +98,13 @@ def move_request_of(
     here: Zone | None = None,
     any_zone: bool = False,
     whole: bool = False,
+    forced: bool = False,
 ) -> ServerRequest:
     """A server that is somewhere and is to be elsewhere. `volumes`: those attached, each with the SR that it lies on.
 
     It stays in the zone that it was asked to be in, unless another host or zone is named, or `any_zone` is given, or it has
     left that zone already: `here` is where it is. An offloaded server asks for no memory and no vCPUs, unless `whole`.
+    `forced`: its host has failed or is being emptied. A server that may leave its zone then only prefers it.
     """
     own = [
         Disk(
@@ -136,6 +138,8 @@ def move_request_of(
         hosts=frozenset(to_hosts),
         zone=to_zone or (None if any_zone or to_hosts or parse_zone(server.zone) != here else here),
     )
+    if forced and server.zone and (server.may_leave_zone or server.left_zone) and not (to_zone or request.host_ids):
+        request = replace(request, zone=parse_zone(server.zone), leaves_zone=True)
     if held.is_empty and not whole:
         return replace(request, flavor=Flavor(server.flavor, 0, 0, is_empty=True))
     return request

@@ -11,7 +11,7 @@ from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.operations import TransactionContext, check_zone, idle_server
+from scheduler.lifecycle.operations import Busy, TransactionContext, check_zone, idle_server
 from scheduler.lifecycle.task_data import (
     UNSHELVE,
     DeleteData,
@@ -23,7 +23,7 @@ from scheduler.lifecycle.task_data import (
 )
 from scheduler.placement.request import Policy
 from scheduler.records import store
-from scheduler.records.types import GroupRecord, Restart, ServerRecord, ServerState, TaskRecord
+from scheduler.records.types import GroupRecord, HostRecord, Restart, ServerRecord, ServerState, TaskRecord
 
 START_ORDER_MAX: Final = 1_000_000
 POWER_STATES: Final = {
@@ -56,6 +56,10 @@ def power(
     )
     if server.is_offloaded:
         return server, submit_unshelve(desk, server, "")
+    if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) and action is not PowerAction.CUT:
+        host = store.find(desk.connection, HostRecord, server.host_id)
+        if host is not None and host.in_node_maintenance:
+            raise Busy(f"the host of server {server.name} is in maintenance; start it afterwards, or migrate it first")
     if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
         action = PowerAction.UNPAUSE
     return server, desk.submit("power", server.id, server.project, **PowerData(action=action, or_hard=or_hard))

@@ -46,7 +46,7 @@ class ServerAddress:
 class ServerSummary:
     """A server. Compared by identity.
 
-    zone        where it is, or was asked to be
+    zone        where it is, or was asked to be. It stays while the server is away, or Terraform would replace the server
     flavor_id   empty if its flavor was deleted, or it never had one
     volumes     by id: whether it is deleted with the server
     work        the kind of its open task, or the name of that task's `PowerAction`
@@ -218,7 +218,7 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
     others = [ServerAddress(names.get(mac, net), mac, address) for net, mac, address in reported if mac not in macs]
     return ServerSummary(
         record,
-        zone=host_zone or (zone_name(pool_zone) if pool_zone else record.zone),
+        zone=record.zone if record.left_zone else host_zone or (zone_name(pool_zone) if pool_zone else record.zone),
         host="" if record.is_offloaded else host,
         flavor_id=flavor_id,
         key_pairs=tuple(orjson.loads(key_pairs or "[]")),

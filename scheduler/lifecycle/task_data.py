@@ -133,6 +133,10 @@ class MoveData(TaskData):
     """`ring` or `local`: its disks are converted on the way."""
     only_volume: str = field(default="", metadata=OMIT_DEFAULT)
     """The id of the one volume that `to_storage` is for."""
+    forced: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """Its host is being emptied."""
+    temporary: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """It is to return to that host."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -449,6 +453,10 @@ class HostsData(TaskData):
     any_zone: bool = False
     silent: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
     """Those that did not answer at `host evacuate`. Their servers on the ring restart elsewhere without a fence."""
+    temporary: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """The one host is emptied for maintenance."""
+    returns_to: str = field(default="", metadata=OMIT_DEFAULT)
+    """The host that servers return to. `hosts` is empty then, so an earlier release finds nothing to do."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

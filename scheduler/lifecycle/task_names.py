@@ -15,7 +15,7 @@ from typing import Final
 from sqlalchemy import Connection, select
 
 from scheduler.lifecycle.machine import MACHINES, verb_of
-from scheduler.lifecycle.task_data import UNSHELVE, PowerData
+from scheduler.lifecycle.task_data import UNSHELVE, HostsData, PowerData
 from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
@@ -46,6 +46,8 @@ def task_text(task: TaskRecord) -> str:
     if task.kind == "power":
         data = PowerData.of(task.data)
         return "shelve server" if data.shelve else work_text(data.action.name)
+    if task.kind == "drain" and HostsData.of(task.data).returns_to:
+        return "return servers to host"
     if task.kind == "drain" and task.subject.startswith(_ZONE):
         return "drain zone"
     verb = verb_of(task)

@@ -108,8 +108,10 @@ class RecordedZones:
         """Empty if it is nowhere."""
         return next(iter(self.of(pool_id, host_id)), "")
 
-    def of_volume(self, volume: VolumeRecord) -> str:
-        """Empty while it is nowhere."""
+    def of_volume(self, volume: VolumeRecord, *, is_away: bool = False) -> str:
+        """Empty while it is nowhere. It keeps the zone that it asked for while it `is_away` with its server."""
+        if is_away and volume.zone:
+            return volume.zone
         return preferred_zone(self.of(volume.pool_id, volume.sr_id), volume.zone)
 
     def pool_name(self, pool_id: str) -> str:

@@ -8,7 +8,7 @@ server that finds no host gets one by making room: one smaller server elsewhere 
 more and is tried only then. What still finds no place is named with the reason; the rest of the plan stands.
 
 Hard affinity groups move as one. Servers keep the zone they asked for: a zone's evacuation strands those that asked for
-that zone.
+that zone. Those that may leave it (`leaves_zone`) come last, so that they take no room from those that may not.
 
 Rejected: solving it as a packing problem. It is NP-hard, and the plan is for people to read: "largest first" they can
 foresee.
@@ -52,7 +52,7 @@ def plan_evacuation(
     stranded: dict[str, str] = {}
     units = [unit for unit in units_of(placed) if any(server.host_id in leaving for server in unit)]
     staying = [server for server in placed if server.host_id not in leaving]
-    for unit in sorted(units, key=_size, reverse=True):
+    for unit in sorted(units, key=lambda unit: (not unit[0].request.leaves_zone, _size(unit)), reverse=True):
         try:
             draft.suppose(unit, draft.find(unit, leaving), frees=False)
         except RequestError as error:

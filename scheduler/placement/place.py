@@ -15,6 +15,8 @@ for where the ring says nothing, such as few hosts with a rare trait.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 import xxhash
 
@@ -49,6 +51,8 @@ def place(
     weighed = scores(inventory, request, settings)
     np.copyto(weighed, -np.inf, where=~passing(inventory, request))
     best = _best(inventory, request, settings, weighed)
+    if not best and request.leaves_zone and request.zone is not None:
+        return place(inventory, replace(request, zone=None), settings, seed=seed)
     if not best:
         raise no_valid_host(inventory, request)
     return _draw(request, best, settings, seed)

@@ -160,6 +160,7 @@ class ServerRequest:
     host_ids              only one of these hosts; empty for any
     excluded_host_ids     never one of these hosts, such as those where its build failed
     is_unit               it stands for several servers that move together
+    leaves_zone           any zone will do if no host in `zone` can take it
     """
 
     server_id: str
@@ -179,6 +180,7 @@ class ServerRequest:
     is_unit: bool = False
     name: str = field(default="", compare=False, repr=False)
     """For messages."""
+    leaves_zone: bool = False
 
     def __post_init__(self) -> None:
         if not self.server_id:

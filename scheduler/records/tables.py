@@ -112,6 +112,7 @@ HOSTS = Table(
     Column("maintenance", Boolean, nullable=False),
     Column("vcpu_ratio", Float, nullable=False),
     Column("booted_s", Float, nullable=False, server_default="0"),
+    Column("keeps_copies", Boolean, nullable=False, server_default=false()),
 )
 SRS = Table(
     "srs",
@@ -173,6 +174,8 @@ SERVERS = Table(
     Column("auto_disk_config", Boolean, nullable=False, server_default=false()),
     Column("reservation_id", _ID, nullable=False, server_default=""),
     Column("launch_index", Integer, nullable=False, server_default="0"),
+    Column("home_host", _ID, nullable=False, server_default=""),
+    Column("left_zone", Boolean, nullable=False, server_default=false()),
     Column("shelved", Boolean, nullable=False, server_default=false()),
     Column("offloaded", Boolean, nullable=False, server_default=false()),
     Column("device_tags", JSON, nullable=False, server_default="{}"),

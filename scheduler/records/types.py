@@ -46,6 +46,10 @@ class Restart(Enum):
     """Also when its guest shut itself down, or another tool did; not when it was stopped here."""
 
 
+LEAVE_ZONE: Final = "ringstead:leave_zone"
+"""A key of a server's metadata, so that every OpenStack client can set it. See `ServerRecord.may_leave_zone`."""
+
+
 class Firmware(StrEnum):
     """How a server boots."""
 
@@ -252,6 +256,13 @@ class HostRecord:
     """vCPUs that may be given out per processor; 0: as the controller's settings say."""
     booted_s: float = 0.0
     """When it was booted last, by its pool's clock; 0 before it was seen."""
+    keeps_copies: bool = field(default=False, kw_only=True)
+    """Its `maintenance` is meant to end soon. An earlier release does not reset this, so ask `in_node_maintenance`."""
+
+    @property
+    def in_node_maintenance(self) -> bool:
+        """Whether it is emptied only for a while: its copies of disks on the ring stay, and its servers return."""
+        return self.maintenance and self.keeps_copies
 
 
 @dataclass(frozen=True, slots=True)
@@ -359,11 +370,20 @@ class ServerRecord:
     reservation_id: str = ""
     """Shared by the servers that one request created."""
     launch_index: int = 0
+    home_host: str = field(default="", kw_only=True)
+    """The id of the host that it left for maintenance, and returns to."""
+    left_zone: bool = field(default=False, kw_only=True)
+    """A failure or maintenance has moved it out of `zone`, and it returns there."""
 
     def __post_init__(self) -> None:
         # The database passes JSON, and so do callers of released versions.
         if type(self.options) is not ServerOptions:
             object.__setattr__(self, "options", ServerOptions.of(self.options))
+
+    @property
+    def may_leave_zone(self) -> bool:
+        """Whether it may run outside `zone` during a failure or maintenance."""
+        return self.metadata.get(LEAVE_ZONE, "").lower() == "true"
 
     @property
     def is_offloaded(self) -> bool:

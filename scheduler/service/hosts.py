@@ -204,6 +204,7 @@ async def _switch(context: Context, name: str, *, enabled: bool) -> SwitchedHost
         changed = replace(host, enabled=enabled, maintenance=host.maintenance and not enabled)
         if enabled:
             tasks.cancel_open(transaction.connection, host.id)
+            store.change(transaction.connection, HostRecord, host.id, keeps_copies=False)
         store.change(
             transaction.connection, HostRecord, host.id, enabled=changed.enabled, maintenance=changed.maintenance
         )
@@ -279,10 +280,12 @@ class DrainZone(Request[Drain]):
 
 async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any_zone: bool) -> Drain:
     def work(transaction: TransactionContext) -> int:
-        if tasks.open_task(transaction.connection, subject) is not None:
-            raise Busy("it is being emptied already")
+        if (task := tasks.open_task(transaction.connection, subject)) is not None:
+            if not HostsData.of(task.data).returns_to:
+                raise Busy("it is being emptied already")
+            tasks.cancel_open(transaction.connection, subject)
         for host in hosts:
-            store.change(transaction.connection, HostRecord, host.id, maintenance=True)
+            store.change(transaction.connection, HostRecord, host.id, maintenance=True, keeps_copies=False)
         data = HostsData(hosts=tuple(host.id for host in hosts), any_zone=any_zone, silent=tuple(silent))
         return transaction.submit("drain", subject, CLOUD_PROJECT, **data).id
 

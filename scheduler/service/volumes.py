@@ -54,7 +54,7 @@ def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetail
     server = store.find(connection, ServerRecord, volume.server_id) if volume.server_id else None
     return VolumeDetails(
         volume,
-        zone=zones.of_volume(volume),
+        zone=zones.of_volume(volume, is_away=bool(server and (server.left_zone or server.home_host))),
         pool=zones.pool_name(volume.pool_id),
         server="" if server is None else server.name,
         snapshots=tuple(store.all_of(connection, SnapshotRecord, volume_id=volume.id)),
@@ -67,6 +67,7 @@ def details_of_volumes(connection: Connection, volumes: Sequence[VolumeRecord]) 
     zones = RecordedZones(connection)
     holders = select(SERVERS.c.id, SERVERS.c.name).where(SERVERS.c.id.in_(select(VOLUMES.c.server_id)))
     servers = {row.id: row.name for row in connection.execute(holders)}
+    away = set(connection.scalars(holders.where(SERVERS.c.left_zone | (SERVERS.c.home_host != ""))))
     oldest = {task.subject: task for task in reversed(store.all_of(connection, TaskRecord, state=TaskState.OPEN))}
     snapshots: dict[str, list[SnapshotRecord]] = {}
     for snapshot in store.all_of(connection, SnapshotRecord, server_id=""):
@@ -74,7 +75,7 @@ def details_of_volumes(connection: Connection, volumes: Sequence[VolumeRecord]) 
     return [
         VolumeDetails(
             each,
-            zones.of_volume(each),
+            zones.of_volume(each, is_away=each.server_id in away),
             zones.pool_name(each.pool_id),
             servers.get(each.server_id, ""),
             tuple(snapshots.get(each.id, ())),

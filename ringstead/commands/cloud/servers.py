@@ -83,6 +83,19 @@ _SPEC_OPTIONS = (
 )
 
 
+_leave_zone_option = click.option(
+    "--leave-zone/--no-leave-zone",
+    default=None,
+    help="Let it run outside its zone during a failure or maintenance. It returns afterwards.",
+)
+_LEAVE_ZONE = "ringstead:leave_zone"
+"""As in `scheduler.records.types`, which takes long to import."""
+
+
+def _leave_zone_metadata(allowed: bool | None) -> dict[str, str]:
+    return {} if allowed is None else {_LEAVE_ZONE: str(allowed).lower()}
+
+
 def spec_options(function: Any) -> Any:
     """What a server is asked with."""
     for option in reversed(_SPEC_OPTIONS):
@@ -128,6 +141,7 @@ server.add_command(server_stats)
 @server.command()
 @click.argument("name")
 @spec_options
+@_leave_zone_option
 @security_group_option
 @click.option(
     "--no-security-group", is_flag=True, help="Use no security group, not even `default`, so no traffic passes."
@@ -143,6 +157,7 @@ def create(
     tags: tuple[str, ...],
     metadata: dict[str, str],
     firmware: str | None,
+    leave_zone: bool | None,
     data: Path,
     config: Path | None,
     as_json: bool,
@@ -157,7 +172,7 @@ def create(
         id=str(uuid.uuid4()),
         first_boot=filled(**first_boot),
         firmware=firmware,
-        labels=filled(tags=tags, metadata=metadata),
+        labels=filled(tags=tags, metadata=metadata | _leave_zone_metadata(leave_zone)),
     )
     answer = controller.send_fields("CreateServer", wanted=wanted)
     finish(controller, answer, "server", wait=wait, as_json=as_json)
@@ -213,6 +228,15 @@ def _cpu_text(server: dict[str, Any]) -> str:
     return "" if cpus is None else f"{cpus / (server['vcpus'] or 1):.0%}"
 
 
+def _own_zone_text(server: dict[str, Any]) -> str:
+    if not (zone := zone_text(server["asked_zone"])):
+        return ""
+    if server.get("left_zone"):
+        return f"{zone}; it returns when that zone is healthy and has room"
+    may_leave = server.get("metadata", {}).get(_LEAVE_ZONE, "").lower() == "true"
+    return f"{zone}; it {'may leave' if may_leave else 'does not leave'} during a failure or maintenance"
+
+
 def _host_text(server: dict[str, Any]) -> str:
     """Its host; in brackets, why nobody knows at the moment what the server does."""
     silence = server.get("silence")
@@ -244,7 +268,9 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
                 f"task {task['id']}: {action_text(task)}, {stage_text(task['kind'], task['stage'])}" if task else "",
             ),
             ("zone", zone_text(found["zone"])),
+            ("own zone", _own_zone_text(found)),
             ("host", _host_text(found)),
+            ("returns", "to its former host, after maintenance" if found.get("home_host") else ""),
             ("recovery", found.get("recovery", {}).get("text")),
             ("pool", found["pool"]),
             ("flavor", found["flavor"]),
@@ -328,6 +354,7 @@ _power_command("resume", "RESUME", "Resume a paused or suspended server.")
     help="Restart it automatically after its host lost power, or also after its guest shut down.",
 )
 @click.option("--start-order", type=int, metavar="N", help="In automatic restarts, lower numbers start first.")
+@_leave_zone_option
 @label_options
 @click.option("--remove-tag", "remove_tags", multiple=True, metavar="TAG", help="Remove this tag; may be repeated.")
 @click.option(
@@ -340,6 +367,7 @@ def set_(
     project: str,
     restart: str | None,
     start_order: int | None,
+    leave_zone: bool | None,
     data: Path,
     config: Path | None,
     as_json: bool,
@@ -349,8 +377,9 @@ def set_(
     from scheduler.lifecycle.labels import Labels
     from scheduler.service.servers import SetServer
 
+    labels["metadata"] |= _leave_zone_metadata(leave_zone)
     if restart is None and start_order is None and not any(labels.values()):
-        raise UsageError("give --restart or --start-order, or a tag or property to set or remove")
+        raise UsageError("give --restart or --start-order, --leave-zone, or a tag or property to set or remove")
     answer = Controller(data, config).send(SetServer(name, project, restart or "", start_order, Labels(**labels)))
     say(answer, f"server {name} is set", as_json=as_json)
 

@@ -12,6 +12,8 @@ move, since no member may be claimed elsewhere alone. Then each has a task of it
 of them move in one wave, whatever the caps. Targets that nobody works on at two looks in a row are those of a controller
 that died in between, with another plan: they are let go of.
 
+Maintenance and the return from it are drains too. `maintenance/moves.py` chooses their servers, and copies stay.
+
 Invariant: a server is asked to move only if nobody else works on it, a group only if nobody works on any of it. One whose
 move as planned failed is asked once more, to wherever there is room; then it is left, with the reason.
 """
@@ -34,6 +36,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.move import fence_advice, needs_fence, servers_on_ring
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.maintenance.moves import Requests, leaving, returning
 from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import move_request_of
 from scheduler.lifecycle.ring_upkeep.replacements import groups_of
@@ -44,7 +47,7 @@ from scheduler.placement import reasons
 from scheduler.placement.claim import Claim, Role
 from scheduler.placement.moves import Move, MovePlan
 from scheduler.placement.request import Policy, ServerRequest
-from scheduler.placement.resources import Zone
+from scheduler.placement.resources import Zone, zone_name
 from scheduler.records import store, tables
 from scheduler.records.types import GroupRecord, ServerRecord, TaskRecord, TaskState, VolumeRecord
 
@@ -54,17 +57,20 @@ POLL_S: Final = 0.25
 async def plan_drain(job: Job) -> Outcome:
     """Submit the moves that can run now. ARRIVED when nothing is left to move."""
     data = job.data(DrainProgress)
-    hosts, any_zone = job.data(HostsData).hosts, job.data(HostsData).any_zone
     stranded, failed = dict(data.stranded), list(data.failed)
     for server, reason in (await failures_of(job, list(data.children))).items():
         if server in failed:
             stranded[server] = reason
         failed.append(server)
-    for pool_id in {job.tools.pools.pool_of_host(host) for host in hosts}:
+    for pool_id in {job.tools.pools.pool_of_host(host) for host in job.data(HostsData).hosts}:
         await job.tools.pools.look(pool_id, fresh=True)  # whether a host lives decides how its servers leave it
-    requests = await requests_on(job.tools, set(hosts), any_zone=any_zone)
+    hosts, requests, optional = await _goal(job)
     unfenced = await _unfenced(job)
-    left = {server: request for server, request in requests.items() if server not in stranded.keys() | unfenced}
+    left = {
+        server: request
+        for server, request in (requests or optional).items()
+        if server not in stranded.keys() | unfenced
+    }
     moved = data.moved + len(data.children) - (len(failed) - len(data.failed))
     kept = DrainProgress(stranded=stranded, children=(), moved=moved, failed=tuple(failed), looks=data.looks + 1)
     if not left:
@@ -84,6 +90,43 @@ async def plan_drain(job: Job) -> Outcome:
         return await _end(job, requests, kept, unfenced)
     job.progress(moved / max(1, moved + len(left)))
     return Outcome(data=kept)
+
+
+async def _goal(job: Job) -> tuple[Sequence[str], Requests, Requests]:
+    """The hosts that servers leave, the servers that must move, and those that move afterwards if they can."""
+    data = job.data(HostsData)
+    if data.returns_to:
+        return *await return_requests(job.tools, data.returns_to), {}
+    if data.temporary:
+        return data.hosts, *await maintenance_requests(job.tools, data.hosts[0])
+    return data.hosts, await requests_on(job.tools, set(data.hosts), any_zone=data.any_zone), {}
+
+
+async def maintenance_requests(tools: Tools, host_id: str) -> tuple[Requests, Requests]:
+    """See `leaving`."""
+    requests = await requests_on(tools, {host_id}, any_zone=False)
+    servers = await tools.database.transact(partial(servers_on, host_id))
+    pools = [link.inventory for link in tools.pools.links.values() if link.inventory is not None]
+    return leaving(requests, servers, tools.pools.host(host_id), pools)
+
+
+async def servers_away(tools: Tools, host_id: str) -> list[ServerRecord]:
+    """Those that are to return to this host, or to its zone."""
+    zone = zone_name(tools.pools.zone_of_host(host_id))
+
+    def read(connection: Connection) -> list[ServerRecord]:
+        found = store.all_of(connection, ServerRecord, home_host=host_id)
+        found += store.all_of(connection, ServerRecord, left_zone=True, zone=zone)
+        return list({server.id: server for server in found if server.host_id != host_id}.values())
+
+    return await tools.database.transact(read)
+
+
+async def return_requests(tools: Tools, host_id: str) -> tuple[list[str], Requests]:
+    """The live hosts from which servers return to this one, and the requests of those servers."""
+    away = await servers_away(tools, host_id)
+    sources = {server.host_id for server in away if _is_live(tools, server.host_id)}
+    return sorted(sources), returning(await requests_on(tools, sources, any_zone=False), away, host_id)
 
 
 async def _unfenced(job: Job) -> dict[str, str]:
@@ -126,7 +169,7 @@ async def _end(
     if reasons:
         count = "1 server" if len(reasons) == 1 else f"{len(reasons)} servers"
         return Outcome(Event.IMPOSSIBLE, f"{count} cannot move; {'; '.join(reasons)}"[:1000], kept)
-    if (staying := _staying_copies(job)) is None:
+    if (staying := ([], []) if job.data(HostsData).temporary else _staying_copies(job)) is None:
         return Outcome(data=kept)
     notices, failures = staying
     if failures:
@@ -205,6 +248,7 @@ def _requests(
             copy_disks=_is_live(tools, claim.host.host_id),
             here=_zone_of(tools, claim.host.host_id),
             any_zone=any_zone,
+            forced=True,
         )
     return found
 
@@ -279,13 +323,15 @@ def _submit(job: Job, connection: Connection, plan: MovePlan, failed: list[str],
     in_groups = {id(move) for moves in together(plan.moves).values() for move in moves}
     alone = [move for move in (plan.waves[0] if plan.waves else ()) if id(move) not in in_groups]
     children: list[int] = []
+    goal = job.data(HostsData)
     for move in (*alone, *groups):
         server_id = move.server.request.server_id
         if tasks.open_task(connection, server_id) is not None:
             continue
         live = _is_live(job.tools, move.server.host_id)
-        to_hosts = () if server_id in failed else (move.to.host_id,)
-        data = MoveData(to_hosts=to_hosts, copy_disks=live, any_zone=job.data(HostsData).any_zone)
+        to_hosts = () if server_id in failed and not goal.returns_to else (move.to.host_id,)
+        data = MoveData(to_hosts=to_hosts, copy_disks=live, any_zone=goal.any_zone)
+        data = replace(data, forced=not goal.returns_to, temporary=goal.temporary)
         kind = "migrate" if live else "evacuate"
         task = tasks.submit(connection, kind, server_id, job.task.project, data, job.tools.now_s())
         children.append(task.id)

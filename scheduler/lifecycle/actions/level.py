@@ -12,6 +12,7 @@ are neither running nor stopped, that have snapshots (which would have to move a
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 
 from sqlalchemy import Connection
 
@@ -69,12 +70,12 @@ def _loose(
     for server_id, request in requests.items():
         server = store.find(connection, ServerRecord, server_id)
         together = request.membership is not None and request.membership.policy is Policy.AFFINITY
-        if server is None or together or server_id in but:
+        if server is None or together or server_id in but or server.home_host or server.left_zone:
             continue
         if server.state not in (ServerState.ACTIVE, ServerState.STOPPED) or request.flavor.is_empty:
             continue
         if store.count_of(connection, SnapshotRecord, server_id=server_id):
             continue
         if tasks.open_task(connection, server_id) is None:
-            found[server_id] = request
+            found[server_id] = replace(request, leaves_zone=False)
     return found

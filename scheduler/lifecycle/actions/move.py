@@ -35,6 +35,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import enforce_after_move, match_cards, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.maintenance.away import after_move
 from scheduler.lifecycle.networking.hosts import hosts_in, require_one
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import Pools
@@ -42,6 +43,7 @@ from scheduler.lifecycle.pools import networks_between as networks_between
 from scheduler.lifecycle.requests import converted, move_request_of, parse_zone, type_on
 from scheduler.lifecycle.task_data import MoveData
 from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement import reasons
 from scheduler.placement.claim import Role
 from scheduler.placement.request import ServerRequest
@@ -87,6 +89,7 @@ async def claim_target(job: Job) -> Outcome:
             copy_disks=data.copy_disks,
             here=job.tools.pools.zone_of_host(held.host.host_id),
             any_zone=data.any_zone,
+            forced=_is_forced(job),
         )
         if data.to_storage:
             request = converted(request, data.to_storage, _disks_to_convert(job, request))
@@ -110,6 +113,10 @@ async def claim_target(job: Job) -> Outcome:
             from_pool=pools.pool_of_host(held.host.host_id),
         )
     )
+
+
+def _is_forced(job: Job) -> bool:
+    return job.task.kind == "evacuate" or job.data(MoveData).forced
 
 
 def _conversion_hint(request: ServerRequest, error: NoValidHost, volumes: Iterable[VolumeRecord]) -> str:
@@ -262,7 +269,9 @@ async def settle_move(job: Job) -> Outcome:
         changes["options"] = replace(server.options, storage=data.to_storage)
 
     def note(connection: Connection) -> None:
-        store.change(connection, ServerRecord, server.id, **changes)
+        zone = server.zone if data.to_zone else RecordedZones(connection, data.host).of_host(data.pool, data.host)
+        away = after_move(server, data.host, zone, forced=_is_forced(job), temporary=data.temporary)
+        store.change(connection, ServerRecord, server.id, **changes, **away)
         for snapshot in store.all_of(connection, SnapshotRecord, server_id=server.id):
             store.change(connection, SnapshotRecord, snapshot.id, pool_id=data.pool)
         for volume_id, sr_id in places.items():

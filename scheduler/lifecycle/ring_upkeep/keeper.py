@@ -90,20 +90,26 @@ class _Keeper:
         settings = await self._verbs.settings()
         hosts = await tools.database.transact(lambda c: store.all_of(c, HostRecord, pool_id=link.record.id))
         problems = await self._verbs.configure(settings, {h.id for h in hosts if h.maintenance or not h.enabled})
-        await self._replace(link.inventory, {h.id for h in hosts if h.maintenance}, settings.replace_after_s)
+        await self._replace(link.inventory, hosts, settings.replace_after_s)
         return [*problems, *(reason for _, reason in self._refused.values())]
 
-    async def _replace(self, inventory: PoolInventory, emptied_hosts: Collection[str], after_s: float) -> None:
+    async def _replace(self, inventory: PoolInventory, hosts: Collection[HostRecord], after_s: float) -> None:
         now_s, groups = trio.current_time(), groups_of(inventory)
         self._stalls = stalls_after_look(self._stalls, groups, now_s - self._looked_s)
         self._absences, self._looked_s = after_look(self._absences, groups, now_s - self._looked_s), now_s
+        expected = {host.id for host in hosts if host.in_node_maintenance}
+        kept = {sr.uuid for sr in inventory.srs if not sr.shared and sr.hosts & expected}
+        excused = {
+            (group.id, sr) for group in groups for sr in kept.intersection(c.sr for c in group.replication.copies)
+        }
+        self._absences = {key: each for key, each in self._absences.items() if key not in excused}
         self._refused = {key: each for key, each in self._refused.items() if each[0] > now_s}
         self._given_up = {key: until_s for key, until_s in self._given_up.items() if until_s > now_s}
         if not groups:
             self._link.ring_obstacles = {}
             return
         ready = [group for group in groups if group.id not in self._refused]
-        leaving = leaving_stores(inventory, emptied_hosts)
+        leaving = leaving_stores(inventory, {host.id for host in hosts if host.maintenance}) - kept
         plan = await self._tools.database.block(
             lambda: plan_replacements(ready, self._absences, self._stalls, leaving, after_s, self._choose)
         )

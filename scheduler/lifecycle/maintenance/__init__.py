@@ -1,0 +1,1 @@
+"""Servers that leave their host or zone for a while, and return."""

@@ -1,0 +1,166 @@
+"""A host's part of `ringstead node maintenance`. Every request can be repeated.
+
+Unlike `host evacuate`, maintenance expects the host back: its copies of disks on the ring stay, and its servers return.
+"""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import ClassVar
+
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.actions.drain import maintenance_requests, servers_away, servers_on
+from scheduler.lifecycle.fencing import CLOUD_PROJECT
+from scheduler.lifecycle.maintenance.moves import RUNNING
+from scheduler.lifecycle.networking.fabric import fabric_status
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.returns import submit_return
+from scheduler.lifecycle.task_data import HostsData
+from scheduler.public_names import zone_label
+from scheduler.records import store
+from scheduler.records.types import HostRecord, ServerRecord
+from scheduler.service.service import DEFAULT_PROJECT, Context, Request
+
+
+@dataclass(frozen=True, slots=True)
+class HostMaintenance:
+    """How far a host is emptied, or filled again."""
+
+    is_live: bool
+    running: tuple[str, ...]
+    """The names of the servers that run on it."""
+    router_count: int
+    """Of the routers and load balancers that run on it."""
+    away: tuple[str, ...]
+    """The names of the servers that are to return to it."""
+
+
+@dataclass(frozen=True)
+class ShowMaintenance(Request[HostMaintenance]):
+    """What runs on a host, and what has left it."""
+
+    action: ClassVar[str] = "host.maintenance-show"
+    name: str
+
+    async def perform(self, context: Context) -> HostMaintenance:
+        host, tools = await _host(context, self.name), context.controller.tools
+        here = await context.controller.read(partial(servers_on, host.id))
+        return HostMaintenance(
+            tools.pools.host(host.id).live,
+            tuple(sorted(server.name for server in here if server.state in RUNNING)),
+            _router_count(context, host),
+            tuple(sorted(server.name for server in await servers_away(tools, host.id))),
+        )
+
+
+@dataclass(frozen=True)
+class CheckMaintenance(Request[tuple[str, ...]]):
+    """What could not leave a host now, each with a remedy. It changes nothing."""
+
+    action: ClassVar[str] = "host.maintenance-check"
+    name: str
+
+    async def perform(self, context: Context) -> tuple[str, ...]:
+        controller, host = context.controller, await _host(context, self.name)
+        await controller.refresher.look(fresh=True)
+        tools, facts = controller.tools, controller.tools.pools.host(host.id)
+        needed, _ = await maintenance_requests(tools, host.id)
+        if needed and not facts.live:
+            return (f"host {host.name} does not answer, so its servers cannot migrate; see `ringstead host list`",)
+        freed = {key: replace(each, leaves_zone=True) for key, each in needed.items()}
+        plan = partial(tools.chooser.plan_evacuation, [host.id])
+        stranded = (await tools.database.block(partial(plan, needed))).stranded
+        anywhere = (await tools.database.block(partial(plan, freed))).stranded if stranded else {}
+        found, traits = [], tools.pools.seen(host.pool_id).traits.on(facts.hypervisor)
+        for server in await controller.read(partial(servers_on, host.id)):
+            if server.id in stranded:
+                why = stranded[server.id] if traits.migrates_live else "its hypervisor cannot migrate running servers"
+                is_bound = needed[server.id].zone is not None and not needed[server.id].leaves_zone
+                found.append(_obstacle(server, why, by_zone=is_bound and server.id not in anywhere))
+        others = (each for each in controller.chooser.hosts() if each.pool_id == host.pool_id and each.is_open)
+        if _router_count(context, host) and all(each.host_id == host.id for each in others):
+            found.append("no other host is in service for its routers and load balancers; see `ringstead host list`")
+        return tuple(found)
+
+
+def _obstacle(server: ServerRecord, why: str, *, by_zone: bool) -> str:
+    words = shlex.join([server.name, *(("--project", server.project) if server.project != DEFAULT_PROJECT else ())])
+    if by_zone:
+        return (
+            f"server {server.name} must stay in zone {zone_label(server.zone)}, where no other host can take it; "
+            f"run `ringstead server set {words} --leave-zone`, or stop it"
+        )
+    return f"server {server.name} cannot move: {why}; it may stay after `ringstead server stop {words}`"
+
+
+@dataclass(frozen=True)
+class BeginMaintenance(Request[int]):
+    """Close a host, and answer with the task that moves its servers. A host that was evacuated stays so afterwards."""
+
+    action: ClassVar[str] = "host.maintenance-begin"
+    name: str
+
+    async def perform(self, context: Context) -> int:
+        def work(transaction: TransactionContext) -> int:
+            host = store.named(transaction.connection, HostRecord, self.name, lock=True)
+            if not host.maintenance:
+                tasks.cancel_open(transaction.connection, host.id)
+                store.change(transaction.connection, HostRecord, host.id, maintenance=True, keeps_copies=True)
+            elif (task := tasks.open_task(transaction.connection, host.id)) and not task.cancelled:
+                return task.id
+            return transaction.submit("drain", host.id, CLOUD_PROJECT, **HostsData(hosts=(host.id,), temporary=True)).id
+
+        task_id = await context.request(work)
+        await context.controller.refresher.settle()
+        return task_id
+
+
+@dataclass(frozen=True, slots=True)
+class Returns:
+    """The task that brings servers back, if any can come, and why the others cannot."""
+
+    task_id: int | None
+    obstacles: tuple[str, ...]
+    is_settled: bool = True
+    """False while a server is still on its way out. Ask again to get that one back too."""
+
+
+@dataclass(frozen=True)
+class EndMaintenance(Request[Returns]):
+    """Open a host again, unless it is disabled or evacuated too, and bring its servers back now."""
+
+    action: ClassVar[str] = "host.maintenance-end"
+    name: str
+
+    async def perform(self, context: Context) -> Returns:
+        def work(transaction: TransactionContext) -> tuple[HostRecord, bool]:
+            connection = transaction.connection
+            host = store.named(connection, HostRecord, self.name, lock=True)
+            if host.in_node_maintenance:
+                tasks.cancel_open(connection, host.id)
+                store.change(connection, HostRecord, host.id, maintenance=False, keeps_copies=False)
+            busy = (tasks.open_task(connection, server.id) for server in servers_on(host.id, connection))
+            return host, not any(task and task.kind == "migrate" for task in busy)
+
+        (host, is_settled), tools = await context.request(work), context.controller.tools
+        await context.controller.refresher.look(fresh=True)
+        if not host.enabled or (host.maintenance and not host.in_node_maintenance):
+            return Returns(None, (f"host {host.name} takes no servers until `ringstead host enable {host.name}`",))
+        task_id, stranded = await submit_return(tools, host.id)
+        context.controller.executor.wake()
+        obstacles = (
+            f"server {server.name} cannot return yet: {stranded[server.id]}"
+            for server in await servers_away(tools, host.id)
+            if server.id in stranded
+        )
+        return Returns(task_id, tuple(obstacles), is_settled)
+
+
+async def _host(context: Context, name: str) -> HostRecord:
+    return await context.controller.read(lambda connection: store.named(connection, HostRecord, name))
+
+
+def _router_count(context: Context, host: HostRecord) -> int:
+    return sum(each == host.id for each in fabric_status(context.controller.tools.pools).active.values())
