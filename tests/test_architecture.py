@@ -50,6 +50,7 @@ INSIDE: dict[str, frozenset[str]] = {
             "one_machine",
             "services/controller",
             "api",
+            "node",
             "health",
             "commands",
             "commands/cluster",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Callable
+from typing import Any
 
 import structlog
 import trio
@@ -61,6 +62,16 @@ class ApiPort:
         async with trio.open_nursery() as nursery:
             for listener in self.sockets:
                 nursery.start_soon(watch, listener)
+
+
+def url_settings(config: ApiConfig, proxy: ProxyConfig) -> dict[str, Any]:
+    """What a machine's URLs depend on. A relayed request carries those of the node that its client has reached."""
+    return {
+        "api_url": config.public_url.rstrip("/"),
+        "store_url": proxy.public_url.rstrip("/"),
+        "store_port": proxy.port,
+        "store_tls": proxy.tls_certificate_file is not None,
+    }
 
 
 def _tls(config: ApiConfig, proxy: ProxyConfig) -> ssl.SSLContext | None:

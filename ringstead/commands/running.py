@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringstead.errors import RingsteadError
-from ringstead.processes.control_client import Answer, ask, control_path
+from ringstead.processes.control_client import Answer, active_controller_path, ask, control_path
 
 PROXY: Final = "proxy-1"
 TIMEOUT_S: Final = 3.0
@@ -27,6 +27,8 @@ def ask_running(
 
 
 def _socket(data: Path, config: Path | None, process: str) -> Path:
+    if config is None and process == "controller":
+        return active_controller_path(data.absolute() / "run")
     if config is None:
         return control_path(data.absolute() / "run", process)
     from ringstead.settings.config_file import load_any

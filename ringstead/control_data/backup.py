@@ -28,7 +28,7 @@ from ringstead.settings.cluster_key import is_copy, load_cluster_key
 from ringstead.settings.config import ControllerConfig, ProxyConfig, ServiceConfig
 from ringstead.settings.config_file import load, load_any, read_document
 
-_PATTERNS: Final = ("*.toml", "*.ring", "*.memory", "node.json", "credentials.env")
+_PATTERNS: Final = ("*.toml", "*.ring", "*.memory", "node.json", "controllers.json", "credentials.env")
 _BESIDE_KEY: Final = ("master.keys", "cluster.home", "cluster.copy", "tls/*")
 _READ_ATTEMPTS: Final = 5
 

@@ -1,10 +1,10 @@
 """The agent: the process of each node that admits new nodes, reports on its own, and follows the cluster record.
 
 Following means: put an approved ring in force if its author died first, start the next step of a change when the last one
-is done, note which disks this node has, and which nodes are hosts.
+is done, note which disks this node has, which nodes are hosts, and which run controllers.
 All agents do the same; the conditional write decides whose step counts.
 
-It is not on the data path: without it the node still serves.
+It is not on the data path: without it the node still serves objects. It relays requests for servers between nodes.
 
 Invariants:
 - Only a change that the operator has approved moves data.
@@ -35,6 +35,11 @@ from ring.generations import TooManyMoves
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node import peers, protocol
 from ringstead.node.compute import host_report
+from ringstead.node.controllers.choice import WITH_HOSTS
+from ringstead.node.controllers.finder import Finder, pass_to_controller
+from ringstead.node.controllers.following import ControllerFollower
+from ringstead.node.controllers.gateway import serve_gateway
+from ringstead.node.controllers.roles import ask_local, local_role
 from ringstead.node.planning import is_due, plan_change
 from ringstead.node.record import NewDisk, Place, Record, as_plain, without_classes
 from ringstead.node.registry import Registry, put_in_force
@@ -57,7 +62,7 @@ from storage_node.cluster_time import MajorityClock
 from storage_node.polling import next_poll
 
 FOLLOW_S: Final = 2.0
-CONNECTIONS_MAX: Final = 64
+CONNECTIONS_MAX: Final = 256
 _CONTROL_TIMEOUT_S: Final = 5.0
 
 log = structlog.get_logger("ringstead.agent")
@@ -88,13 +93,19 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
         await follower.catch_up((cluster,), sources)
         nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
         if node.first_record_file.exists():
-            await registry.create(Record.loads(node.first_record_file.read_bytes()))
+            first = Record.loads(node.first_record_file.read_bytes())
+            await registry.create(first)
+            if first.epoch == 1:  # a converted cluster keeps its one controller
+                await registry.controllers.set_policy(WITH_HOSTS)
             node.first_record_file.unlink()
         nursery.start_soon(agent.follow)
         serve = partial(agent.serve, server_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
         operations = {"time": agreed_time, "names": agent.names}
         await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), operations)
+        await nursery.start(serve_gateway, Finder(node.directory), node.directory.run_dir)
+        with trio.move_on_after(FOLLOW_S):  # so that the first command after a join finds the controller
+            await agent.knows_controllers.wait()
         ready()
         await stop.wait()
         nursery.cancel_scope.cancel()
@@ -109,6 +120,9 @@ class Agent:
         self._hosts_file = node.hosts_file
         self._record: Record | None = None
         self._has_record = trio.Event()
+        self._has_hosts = node.settings.config.run_compute
+        self._controllers = ControllerFollower(registry.controllers, node.settings, node.member.number)
+        self.knows_controllers = trio.Event()
         self._follower = follower
         self._proof = protocol.member_proof(node.directory.key_file)
         self._version = installed_version()
@@ -120,10 +134,11 @@ class Agent:
 
     async def follow(self) -> None:
         """Follow the record until cancelled."""
-        async with trio.open_nursery() as nursery:  # side by side, so that both reads travel in one frame
+        async with trio.open_nursery() as nursery:  # side by side, so that the reads travel in one frame
             nursery.start_soon(self._repeat, self._follow_record)
             await self._has_record.wait()
             nursery.start_soon(self._repeat, self._follow_hosts)
+            nursery.start_soon(self._repeat, self._follow_controllers)
 
     async def _follow_record(self) -> None:
         record = await self._registry.read()
@@ -147,6 +162,15 @@ class Agent:
             marker.unlink(missing_ok=True)
         elif not marker.exists():
             write_private(marker, "This node is in maintenance; `ringstead node maintenance off` ends that.\n")
+        self._has_hosts = bool(hosts.ports)
+
+    async def _follow_controllers(self) -> None:
+        assert self._record is not None
+        if self._record.numbered(self._node.member.number):  # else the record is stale, or the node has left
+            members, ring = self._record.members, self._follower.rings[0]
+            assignment = await self._controllers.follow(members, ring, has_hosts=self._has_hosts)
+            self._node = replace(self._node, assignment=assignment)
+        self.knows_controllers.set()
 
     async def _repeat(self, follow: Callable[[], Awaitable[None]]) -> None:
         logged = ""
@@ -204,13 +228,19 @@ class Agent:
         assert context is not None
         if not self._connections.available_tokens:
             return
-        async with self._connections:
-            stream = trio.SSLStream(connection, context, server_side=True)
-            with suppress(*protocol.BROKEN):
+        stream = trio.SSLStream(connection, context, server_side=True)
+        with suppress(*protocol.BROKEN):
+            async with self._connections:
                 with trio.fail_after(protocol.CONNECT_TIMEOUT_S):
                     request = await protocol.receive(stream, protocol.REQUEST_BYTES_MAX)
-                with trio.fail_after(protocol.ANSWER_TIMEOUT_S):
-                    await protocol.send(stream, await self._answer(request))
+                if request.get("do") != "relay" or not self._is_member(request):
+                    with trio.fail_after(protocol.ANSWER_TIMEOUT_S):
+                        await protocol.send(stream, await self._answer(request))
+                    return
+            await pass_to_controller(stream, self._node.directory.run_dir)  # the sending node limits these
+
+    def _is_member(self, request: Mapping[str, Any]) -> bool:
+        return isinstance(proof := request.get("proof"), bytes) and hmac.compare_digest(proof, self._proof)
 
     async def _answer(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
@@ -219,7 +249,12 @@ class Agent:
                 return inheritable(self._node.settings)
             if request["do"] == "join":
                 return await self._admit(request)
-            if request["do"] == "report" and hmac.compare_digest(request["proof"], self._proof):
+            if request["do"] == "role" and self._is_member(request):
+                return await local_role(self._node.directory.run_dir)
+            if request["do"] == "controller" and self._is_member(request):
+                folder, timeout_s = self._node.directory.run_dir, protocol.ANSWER_TIMEOUT_S
+                return await ask_local(folder, "controller", request["operation"], timeout_s, **request["arguments"])
+            if request["do"] == "report" and self._is_member(request):
                 silent = {one.name: one.pid for one in await silent_services(self._node.directory.run_dir)}
                 report = await trio.to_thread.run_sync(self._report, silent, request.get("cloud_without"))
                 if request.get("host") and self._node.settings.config.run_compute:
@@ -272,7 +307,7 @@ class Agent:
         open_disks = [disk.name for disk in self._node.member.disks if status(f"storage-{disk.name}").get("devices")]
         daemons = status("daemons").get("daemons", {})
         replicator, bodies = daemons.get("replicator", {}).get("statistics", {}), BodyCounts.of_daemons(daemons)
-        controller = self._node.settings.config.run_controller
+        controller = self._node.runs_controller
         run_dir, can_ask = self._node.directory.run_dir, controller and "controller" not in silent
         cloud = None if cloud_without is None else cloud_news(run_dir, cloud_without) if can_ask else {}
         ring = controller_news(run_dir) if can_ask and (cloud is None or cloud.get("active")) else None

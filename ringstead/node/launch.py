@@ -17,11 +17,13 @@ from pathlib import Path
 from typing import Final
 
 from ringstead.errors import ClusterDown, ServiceFailed
+from ringstead.node import network
 from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
 from ringstead.node.state import Node
 from ringstead.one_machine.up import SUPERVISOR
 from ringstead.processes.control import Answer, ask, control_path
 from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
+from ringstead.settings.config import NETWORK_SOCKET
 
 UNIT: Final = "ringstead.service"
 NETWORK_UNIT: Final = "ringstead-network.service"
@@ -86,10 +88,12 @@ def has_unit(node: Node, unit: str = UNIT) -> bool:
 
 def start(node: Node) -> None:
     """Start it unless it runs, and wait until it is ready. Raises ServiceFailed."""
+    network_socket = node.compute().network_socket if node.settings.config.run_compute else None
+    if has_unit(node, NETWORK_UNIT):
+        _systemctl("enable" if network_socket else "disable", "--now", unit=NETWORK_UNIT)
+    elif network_socket == NETWORK_SOCKET and os.geteuid() == 0:
+        network.start_agent(node.directory.key_file.stat().st_gid)
     if has_unit(node):
-        if has_unit(node, NETWORK_UNIT):
-            is_wanted = node.settings.config.run_compute and node.compute().network_socket is not None
-            _systemctl("enable" if is_wanted else "disable", "--now", unit=NETWORK_UNIT)
         _systemctl("enable", "--now")
         return
     if _supervisor(node).get("ready"):

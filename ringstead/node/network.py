@@ -1,20 +1,54 @@
 """Running a host's network agent.
 
 It is the one process of a node that needs root, so it is no child of `node run`: it has a systemd unit of its own. It reads
-none of the node's files, and only the node's user can reach its socket.
+none of the node's files, and only the node's user can reach its socket. Without that unit, root starts it in the background
+together with the node. Either way it outlives `node stop`, as the guests do.
 """
 
 from __future__ import annotations
 
 import grp
 import os
+import socket
+import subprocess
 import sys
-from typing import NoReturn
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NoReturn
 
 from ringstead.errors import RingsteadError
 from ringstead.node.location import service_user
 from ringstead.settings.config import NETWORK_SOCKET, NETWORK_STATE
 from scheduler.libvirt.network_needs import missing_packages
+
+LOG_FILE: Final = NETWORK_STATE / "agent.log"
+START_S_MAX: Final = 30.0
+
+
+def is_listening(path: Path) -> bool:
+    """Whether an agent is at this socket. One that was killed leaves the file behind."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.settimeout(1.0)
+        return probe.connect_ex(str(path)) == 0
+
+
+def start_agent(group_id: int) -> None:
+    """As root: start it in the background, unless it runs. A failure is in LOG_FILE; the node can run without it."""
+    if is_listening(NETWORK_SOCKET):
+        return
+    command = [sys.executable, "-I" if sys.flags.isolated else "-P", "-m", "ringstead", "node", "run-network"]
+    with suppress(KeyError):
+        command += ["--group", grp.getgrgid(group_id).gr_name]
+    NETWORK_STATE.mkdir(parents=True, exist_ok=True, mode=0o700)
+    with LOG_FILE.open("ab") as log:
+        process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
+        )
+    deadline_s = time.monotonic() + START_S_MAX
+    while process.poll() is None and not is_listening(NETWORK_SOCKET) and time.monotonic() < deadline_s:
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(0.2)
 
 
 def become_agent(group: str | None) -> NoReturn:

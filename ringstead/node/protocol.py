@@ -96,6 +96,13 @@ async def ask_with_token(token: Token, request: Mapping[str, Any]) -> dict[str, 
     return await _ask(token.address, token.port, context, token.pin, {**request, "secret": token.secret})
 
 
+async def ask_member(member: Member, key_file: Path, request: Mapping[str, Any]) -> dict[str, Any]:
+    """Ask another node as a member. Raises RingsteadError."""
+    context, at = client_context(key_file), member.place
+    assert context is not None
+    return await _ask(at.address, at.port, context, None, {**request, "proof": member_proof(key_file)})
+
+
 async def ask_reports(
     members: Sequence[Member],
     key_file: Path,

@@ -18,6 +18,7 @@ from proxy.store.store import ObjectStore
 from ring.generations import join
 from ring.moves import MoveState
 from ring.ring import loads
+from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.hosts import HostPorts
 from ringstead.node.record import Member, Record
 from ringstead.rings.files import RingFiles
@@ -33,6 +34,7 @@ class Registry:
     def __init__(self, store: ObjectStore) -> None:
         self._records = store.records
         self._cluster = store.cluster
+        self.controllers = StoredControllers(store)
 
     def takes_classes(self) -> bool:
         """Whether disks in the record may have a class. Nodes of earlier versions could not read such a record."""

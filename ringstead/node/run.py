@@ -1,7 +1,7 @@
 """`ringstead node run`: all services of a node under one supervisor, in the foreground.
 
-It needs no other node to start. It tells systemd when it is ready, starts and stops services as disks come and go, renews
-the HTTPS certificate, and ends when the node has left the cluster.
+It needs no other node to start. It tells systemd when it is ready, starts and stops services as disks and controllers
+come and go, renews the HTTPS certificate, and ends when the node has left the cluster.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import socket
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +21,7 @@ import trio
 
 from ringstead.errors import ClusterBusy, ClusterDown, ConfigError, RingsteadError, ServiceFailed
 from ringstead.node.certificates import RENEW_AFTER, is_due, issue_date
+from ringstead.node.controllers import assignment
 from ringstead.node.hosts import compute_address, compute_port
 from ringstead.node.record import Place
 from ringstead.node.settings import NodeSettings
@@ -152,7 +154,9 @@ def check_ring_port(settings: NodeSettings, place: Place) -> None:
 def _specs(node: Node, shape: Shape) -> list[ServiceSpec]:
     """Simulated pools run only where the node has inherited them from `ringstead up`."""
     simulated = bool(shape.xen_port and node.settings.tables.get("controller", {}).get("simulator"))
-    specs = [spec for spec in up.service_specs(node.directory, shape) if simulated or spec.kind != "xensim"]
+    specs = up.service_specs(node.directory, replace(shape, xen=False))
+    cloud = ("xensim", "controller") if simulated else ("controller",)
+    specs += [spec for spec in up.service_specs(node.directory, shape) if spec.kind in cloud]
     if node.settings.config.run_compute:
         specs.append(_host_spec(node, COMPUTE))
         if node.compute().ring_address:  # first to start and last to stop, because guests wait while it is down
@@ -210,7 +214,9 @@ class _Running:
         elif node.directory.credentials_file.exists():
             with suppress(RingsteadError, UnicodeError):  # the operator has rewritten it: the node does not need it
                 await self._write_credentials()
-        await up.await_api(self._supervisor.services["controller" if self._shape.xen else "api"], self._say)
+        for name in ("api", "controller"):
+            if service := self._supervisor.services.get(name):
+                await up.await_api(service, self._say)
         settle()
         self._ready = True
         self._notify("READY=1")
@@ -235,20 +241,29 @@ class _Running:
 
     async def _follow(self, stop: Stop) -> None:
         await self._supervisor.started.wait()
-        left_file, member_file, seen = self._node.left_file, self._node.directory.member_file, b""
+        left_file = self._node.left_file
+        seen: list[bytes] = []
+        files = (self._node.directory.member_file, self._node.directory.path / assignment.FILE_NAME)
         while not left_file.exists():
             await next_poll(LOOK_S)
             try:
-                if (content := member_file.read_bytes()) == seen:
+                if (content := [file.read_bytes() for file in files if file.exists()]) == seen:
                     continue
                 if (node := self._node.refreshed()) != self._node:
-                    await self._supervisor.adopt(_specs(node, node.write_services()))
-                    self._node = node
+                    await self._adopt(node)
                 seen = content
             except (RingsteadError, OSError) as error:
                 log.error("the state folder can't be kept up to date", reason=str(error))
         self._say(left_text(self._node))
         stop.set()
+
+    async def _adopt(self, node: Node) -> None:
+        """Start and stop only the services that differ."""
+        before, self._shape = self._node, node.write_services()
+        await self._supervisor.adopt(_specs(node, self._shape))
+        self._node = node
+        if before.runs_controller and node.runs_controller and before.controller() != node.controller():
+            await self._supervisor.restart("controller")
 
     async def _renew(self) -> None:
         """Replace the certificate whenever it is due by the time on which the cluster agrees."""
@@ -268,7 +283,7 @@ class _Running:
             await next_poll(CERTIFICATE_LOOK_S)
 
     def _reload(self) -> None:
-        for kind in ("proxy", "api", "controller"):
+        for kind in ("proxy", "api"):
             self._supervisor.reload(kind)
 
     def _notify(self, message: str) -> None:

@@ -63,8 +63,9 @@ class NodeConfig:
     )
     workers: int = setting(2, "The number of processes that serve S3 and Swift.", minimum=1, maximum=WORKERS_MAX)
     run_controller: bool = setting(
-        False, "Run the controller of servers and volumes: on one node, or on several that share a PostgreSQL database."
+        False, "Always run a controller of servers and volumes here. Otherwise the cluster decides."
     )
+    standby_controller: bool = setting(True, "Let the cluster choose this node for one of its three controllers.")
     run_compute: bool = setting(
         False, "Run servers on this machine. `ringstead node add-compute` checks it and sets this."
     )
@@ -114,8 +115,11 @@ class NodeSettings:
         """As a commented file."""
         lines = ["# This machine's Ringstead node. After a change: ringstead node restart"]
         for field in dataclasses.fields(self.config):
-            if field.name == "run_compute" and not self.config.run_compute:
-                continue  # release 0.2 refuses the name
+            if (
+                field.name in ("run_compute", "standby_controller")
+                and getattr(self.config, field.name) == field.default
+            ):
+                continue  # earlier releases refuse these names
             comment = textwrap.wrap(
                 field.metadata["text"], COMMENT_COLUMNS, initial_indent="# ", subsequent_indent="# "
             )

@@ -6,6 +6,7 @@ What differs:
     node.first    the cluster's first record, until the first node has stored it
     node.left     there once the node was taken out of the cluster
     hosts.toml    the cluster's compute hosts, for the controller
+    controllers.json  whether this node was chosen for a controller, and where the others are
     tls/          certificates
     devices/NAME  symbolic links to the disks
     config/       written from node.toml at every start
@@ -19,7 +20,7 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -27,6 +28,9 @@ from typing import Any, Final
 from ring.durable import sync_directory
 from ringstead.errors import ConfigError
 from ringstead.node.certificates import issue_all, issue_date
+from ringstead.node.controllers.assignment import Assignment
+from ringstead.node.controllers.choice import AUTOMATIC, AUTOMATIC_LEASE_S
+from ringstead.node.controllers.following import standby_obstacle
 from ringstead.node.hosts import compute_address
 from ringstead.node.record import Member, as_plain
 from ringstead.node.settings import NodeSettings, load_settings
@@ -59,16 +63,25 @@ class Node:
 
     settings: NodeSettings
     member: Member
+    assignment: Assignment = field(default_factory=Assignment)
 
     @classmethod
     def load(cls, file: Path) -> Node:
         """By its node.toml. Raises ConfigError, OSError."""
         settings = load_settings(file)
-        return cls(settings, _read_member(DataDirectory(settings.config.state_dir)))
+        state = settings.config.state_dir
+        return cls(settings, _read_member(DataDirectory(state)), Assignment.read(state))
 
     def refreshed(self) -> Node:
-        """With the same settings, and the disks that it has now."""
-        return replace(self, member=_read_member(self.directory))
+        """With the same settings, and the disks and the assignment that it has now."""
+        return replace(self, member=_read_member(self.directory), assignment=Assignment.read(self.directory.path))
+
+    @property
+    def runs_controller(self) -> bool:
+        """Whether its node.toml or the cluster gives it a controller."""
+        config = self.settings.config
+        may_stand_by = config.standby_controller and not standby_obstacle(self.settings)
+        return config.run_controller or (self.assignment.chosen and may_stand_by)
 
     @property
     def directory(self) -> DataDirectory:
@@ -132,6 +145,19 @@ class Node:
             zone=at.zone,
         )
 
+    def controller(self) -> ControllerConfig:
+        """The settings of its controller, with the cluster's mode of failover."""
+        mode = "" if standby_obstacle(self.settings) else self.assignment.failover
+        config = self.settings.service(
+            ControllerConfig,
+            **self._common("controller"),
+            data_dir=self.directory.path / "scheduler",
+            api_file=self.directory.config_file("api"),
+            hosts_file=self.hosts_file,
+            lease_s=AUTOMATIC_LEASE_S if mode == AUTOMATIC else ControllerConfig.lease_s,
+        )
+        return replace(config, failover=mode or config.failover)
+
     def services(self) -> Iterator[ServiceConfig]:
         """The settings of all its services."""
         config, service, directory = self.settings.config, self.settings.service, self.directory
@@ -152,14 +178,8 @@ class Node:
             port=config.api_port,
             proxy_file=directory.config_file("proxy-1"),
         )
-        if config.run_controller:
-            yield service(
-                ControllerConfig,
-                **self._common("controller"),
-                data_dir=directory.path / "scheduler",
-                api_file=directory.config_file("api"),
-                hosts_file=self.hosts_file,
-            )
+        if self.runs_controller:
+            yield self.controller()
         if config.run_compute:
             yield self.compute()
 
@@ -185,7 +205,7 @@ class Node:
         for path in set(directory.config_dir.glob("*.toml")) - wanted.keys():
             path.unlink()
         before = load_shape(directory) if directory.exists else Shape()
-        shape = replace(before, host=config.listen, port=config.port, workers=config.workers, xen=config.run_controller)
+        shape = replace(before, host=config.listen, port=config.port, workers=config.workers, xen=self.runs_controller)
         write_shape(directory, shape)
         return shape
 

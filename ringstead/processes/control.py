@@ -86,14 +86,15 @@ async def _serve_one(
         try:
             with trio.fail_after(REQUEST_TIMEOUT_S):
                 line = await _receive_line(stream, REQUEST_BYTES_MAX)
-            answer = await _answer(line, operations, otherwise)
+            answer = await answer_line(line, operations, otherwise)
             with trio.fail_after(REQUEST_TIMEOUT_S):
                 await stream.send_all(json.dumps(answer).encode() + b"\n")
         except (trio.BrokenResourceError, trio.TooSlowError, ValueError) as error:
             _log().debug("control connection broke", error=str(error))
 
 
-async def _answer(line: bytes, operations: Mapping[str, Operation], otherwise: Operation | None) -> Answer:
+async def answer_line(line: bytes, operations: Mapping[str, Operation], otherwise: Operation | None) -> Answer:
+    """Carry out one request. Every failure becomes an answer."""
     try:
         request = json.loads(line)
     except ValueError:

@@ -11,6 +11,7 @@ from ringstead.errors import ClusterDown
 from ringstead.processes.sockets import reachable
 
 ANSWER_BYTES_MAX: Final = 16 * 1024**2
+LOST: Final = "the controller failed before it answered; check whether the request was carried out before you repeat it"
 
 Answer: TypeAlias = dict[str, Any]
 
@@ -18,6 +19,17 @@ Answer: TypeAlias = dict[str, Any]
 def control_path(socket_dir: Path, name: str) -> Path:
     """Where the process of that name listens."""
     return socket_dir / f"{name}.control"
+
+
+def gateway_path(socket_dir: Path) -> Path:
+    """Where a node's agent takes requests for the active controller (`ringstead.node.controllers.gateway`)."""
+    return socket_dir / "controller-gateway.sock"
+
+
+def active_controller_path(socket_dir: Path) -> Path:
+    """The socket that leads to the active controller, on a node or on any other machine."""
+    gateway = gateway_path(socket_dir)
+    return gateway if gateway.exists() else control_path(socket_dir, "controller")
 
 
 def ask(path: Path, operation: str, timeout_s: float = 10.0, **arguments: Any) -> Answer:

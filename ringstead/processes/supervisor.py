@@ -303,6 +303,7 @@ class Supervisor:
         if self._nursery is None or not self.started.is_set():
             return
         wanted = {spec.name: spec for spec in specs}
+        self._kinds = list(dict.fromkeys([*(spec.kind for spec in specs), *self._kinds]))
         for name, spec in wanted.items():
             if name not in self.services:
                 self.services[name] = service = self._supervised(spec)
@@ -313,6 +314,18 @@ class Supervisor:
         for service in gone:
             await service.until_down()
             self.services.pop(service.spec.name, None)
+
+    async def restart(self, name: str) -> None:
+        """Stop one service in order, and start it again. One that is held stays down."""
+        service = self.services[name]
+        if service.state is State.HELD:
+            return
+        service.hold()
+        with trio.move_on_after(STOP_S):
+            await service.until_down()
+        service.send(signal.SIGKILL)
+        await service.until_down()
+        service.release()
 
     def _supervised(self, spec: ServiceSpec) -> Supervised:
         return Supervised(spec, self._fork_servers.get(spec.kind))

@@ -229,6 +229,16 @@ class ControllerConfig(ServiceConfig):
         Path("api.toml"), "The settings file of the service `api`. If it exists, this process also runs that service."
     )
 
+    @property
+    def serves_api_port(self) -> bool:
+        """Whether this process opens the port of `api`. On a node, that service relays requests to it instead."""
+        return self.api_file.exists() and not is_on_node(self)
+
+
+def is_on_node(config: ServiceConfig) -> bool:
+    """Whether the service belongs to a node that `ringstead node` has set up."""
+    return config.ring_file.with_name("node.json").exists()
+
 
 @dataclass(frozen=True, kw_only=True)
 class ApiConfig(ServiceConfig):

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Any
 
 from starlette.requests import HTTPConnection
 
@@ -15,6 +16,7 @@ from proxy.identity.logins import ExternalUsers, Logins
 from proxy.monitoring.request_rates import RequestRates
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
+from ringstead.api.port import url_settings
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from scheduler.service.service import CloudService
@@ -37,6 +39,12 @@ class Backend:
     clock: Callable[[], float] = time.time
     request_rates: RequestRates = field(default_factory=RequestRates)
     ldap: ExternalUsers | None = None
+    has_controllers: Callable[[], bool] = lambda: False
+    """Whether a node without `cloud` belongs to a cluster that has controllers."""
+
+    def has_cloud(self) -> bool:
+        """Whether the cluster has servers and volumes, even if no controller is active now."""
+        return self.cloud is not None or self.has_controllers()
 
     @property
     def logins(self) -> Logins:
@@ -50,13 +58,17 @@ class Backend:
 
     def url(self, request: HTTPConnection) -> str:
         """Where this client reaches the HTTP service, without a slash at the end."""
-        return self.config.public_url.rstrip("/") or f"{_scheme(request)}://{request.url.netloc}"
+        return self._urls(request)["api_url"] or f"{_scheme(request)}://{request.url.netloc}"
 
     def store_url(self, request: HTTPConnection) -> str:
         """Where this client reaches S3 and Swift, without a slash at the end."""
-        scheme = _scheme(request) if self.proxy.tls_certificate_file else "http"
-        address = tcp_address(request.url.hostname or self.proxy.node, self.proxy.port)
-        return self.proxy.public_url.rstrip("/") or f"{scheme}://{address}"
+        urls = self._urls(request)
+        scheme = _scheme(request) if urls["store_tls"] else "http"
+        address = tcp_address(request.url.hostname or self.proxy.node, urls["store_port"])
+        return urls["store_url"] or f"{scheme}://{address}"
+
+    def _urls(self, request: HTTPConnection) -> dict[str, Any]:
+        return request.scope.get("url_settings") or url_settings(self.config, self.proxy)
 
 
 def _scheme(request: HTTPConnection) -> str:

@@ -20,6 +20,7 @@ from ringstead.api.core.backend import Backend
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.rights import caller_of, is_admin
+from ringstead.api.forwarding import NO_CONTROLLER
 from scheduler.service.service import Request as Operation
 
 A = TypeVar("A")
@@ -95,6 +96,8 @@ class Call:
     async def ask(self, operation: Operation[A]) -> A:
         """Have the cloud service carry out an operation for this user. Raises ServiceError."""
         if self.backend.cloud is None:
+            if self.backend.has_cloud():
+                raise ApiError(503, NO_CONTROLLER)
             raise ApiError(503, "no controller runs here, so there are no servers, volumes or networks")
         return await self.backend.cloud.ask(replace(caller_of(self.user), request_id=self.request_id), operation)
 

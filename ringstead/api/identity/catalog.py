@@ -40,7 +40,7 @@ def _services(call: Call) -> list[Service]:
     return [
         Service("identity", "keystone", f"{call.url}/identity"),
         Service("object-store", "swift", f"{call.backend.store_url(call.request)}/v1/AUTH_{project}"),
-        *(cloud if call.backend.cloud is not None else ()),
+        *(cloud if call.backend.has_cloud() else ()),
     ]
 
 

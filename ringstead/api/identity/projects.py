@@ -115,7 +115,7 @@ async def require_no_resources(call: Call, project: str) -> None:
     """Refuse unless the project can be deleted, and remove what the cloud made for it by itself."""
     _refuse_own(call, project)
     await Projects(call.backend.identity).check_deletable(project)
-    if call.backend.cloud is not None:
+    if call.backend.has_cloud():
         await call.ask(ClearProject(project))
 
 

@@ -29,7 +29,7 @@ async def show_usage(call: Call) -> Json:
 
 async def _report(call: Call, project: str) -> Json:
     backend, period = call.backend, _period(call)
-    cloud = (await call.ask(ShowUsage(*period, project))).totals() if backend.cloud else {}
+    cloud = (await call.ask(ShowUsage(*period, project))).totals() if backend.has_cloud() else {}
     lines = await report(Ledger(backend.store, Counters(backend.proxy.socket_dir)), cloud, period, project)
     return {"start": time_z(period.start_s), "end": time_z(period.end_s), "projects": lines}
 

@@ -8,18 +8,22 @@ What takes long comes back as a task; with `--wait` the command stays and shows 
 a terminal, a line a stage elsewhere. Whoever does not wait gets the task's number.
 
 A controller that is just starting is given a moment: `ringstead up` has the object store ready before it.
+
+On a node, requests go through its agent to the active controller, and wait during a failover. If that controller fails
+before it answers, only a request that reads, or that creates something under a chosen id, is sent again.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import math
 import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import wraps
+from functools import cached_property, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -31,7 +35,7 @@ from ringstead.commands.sizes import LIMIT as LIMIT
 from ringstead.commands.sizes import SIZE as SIZE
 from ringstead.commands.sizes import BinarySize as BinarySize
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
-from ringstead.processes.control_client import ask, control_path
+from ringstead.processes.control_client import LOST, ask, control_path, gateway_path
 from ringstead.settings.sizes import short_size_text
 from scheduler.errors import RequestError
 from scheduler.lifecycle.stage_words import stage_text
@@ -50,11 +54,14 @@ DEFAULT_PROJECT: Final = "default"
 """These two repeat the controller's constants, because its modules take long to import."""
 CONNECT_TIMEOUT_S: Final = 30.0
 """How long a controller that does not answer yet is waited for. After a crash it can take 20 s to get its lease."""
+FAILOVER_TIMEOUT_S: Final = 60.0
+"""The same on a node, while a controller starts or a standby is about to take over."""
 DEATHS_MAX: Final = 4
 """One that has died so often is not waited for."""
 ANSWER_TIMEOUT_S: Final = 90.0
 PROJECTS_NAMED_MAX: Final = 5
 PING_S: Final = 2.0
+AGENT_PING_S: Final = 10.0
 WAIT_STEP_S: Final = 2.0
 REFUSALS_MAX: Final = 7
 """How often in a row a pool refuses what has to be done before nobody waits for it any longer: after half a minute."""
@@ -118,6 +125,8 @@ class Controller:
         return answer
 
     def _ask(self, operation: str, arguments: dict[str, Any]) -> dict[str, Any]:
+        if not operation.startswith("controller.") and self._gateway is not None:
+            return _ask_active(self._gateway, operation, arguments)
         path = self._path or self._find()
         deadline = time.monotonic() + CONNECT_TIMEOUT_S
         while True:
@@ -127,6 +136,16 @@ class Controller:
                 if not self._may_come(path) or time.monotonic() > deadline:
                     raise ClusterDown(self._why_not(path, error)) from None
                 threading.Event().wait(0.2)
+
+    @cached_property
+    def _gateway(self) -> Path | None:
+        """The socket of this node's agent, if it answers."""
+        state = self._data.absolute() if self._config is None else self._config.absolute().parent.parent
+        if (path := gateway_path(state / "run")).exists():
+            with suppress(ClusterDown):
+                ask(path, "ping", AGENT_PING_S)
+                return path
+        return None
 
     def _find(self) -> Path:
         usual = control_path(self._data.absolute() / "run", CONTROLLER)
@@ -143,6 +162,10 @@ class Controller:
 
         if self._config is None and not load_shape(DataDirectory(self._data.absolute())).xen:
             if DataDirectory(self._data).member_file.exists():
+                if self._gateway is None:
+                    raise ClusterDown(
+                        "this node runs no controller, and its agent does not answer; see `ringstead status`"
+                    )
                 raise ClusterDown("this node runs no controller; `ringstead node list` shows which ones do")
             raise ClusterDown("this cluster runs without a controller; `ringstead up --xen` runs one")
         settings = service_settings(self._data, self._config, CONTROLLER)
@@ -194,6 +217,32 @@ class Controller:
         for notice in () if quiet else state.get("notices", ()):
             click.echo(f"note: {notice}", err=True)
         return state
+
+
+def _ask_active(gateway: Path, operation: str, arguments: dict[str, Any]) -> dict[str, Any]:
+    """Raises ClusterDown if no controller answers."""
+    deadline_s, may_have_run = math.inf, False
+    while True:
+        try:
+            answer = ask(gateway, operation, ANSWER_TIMEOUT_S, **arguments)
+        except ClusterDown as error:
+            answer = {"error": LOST, "lost": True}
+            if isinstance(error.__cause__, ConnectionRefusedError | FileNotFoundError):
+                answer = {"error": "this node has stopped; use another one", "unavailable": True, "may_come": True}
+        is_lost = answer.get("lost") is True
+        if not is_lost and answer.get("unavailable") is not True:
+            return answer
+        name = str(arguments.get("type", ""))
+        reads = name.startswith(("List", "Show", "Find", "WaitFor"))
+        has_id = name.startswith(("Create", "RestoreNew")) and arguments.get("fields", {}).get("id")
+        may_have_run |= is_lost and not reads
+        if not (reads or has_id if is_lost else answer["may_come"]) or time.monotonic() > deadline_s:
+            raise ClusterDown(LOST if may_have_run else answer["error"])
+        if deadline_s == math.inf:
+            deadline_s = time.monotonic() + FAILOVER_TIMEOUT_S
+            if sys.stderr.isatty():
+                click.echo("\r\x1b[Kwaiting for a controller ...", err=True)
+        threading.Event().wait(0.5)
 
 
 class Progress:

@@ -1,4 +1,4 @@
-"""`ringstead controller`: which controller is active, and letting a standby take over."""
+"""`ringstead controller`: which controller is active, the mode of failover, and letting a standby take over."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command
 from ringstead.commands.groups import Group
-from ringstead.errors import RingsteadError
+from ringstead.errors import RingsteadError, UsageError
 
 RETRY_S: Final = 0.5
 
@@ -24,8 +24,31 @@ def controller() -> None:
 @controller.command()
 @cloud_command
 def status(data: Path, config: Path | None, as_json: bool) -> None:
-    """Show whether this machine's controller is active. It also shows the age of the stored copy of its database."""
-    _show(_ask(Controller(data, config), "controller.role"), as_json)
+    """Show which controller is active. On a node, it lists all controllers of the cluster."""
+    if config is not None or not (data / "node.json").exists():
+        _show(_ask(Controller(data, config), "controller.role"), as_json)
+        return
+    from ringstead.commands.cloud import standbys
+
+    standbys.show(data, as_json)
+
+
+@controller.command()
+@click.argument("mode", type=click.Choice(["automatic", "manual"]))
+@cloud_command
+def failover(mode: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Run three controllers, and set how one takes over. It applies to all nodes, and restarts only controllers.
+
+    Choose manual if the storage nodes are servers of this cluster.
+    """
+    if config is not None or not (data / "node.json").exists():
+        raise UsageError(
+            "this is for a cluster of `ringstead node`; elsewhere, set `failover` in each controller's file"
+        )
+    from ringstead.commands.cloud import standbys
+
+    standbys.set_failover(data, mode)
+    standbys.show(data, as_json)
 
 
 @controller.command()

@@ -82,11 +82,13 @@ def remove(name: str, data: Path, config: Path | None) -> None:
 
     from proxy.identity.projects import Projects
     from proxy.sites.registry import close_remotes
+    from ringstead.node.controllers.assignment import Assignment
     from ringstead.one_machine.layout import DataDirectory, load_shape
 
     with_identity(data, config, lambda identity: Projects(identity).check_deletable(name))
     beside = config.with_name(f"{CONTROLLER}.toml") if config else None
     has_cloud = beside.exists() if beside else load_shape(DataDirectory(data.absolute())).xen
+    has_cloud |= bool(Assignment.read(config.absolute().parent.parent if config else data).peers)
     clear_cloud = None
     if has_cloud:
         from scheduler.service.projects import ClearProject

@@ -74,7 +74,7 @@ def _machine_options(function: F) -> F:
             "--controller/--no-controller",
             "run_controller",
             default=None,
-            help="Run the controller of servers and volumes.  [on the first node]",
+            help="Always, or never, run a controller of servers here.  [on the first node; with hosts, on three]",
         ),
         click.option("--compute", is_flag=True, help="Run servers on this machine, through its libvirt."),
         bridge_option,
@@ -127,7 +127,7 @@ def init(
         click.echo(f"To work in their project: . {keys}; export RINGSTEAD_PROJECT=admin")
         click.echo("\nOn the next machines, within an hour (each token works once):\n")
         for zone, token in enumerate(tokens, request.place.zone + 1):
-            click.echo(_join_command(token, f"z{zone}", no_start=no_start))
+            click.echo(_join_command(token, f"z{zone}", node, no_start=no_start))
         click.echo(f"\nThen {_APPLY}")
         if advice := suggestion(PolicyTable(), ring_of_equals(node.member, len(tokens) + 1, replicas)):
             click.echo(f"\nOnce {len(tokens) + 1} machines like this one are in {len(tokens) + 1} zones:\n{advice}")
@@ -158,8 +158,9 @@ def join(token: str, no_start: bool, as_json: bool, **options: Any) -> None:
 @json_option
 def token(as_json: bool) -> None:
     """Print a join command for one more machine. It is valid for an hour."""
-    made = _invite(this_node(), replaces=0)
-    click.echo(json.dumps({"token": made.text()}) if as_json else _join_command(made, "ZONE").strip())
+    node = this_node()
+    made = _invite(node, replaces=0)
+    click.echo(json.dumps({"token": made.text()}) if as_json else _join_command(made, "ZONE", node).strip())
 
 
 @click.command()
@@ -174,13 +175,15 @@ def replace(name: str, as_json: bool) -> None:
         raise RingsteadError(f"{dead} is running; join the new machine, then `ringstead node drain {dead.name}`")
     if dead.number == node.member.number:
         raise UsageError(f"{dead} is this node; run the command on one that works")
-    controller = has_active_controller(node, dead)
+    controller = node.assignment.failover != "automatic" and has_active_controller(node, dead)
     made = _invite(node, replaces=dead.number)
     if as_json:
         click.echo(json.dumps({"token": made.text()}))
         return
     click.echo(f"On the machine that replaces {dead}, within an hour:\n")
-    click.echo(_join_command(made, dead.place.zone_name, controller=controller))
+    click.echo(
+        _join_command(made, dead.place.zone_name, node if found.host_state(dead) else None, controller=controller)
+    )
     click.echo(f"\nThen {_APPLY}")
     if controller:
         click.echo(
@@ -258,8 +261,14 @@ def _invite(node: Node, replaces: int) -> Token:
     return made
 
 
-def _join_command(token: Token, zone: str, *, controller: bool = False, no_start: bool = False) -> str:
-    options = " --controller" * controller + " --no-start" * no_start
+def _join_command(
+    token: Token, zone: str, like: Node | None, *, controller: bool = False, no_start: bool = False
+) -> str:
+    """If `like` is a host, the new machine becomes one with the same bridges."""
+    options = ""
+    if like is not None and like.settings.config.run_compute:
+        options = " --compute" + "".join(f" --bridge {name}" for name in like.compute().bridges)
+    options += " --controller" * controller + " --no-start" * no_start
     return f"  ringstead node join {token.text()} --address ADDRESS --zone {zone}{options} DISK..."
 
 
@@ -303,6 +312,8 @@ def _request(
     given = {
         name: value for name, value in {**settings, "hostnames": list(hostnames) or None}.items() if value is not None
     }
+    if given.get("run_controller") is False:
+        given["standby_controller"] = False
     if bridges and not compute:
         raise UsageError("--bridge is for a host: add --compute")
     if compute:

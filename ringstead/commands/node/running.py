@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import Final
 
 import click
 
-from ringstead.node import launch
+from ringstead.node import launch, network
 from ringstead.node.location import node_file
 from ringstead.node.run import check_address, run_node
 from ringstead.node.state import AGENT, Node
@@ -34,8 +35,6 @@ def run() -> None:
 @click.option("--group", metavar="NAME", help="The group of the node's user, which may call the agent.  [ringstead]")
 def run_network(group: str | None) -> None:
     """Run this host's network agent in the foreground, as root. The Debian package has a systemd unit for it."""
-    from ringstead.node import network
-
     network.become_agent(group)
 
 
@@ -89,8 +88,10 @@ def start_and_say(node: Node) -> None:
     if not launch.has_unit(node):
         click.echo("It runs in the background. It has no systemd unit, so run `ringstead node start` after a reboot.")
     path = node.compute().network_socket if config.run_compute else None
-    if path is not None and not path.exists() and not launch.has_unit(node, launch.NETWORK_UNIT):
+    if path is not None and not network.is_listening(path) and not launch.has_unit(node, launch.NETWORK_UNIT):
         click.echo("For project networks, also keep `ringstead node run-network` running as root.")
+        if os.access(network.LOG_FILE, os.R_OK):
+            click.echo(f"{network.LOG_FILE} says why it did not start.")
 
 
 COMMANDS: Final = (run, run_network, agent, start, stop, restart)

@@ -102,7 +102,7 @@ class Failover:
 
     async def stand_by(self, stop: Stop, ready: Callable[[], None]) -> bool:
         """Wait until this controller is the active one; False if it is told to stop first."""
-        if with_api := self._config.api_file.exists():
+        if with_api := self._config.serves_api_port:
             import ringstead.api.app  # noqa: F401 (takes seconds, so before a lease has to be renewed)
             from ringstead.api.service import serve_api
         started_s = trio.current_time()

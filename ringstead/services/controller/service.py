@@ -31,6 +31,7 @@ from proxy.store.replicas.cluster import Cluster
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from ringstead.api.core.rights import may
+from ringstead.api.service import LateApp, serve_api, serve_relayed
 from ringstead.control_data.sqlite_file import sqlite_path
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.audit_collector import AuditCollector
@@ -47,6 +48,7 @@ from ringstead.services.controller.failover import Failover
 from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.own_hosts import HostList, add_pool
+from ringstead.services.controller.relayed import relay_server
 from ringstead.services.controller.replica_buckets import open_for_recovery
 from ringstead.services.controller.watchdog import Watchdog
 from ringstead.settings.cluster_key import load_cluster_key
@@ -225,10 +227,14 @@ async def _control(
         operations = console_operations(cloud, url, config.console_url or url)
         operations |= failover.operations() if failover else {}
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
-        if config.api_file.exists():
-            from ringstead.api.service import serve_api
-
+        relay = None
+        if config.serves_api_port:
             await nursery.start(serve_api, load(ApiConfig, config.api_file), objects.cluster, cloud, stop)
+        elif config.api_file.exists():
+            app = LateApp()
+            relay = relay_server(operations, url, app)
+            await nursery.start(relay.run, config.socket_dir)
+            nursery.start_soon(serve_relayed, load(ApiConfig, config.api_file), objects.cluster, cloud, app)
         if config.hosts_file is not None:
             nursery.start_soon(add_pool, cloud, host_list)
         if config.simulator:
@@ -238,6 +244,8 @@ async def _control(
                 await added.wait()
         ready()
         await (failover.until_relieved(stop) if failover else stop.wait())
+        if relay is not None:
+            await relay.drain()
         nursery.cancel_scope.cancel()
     engine.dispose()
 

@@ -41,7 +41,7 @@ def _period(visit: Visit) -> Period:
 async def _report(visit: Visit, month: Period) -> list[ProjectUsage]:
     backend, project = visit.backend, "" if visit.admin else visit.project
     period = Period(month.start_s, min(month.end_s, backend.clock()))
-    cloud = (await visit.ask(ShowUsage(*period, project))).totals() if backend.cloud else {}
+    cloud = (await visit.ask(ShowUsage(*period, project))).totals() if backend.has_cloud() else {}
     return await report(Ledger(backend.store, Counters(backend.proxy.socket_dir)), cloud, period, project)
 
 

@@ -41,6 +41,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import BODY_BYTES_MAX, SIGN_IN_BYTES_MAX, json_response, read_body
 from ringstead.api.core.errors import api_error
+from ringstead.api.forwarding import NO_CONTROLLER
 from ringstead.errors import ClusterDown, RingsteadError
 
 log = structlog.get_logger("ringstead.console")
@@ -72,6 +73,8 @@ class Site:
 
     def __init__(self, backend: Backend, routes: Iterable[Route]) -> None:
         self._backend = backend
+        routes = list(routes)
+        self._cloud_paths = {one.path for one in routes if one.rule.needs_cloud}
         self._routes = {one.path: one for one in routes if backend.cloud is not None or not one.rule.needs_cloud}
         self._shared: dict[Any, Any] = {}
         for name in ("page.html", "parts.html"):  # so that the first visitor does not wait for the compiler
@@ -110,6 +113,8 @@ class Site:
     async def _dispatch(self, visit: Visit) -> Response:
         route, method = self._routes.get(visit.path), visit.request.method
         if route is None:
+            if visit.path in self._cloud_paths and self._backend.has_cloud():
+                raise Refused(NO_CONTROLLER, 503)
             raise Refused("There is no such page.", 404)
         if method not in _METHODS[route.kind]:
             return Response(status_code=405, headers={"Allow": ", ".join(_METHODS[route.kind])})

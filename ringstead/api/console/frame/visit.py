@@ -15,6 +15,7 @@ from ringstead.api.console.frame.sessions import Session, Sessions
 from ringstead.api.console.frame.view import ROOT, Refused
 from ringstead.api.core import rights
 from ringstead.api.core.backend import Backend
+from ringstead.api.forwarding import NO_CONTROLLER
 from scheduler.service.service import Request as Operation
 from scheduler.service.service import Resource
 
@@ -107,5 +108,7 @@ class Visit(Inputs):
     async def ask(self, operation: Operation[T]) -> T:
         """Have the cloud service carry out an operation for them. Raises ServiceError."""
         if self.backend.cloud is None:
+            if self.backend.has_cloud():
+                raise Refused(NO_CONTROLLER, 503)
             raise Refused("No controller runs here, so there are no servers, volumes or networks.", 404)
         return await self.backend.cloud.ask(rights.caller_of(self.user), operation)
