@@ -4,6 +4,7 @@ Idea: relay ASGI's messages instead of HTTP. The client's address, scheme and he
 signatures, the audit log, rate limits and the catalog's URLs need no forwarding headers. A body is read only once the
 application asks for it, and flows no faster than it reads.
 
+The console's pages for buckets, devices and services stay on the node, because they act on its own processes.
 While no controller is active, the cloud's APIs wait briefly for one. The node answers everything else itself.
 
 Invariant: only a GET or HEAD of which nothing was read or answered is sent a second time.
@@ -25,6 +26,7 @@ from ringstead.processes.relay import Link, LinkBroken, open_link
 WAIT_S: Final = 20.0
 CLOUD_APIS: Final = frozenset({"compute", "volume", "image", "network", "placement", "balancer", "keymanager", "ec2"})
 """The first segments of the paths that can't be served without a controller."""
+LOCAL_PAGES: Final = ("/console/buckets", "/console/devices", "/console/services")
 NO_CONTROLLER: Final = (
     "No controller is active, so nothing was done. Try again shortly. Running servers are not affected."
 )
@@ -46,6 +48,9 @@ class Forwarder:
         self._urls = urls
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["path"].startswith(LOCAL_PAGES):
+            await self._local(scope, receive, send)
+            return
         needs_cloud = _api_of(scope) in CLOUD_APIS
         sent = {name: scope[name] for name in _SCOPE if name in scope} | {"url_settings": self._urls}
         client = _Client(receive, send)

@@ -167,7 +167,7 @@ class Agent:
     async def _follow_controllers(self) -> None:
         assert self._record is not None
         if self._record.numbered(self._node.member.number):  # else the record is stale, or the node has left
-            members, ring = self._record.members, self._follower.rings[0]
+            members, ring = self._record.members, self._follower.rings[-1]
             assignment = await self._controllers.follow(members, ring, has_hosts=self._has_hosts)
             self._node = replace(self._node, assignment=assignment)
         self.knows_controllers.set()

@@ -204,14 +204,10 @@ def test_a_node_of_release_0_2_admits_a_host(tmp_path: Path) -> None:
 
 
 def test_unprivileged_hosts_carry_an_overlay_through_their_network_agents() -> None:
-    """Until its agent runs, a host is named by the pool check. No other user can call that agent."""
+    """Joining as root starts each host's network agent. No other user can call it."""
     with TestHosts(3, agents=False) as hosts:
         form_cluster(hosts)
         one, two, _ = hosts.hosts
-        assert "run-network" in run(one, "pool", "check", "hosts")
-        for host in hosts.hosts:
-            agent = [sys.executable, "-m", "ringstead", "node", "run-network"]
-            host.local.namespaces.start(agent, host.agent_log, dict(os.environ))
         until(lambda: "between 3 hosts" in run(one, "pool", "check", "hosts", code=None), 3.0)
         assert two.run(*STRANGER, "test", "-w", NETWORK_SOCKET, check=False).returncode == 1
         (disk := hosts.folder / "idle.raw").write_bytes(idle_disk())

@@ -44,7 +44,7 @@ def test_any_node_serves_the_cloud_before_and_after_a_failover(tmp_path: Path) -
         two.join(tokens[0], "z2", *options)
         two.run("flavor", "create", "kept", "--memory", "1G", "--vcpus", "1", "--disk", "1G")
         three.join(tokens[1], "z3", *options)
-        one.run("node", "apply", "--yes")
+        one.run("node", "apply", "--yes", "--wait")
 
         keys, url = one.credentials(), f"https://{two.address}:{port + 1}"
         http = stack.enter_context(urllib3.PoolManager(ca_certs=keys["OS_CACERT"], retries=False, timeout=120))
@@ -77,7 +77,6 @@ def test_any_node_serves_the_cloud_before_and_after_a_failover(tmp_path: Path) -
         before = [pids(host) | {"controller": 0} for host in hosts]
         assert three.run("controller", "failover", "automatic").count("automatic") == 3
         assert states(two) == {"n1": "active", "n2": "standby", "n3": "standby"}
-        one.run("node", "apply", "--yes", "--wait")
         assert [pids(host) | {"controller": 0} for host in hosts] == before
 
         for pid in pids(one).values():

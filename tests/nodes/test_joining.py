@@ -54,7 +54,7 @@ def test_four_commands_with_the_defaults(tmp_path: Path) -> None:
         assert one.run("node", "list").count("in use") == 3
         assert "admin" in others[0].run("user", "list")
         one.run("flavor", "list")
-        assert "runs no controller" in others[0].run("flavor", "list", code=1)
+        assert "tiny" in others[0].run("flavor", "list")
         assert "node apply" in one.run("rebalance", "start", code=2)
 
         one.run("flavor", "create", "kept", "--memory", "1G", "--vcpus", "1", "--disk", "1G")

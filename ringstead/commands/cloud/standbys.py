@@ -7,24 +7,20 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
-import trio
 
 from proxy.store.data_format import has_format_4
 from proxy.store.model import StoreError
-from proxy.store.store import ObjectStore
 from ring.ring import Ring
 from ringstead.commands.access import cluster_settings, open_store, run_command
 from ringstead.commands.cloud.client import table
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.controllers.choice import AUTOMATIC, MANUAL, Controllers, survives_a_node
-from ringstead.node.controllers.roles import ControllerState, list_controllers, local_role
+from ringstead.node.controllers.roles import ControllerState, list_controllers, local_role, settle
 from ringstead.node.record import Member
 from ringstead.node.registry import Registry
-
-SETTLE_S_MAX: Final = 90.0
 
 
 def show(data: Path, as_json: bool) -> None:
@@ -38,7 +34,7 @@ def show(data: Path, as_json: bool) -> None:
                 registry = Registry(store)
                 members, stored = (await registry.read()).members, await registry.controllers.read_degraded()
                 states = await list_controllers(store, members, settings.cluster_key_file)
-                return role, states, _notes(stored, members, states, store.cluster.rings[0])
+                return role, states, _notes(stored, members, states, store.cluster.rings[-1])
         if not role:
             raise ClusterDown("neither a controller of this node nor the store answers; see `ringstead status`")
         return role, [], ["The store does not answer, so the other controllers are unknown."]
@@ -92,24 +88,7 @@ def set_failover(data: Path, mode: str) -> None:
                 raise RingsteadError("no node may run a controller; remove standby_controller from a node.toml")
             await registry.controllers.set_policy(mode)
             click.echo("Waiting for the controllers ...", err=True)
-            await _settle(store, members, settings.cluster_key_file)
+            if problem := await settle(store, members, settings.cluster_key_file):
+                raise RingsteadError(f"the mode is stored, but {problem}; see `ringstead controller status`")
 
     run_command(change)
-
-
-async def _settle(store: ObjectStore, members: Sequence[Member], key_file: Path) -> None:
-    problem = "the store does not answer"
-    with trio.move_on_after(SETTLE_S_MAX):
-        while True:
-            stored = await Registry(store).controllers.read()
-            modes = (stored.policy, stored.failover(store.cluster.rings[0], ""))
-            states = await list_controllers(store, members, key_file)
-            wanted = {one.name for one in stored.chosen(members)} | {one.node for one in states}
-            if late := wanted - {one.node for one in states if one.failover in modes}:
-                problem = f"the controller of {', '.join(sorted(late))} has not started with it"
-            elif all(one.state != "active" for one in states):
-                problem = "no controller is active"
-            else:
-                return
-            await trio.sleep(1.0)
-    raise RingsteadError(f"the mode is stored, but {problem}; see `ringstead controller status`")

@@ -10,17 +10,29 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from proxy.store.replicas.cluster import Cluster
+from proxy.store.store import ObjectStore
 from ring.device_classes import class_text, weight_of
 from ring.topology import Device
 from ringstead.commands.figures import age_text, parse_rate, size_text
 from ringstead.commands.move_conditions import follow_move
-from ringstead.commands.node.session import change_record, connected, survey, takes_classes, this_node
+from ringstead.commands.node.session import (
+    change_record,
+    connected,
+    has_active_controller,
+    survey,
+    takes_classes,
+    this_node,
+)
 from ringstead.commands.options import DEVICE_CLASS, RateCommand, bodies_only_option, json_option
 from ringstead.commands.output import count_text, print_table, zone_text
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.approval import Survey
+from ringstead.node.controllers.choice import AUTOMATIC
+from ringstead.node.controllers.roles import settle
 from ringstead.node.planning import Change, warnings
 from ringstead.node.record import NO_CLASSES_YET, Member
+from ringstead.node.registry import Registry
 from ringstead.node.state import Node
 from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
@@ -71,6 +83,7 @@ def apply(yes: bool, rate: str | None, wait: bool) -> None:
     change = _carry_out(node, found, found.record.members, yes, rate)
     if wait:
         _wait(node)
+        _wait_for_controllers(node)
     if change is not None and (advice := suggestion(found.policies, change.end)):
         click.echo(advice)
 
@@ -131,6 +144,10 @@ def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, 
     controllers = [number for number, report in found.reports.items() if report.controller]
     if not disk and controllers == [member.number]:
         click.echo(f"Warning: {member} runs the only controller; set run_controller = true on another node.")
+    elif not disk and node.assignment.failover != AUTOMATIC and has_active_controller(node, member):
+        click.echo(
+            f"Warning: {member} has the active controller; afterwards, run `ringstead controller promote` on a standby."
+        )
     _carry_out(node, found, members, yes, rate)
     if wait:
         _wait(node)
@@ -217,6 +234,24 @@ def _print(plan: dict[str, Any]) -> None:
         click.echo("No data moves.")
     for warning in plan["warnings"]:
         click.echo(f"Warning: {warning}.")
+
+
+def _wait_for_controllers(node: Node) -> None:
+    """Failover becomes automatic when the data has reached a third node."""
+
+    async def wait(registry: Registry, cluster: Cluster) -> str:
+        members, configured = (
+            (await registry.read()).members,
+            node.settings.tables.get("controller", {}).get("failover", ""),
+        )
+        return await settle(ObjectStore(cluster), members, node.directory.key_file, configured)
+
+    if node.assignment.failover == AUTOMATIC or not node.refreshed().assignment.failover:
+        return
+    if problem := connected(node, wait):
+        click.echo(f"Warning: {problem}; see `ringstead controller status`.")
+    elif node.refreshed().assignment.failover == AUTOMATIC:
+        click.echo("The controllers now fail over automatically.")
 
 
 def _wait(node: Node) -> None:

@@ -117,5 +117,8 @@ class Controllers:
 
 
 def survives_a_node(ring: Ring) -> bool:
-    """Whether the store has enough nodes for automatic failover. With fewer, losing any would stop the controller."""
+    """Whether the store has enough nodes for automatic failover. With fewer, losing any would stop the controller.
+
+    Pass the oldest ring in force: new disks count only once they are filled.
+    """
     return ring.replica_count >= 3 and len({disk.node for disk in ring.disks if disk.weight > 0}) >= 3

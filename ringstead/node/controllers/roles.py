@@ -20,6 +20,7 @@ from ringstead.node.record import Member
 from ringstead.processes.control import Answer, ask, control_path
 
 ROLE_S_MAX: Final = 3.0
+SETTLE_S_MAX: Final = 60.0
 
 
 @dataclass(frozen=True)
@@ -73,6 +74,29 @@ async def list_controllers(store: ObjectStore, members: Sequence[Member], key_fi
         for member in roles or members:
             nursery.start_soon(ask_role, member)
     return [_state(member, roles[member]) for member in members if member in roles]
+
+
+async def settle(store: ObjectStore, members: Sequence[Member], key_file: Path, configured: str = "") -> str:
+    """Wait until the controllers follow the policy and one is active. Returns what is still wrong, if that takes too long.
+
+    `configured` is `failover` in node.toml.
+    """
+    problem = "the store does not answer"
+    with trio.move_on_after(SETTLE_S_MAX):
+        while True:
+            with suppress(StoreError):
+                stored = await StoredControllers(store).read()
+                modes = (stored.policy, stored.failover(store.cluster.rings[-1], configured))
+                states = await list_controllers(store, members, key_file)
+                wanted = {one.name for one in stored.chosen(members)} | {one.node for one in states}
+                if late := wanted - {one.node for one in states if one.failover in modes}:
+                    problem = f"the controller of {', '.join(sorted(late))} is not ready"
+                elif all(one.state != "active" for one in states):
+                    problem = "no controller is active"
+                else:
+                    return ""
+            await trio.sleep(1.0)
+    return problem
 
 
 def _state(member: Member, role: Mapping[str, Any]) -> ControllerState:

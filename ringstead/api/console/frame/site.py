@@ -73,9 +73,8 @@ class Site:
 
     def __init__(self, backend: Backend, routes: Iterable[Route]) -> None:
         self._backend = backend
-        routes = list(routes)
-        self._cloud_paths = {one.path for one in routes if one.rule.needs_cloud}
-        self._routes = {one.path: one for one in routes if backend.cloud is not None or not one.rule.needs_cloud}
+        self._all = {one.path: one for one in routes}
+        self._without_cloud = {path: one for path, one in self._all.items() if not one.rule.needs_cloud}
         self._shared: dict[Any, Any] = {}
         for name in ("page.html", "parts.html"):  # so that the first visitor does not wait for the compiler
             environment().get_template(name)
@@ -92,6 +91,9 @@ class Site:
         for name, value in _HEADERS.items():
             response.headers.setdefault(name, value)
         await response(scope, receive, send)
+
+    def _routes(self, visit: Visit) -> dict[str, Route]:
+        return self._all if visit.links_to_cloud else self._without_cloud
 
     async def _respond(self, visit: Visit) -> Response:
         request, before = visit.request, None
@@ -111,9 +113,9 @@ class Site:
         return response
 
     async def _dispatch(self, visit: Visit) -> Response:
-        route, method = self._routes.get(visit.path), visit.request.method
+        route, method = self._routes(visit).get(visit.path), visit.request.method
         if route is None:
-            if visit.path in self._cloud_paths and self._backend.has_cloud():
+            if visit.path in self._all and self._backend.has_cloud():
                 raise Refused(NO_CONTROLLER, 503)
             raise Refused("There is no such page.", 404)
         if method not in _METHODS[route.kind]:
@@ -130,7 +132,9 @@ class Site:
         _check_rule(route, visit)
         if route.kind == "action":
             form = await route.form(visit) if callable(route.form) else route.form or Form()
-            return json_response({"html": Renderer(self._routes, visit).render("form.html", route=route, form=form)})
+            return json_response(
+                {"html": Renderer(self._routes(visit), visit).render("form.html", route=route, form=form)}
+            )
         return self._response(visit, await route.handler(visit))
 
     def _response(self, visit: Visit, answer: Answer, status: int = 200) -> Response:
@@ -139,11 +143,11 @@ class Site:
         if isinstance(answer, Mapping):
             return json_response(answer)
         if isinstance(answer, Page):
-            html = Renderer(self._routes, visit, answer).render("page.html").encode(errors="replace")
+            html = Renderer(self._routes(visit), visit, answer).render("page.html").encode(errors="replace")
             return HTMLResponse(html, status, {"Content-Security-Policy": content_security_policy(answer.origins)})
         blocks = answer.show if isinstance(answer, Done) else answer
         content: dict[str, object] = {
-            "html": Renderer(self._routes, visit).render("blocks.html", blocks=blocks).strip()
+            "html": Renderer(self._routes(visit), visit).render("blocks.html", blocks=blocks).strip()
         }
         if isinstance(answer, Done):
             content |= {**answer.data, "message": visible(answer.message), "go": answer.go, "task_id": answer.task_id}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Any, TypeVar, cast
 
 from starlette.requests import Request
@@ -15,7 +16,7 @@ from ringstead.api.console.frame.sessions import Session, Sessions
 from ringstead.api.console.frame.view import ROOT, Refused
 from ringstead.api.core import rights
 from ringstead.api.core.backend import Backend
-from ringstead.api.forwarding import NO_CONTROLLER
+from ringstead.api.forwarding import LOCAL_PAGES, NO_CONTROLLER
 from scheduler.service.service import Request as Operation
 from scheduler.service.service import Resource
 
@@ -100,10 +101,16 @@ class Visit(Inputs):
         """False for readers. What an IAM user may change, their policies decide."""
         return self.user.iam is not None or rights.is_member(self.user)
 
+    @cached_property
+    def links_to_cloud(self) -> bool:
+        """Whether the cloud's pages are offered. A node's own pages link to them, though they are served elsewhere."""
+        is_local = self.request.scope["path"].startswith(LOCAL_PAGES)
+        return self.backend.has_cloud() if is_local else self.backend.cloud is not None
+
     def may(self, action: str, *, in_project: bool = True) -> bool:
         """Whether there is a cloud, and it allows them an action such as `server.delete`."""
         resource = Resource(action.partition(".")[0], "", self.project if in_project else "")
-        return self.backend.cloud is not None and rights.may(rights.caller_of(self.user), action, resource)
+        return self.links_to_cloud and rights.may(rights.caller_of(self.user), action, resource)
 
     async def ask(self, operation: Operation[T]) -> T:
         """Have the cloud service carry out an operation for them. Raises ServiceError."""
