@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from scheduler.claims.claim import Claims, Guard
 from scheduler.errors import Conflict, KeyReused, NoValidHost, NoValidSr
@@ -32,6 +32,7 @@ from scheduler.placement.moves import Move
 from scheduler.placement.place import DEFAULTS, place, place_volume
 from scheduler.placement.placement import Candidate, DiskPlacement
 from scheduler.placement.request import Disk, ServerRequest, VolumeRequest
+from scheduler.placement.reserve import domains_around
 from scheduler.placement.settings import PlacementSettings
 
 ROUNDS_MAX = 8
@@ -109,6 +110,7 @@ class Booking:
                 self._read_for(request)
                 fresh = True
                 continue
+            refusals = set()
             for host_id, disks in places:
                 tries += 1
                 try:
@@ -117,9 +119,12 @@ class Booking:
                     if not error.retry:
                         raise
                     last = error
+                    refusals.add(error.kind)
                     self._learn(host_id, disks, request)
                 else:
                     return self._booked(request, change, tries)
+            if refusals == {reasons.RESERVE}:
+                raise NoValidHost(f"no host can take it: {last}", {reasons.RESERVE: len(places)})
             fresh = False
         what = f"server {request.server_id}" if isinstance(request, ServerRequest) else f"volume {request.disk.disk_id}"
         raise Conflict(
@@ -170,7 +175,9 @@ class Booking:
             return volume_batch(request, disks[0].sr_id, key, disks[0].copies)
         assert host_id is not None
         with self._lock:
-            return batch_for(self.inventory, request, Candidate(host_id, 0.0, disks), key, role)
+            batch = batch_for(self.inventory, request, Candidate(host_id, 0.0, disks), key, role)
+            domains = role is Role.HELD and domains_around(self.inventory.hosts, host_id, self.settings.keep_room_for)
+        return replace(batch, domains=domains) if domains else batch
 
     def _made(self, request: ServerRequest | VolumeRequest, key: str, role: Role, guard: Guard | None) -> Change | None:
         """What this request claimed under that key before, None if the key claimed nothing. KeyReused, KeySpent.

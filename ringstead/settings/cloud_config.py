@@ -127,6 +127,12 @@ class ControllerConfig(ServiceConfig):
         minimum=0.1,
         maximum=100.0,
     )
+    keep_room_for: str = setting(
+        "none",
+        "Refuse new and larger servers unless the servers of any one host, or zone, would still fit on the other hosts of "
+        "their pool. Failover and migrations may use that room. Use the same value on all controllers.",
+        choices=("none", "host", "zone"),
+    )
     placement_spread: float = _multiplier(
         1.0, "its free capacity, as a fraction. A positive weight spreads servers over hosts, a negative one packs them"
     )

@@ -8,7 +8,8 @@ in a group must count as a change of the group as well as of the host.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -20,6 +21,7 @@ from scheduler.placement.claim import (
     Claim,
     DiskShare,
     HostLimit,
+    HostShare,
     HostUsage,
     ProjectUsage,
     Quota,
@@ -29,6 +31,7 @@ from scheduler.placement.claim import (
     SrUsage,
 )
 from scheduler.placement.request import Membership, Policy
+from scheduler.placement.reserve import Domains, without_room
 
 _MIB = 1 << 20
 _QUOTA_WORDS = {
@@ -105,6 +108,16 @@ def check_growth(old: Claim, new: Claim, view: View) -> Outcome:
         if memory_mib or vcpus:
             _check_host(replace(after, memory_mib=memory_mib, vcpus=vcpus), new)
     return outcome
+
+
+def check_reserve(
+    domains: Domains, after: Iterable[HostUsage], held: Counter[HostShare], gone: Sequence[Claim], come: Sequence[Claim]
+) -> None:
+    """Conflict if servers that come or grow leave too little room for the loss of a domain. `held` is from before."""
+    old, new = ([each.host for each in claims if each.host and each.role is Role.HELD] for claims in (gone, come))
+    grows = any(all(now.memory_mib > was.memory_mib or now.vcpus > was.vcpus for was in old) for now in new)
+    if grows and without_room(domains, after, held - Counter(old) + Counter(new)):
+        raise Conflict(reasons.advice([reasons.RESERVE]), kind=reasons.RESERVE, resource="")
 
 
 def change(gone: Iterable[Claim], come: Iterable[Claim], view: View) -> Outcome:

@@ -25,16 +25,26 @@ from __future__ import annotations
 
 import json
 import threading
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from sqlalchemy import Connection, Engine, bindparam, delete, insert, select, update
+from sqlalchemy import Connection, Engine, bindparam, delete, func, insert, select, update
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
 from scheduler import statements
-from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized, with_copies
+from scheduler.claims.check import (
+    Outcome,
+    change,
+    check_batch,
+    check_growth,
+    check_reserve,
+    grown,
+    moved,
+    resized,
+    with_copies,
+)
 from scheduler.claims.claim import Guard
 from scheduler.claims.history import record_change
 from scheduler.claims.rows import (
@@ -58,6 +68,7 @@ from scheduler.placement.claim import (
     Change,
     Claim,
     HostLimit,
+    HostShare,
     HostUsage,
     ProjectUsage,
     Quota,
@@ -66,6 +77,7 @@ from scheduler.placement.claim import (
     SrLimit,
     SrUsage,
 )
+from scheduler.placement.reserve import Domains
 
 T = TypeVar("T")
 ATTEMPTS_MAX = 50
@@ -76,6 +88,12 @@ _RETRYABLE = frozenset({"40001", "40P01"})
 """PostgreSQL's SQLSTATEs of a serialization failure and of a deadlock that it resolved against us."""
 _NO_QUOTA = Quota()
 
+_RESERVE_ROW = "reserve of room"
+"""Among the groups' rows. All claims that keep room change it, so that two on different hosts see each other."""
+_SHARE = CLAIMS.c["host_id", "memory_mib", "vcpus"]
+_COUNT_HELD = (
+    select(*_SHARE, func.count()).where(CLAIMS.c.role == Role.HELD.value, CLAIMS.c.vcpus > 0).group_by(*_SHARE)
+)
 _INSERT_KEY = insert(KEYS)
 _SELECT_KEY = select(KEYS.c.asked, KEYS.c.owners).where(KEYS.c.key == bindparam("key"))
 
@@ -170,13 +188,15 @@ class SqlClaims:
 
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
         """Give a server's claim another size. See `Claims.resize`."""
-        return self._alter(owner, lambda claim: resized(claim, size), guard)
+        return self._alter(owner, lambda claim: resized(claim, size), guard, size.domains)
 
     def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
         """Claim where copies are. See `Claims.set_copies`."""
         return self._alter(owner, lambda claim: with_copies(claim, copies), None)
 
-    def _alter(self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None) -> Change:
+    def _alter(
+        self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None, domains: Domains | None = None
+    ) -> Change:
 
         def work(connection: Connection) -> Change:
             picture = self._picture(connection, (owner,))
@@ -186,6 +206,8 @@ class SqlClaims:
             new = alter(claims[0])
             picture.read_usage(connection, (), _srs_of([new]) - picture.srs.keys())
             outcome = check_growth(claims[0], new, picture)
+            if domains:
+                _keep_room(connection, picture, outcome, domains, claims, (new,))
             key = picture.keys[owner, Role.HELD]
             return self._write(connection, picture, outcome, claims, (new,), (key,))
 
@@ -380,6 +402,8 @@ class SqlClaims:
         owners = [claim.owner for claim in batch.claims]
         picture.read_owners(connection, [*owners, *batch.same_host_as, *batch.different_host_from])
         outcome = check_batch(batch, picture)
+        if batch.domains:
+            _keep_room(connection, picture, outcome, batch.domains, (), batch.claims)
         row = {"key": batch.key, "asked": asked_digest(batch), "owners": json.dumps(owners), "used_at_s": self._now_s()}
         statements.write(connection, _INSERT_KEY, row)
         return self._write(connection, picture, outcome, (), batch.claims, [batch.key] * len(batch.claims))
@@ -453,3 +477,17 @@ def _set_sr_limits(connection: Connection, known: Picture, limits: Iterable[SrLi
         connection.execute(statement.values(generation=SRS.c.generation + 1), changed)
     if new:
         connection.execute(insert(SRS), new)
+
+
+def _keep_room(
+    connection: Connection,
+    picture: Picture,
+    outcome: Outcome,
+    domains: Domains,
+    gone: Sequence[Claim],
+    come: Sequence[Claim],
+) -> None:
+    picture.read_groups(connection, [_RESERVE_ROW])
+    picture.read_usage(connection, domains.keys() - picture.hosts.keys(), ())
+    held = Counter({HostShare(*share): count for *share, count in connection.execute(_COUNT_HELD)})
+    check_reserve(domains, (picture.hosts | outcome.hosts).values(), held, gone, come)

@@ -40,6 +40,7 @@ from scheduler.placement.place import explain, place_volume
 from scheduler.placement.placement import Explanation, VolumePlacement
 from scheduler.placement.rebalance import plan_rebalance
 from scheduler.placement.request import ServerRequest, VolumeRequest
+from scheduler.placement.reserve import Domains, domains_around
 from scheduler.placement.resources import Host, Sr
 from scheduler.placement.settings import PlacementSettings
 
@@ -174,6 +175,10 @@ class RingChooser:
             if member is not None and member.held is not None:
                 placed.append(PlacedServer(request, member.held))
         return placed
+
+    def reserve_around(self, host_id: str) -> Domains:
+        """The `Size.domains` for a server that grows on this host."""
+        return domains_around(self.hosts(), host_id, self._settings.keep_room_for)
 
     def hosts(self) -> tuple[Host, ...]:
         """All hosts, in the order of their devices."""

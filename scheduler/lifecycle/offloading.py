@@ -32,9 +32,12 @@ async def release_host(job: Job, server: ServerRecord) -> None:
     await job.tools.database.block(partial(job.tools.claims.resize, server.id, Size(0, 0, {}), guard=job.fenced))
 
 
-async def claim_host(tools: Tools, server: ServerRecord, guard: Guard | None = None) -> None:
+async def claim_host(
+    tools: Tools, server: ServerRecord, guard: Guard | None = None, *, keeps_room: bool = False
+) -> None:
     """Claim them again on its host, and record that it is not offloaded. Conflict, QuotaExceeded, ClaimStateError."""
-    size = Size(memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus, {})
+    domains = tools.chooser.reserve_around(server.host_id) if keeps_room else {}
+    size = Size(memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus, {}, domains)
     await tools.database.block(partial(tools.claims.resize, server.id, size, guard=guard))
     await tools.database.transact(lambda c: store.change(c, ServerRecord, server.id, offloaded=False))
 

@@ -102,6 +102,10 @@ class Chooser(Protocol):
         """How to empty these hosts of the servers on them; `servers` has what each server would be asked with today."""
         ...
 
+    def reserve_around(self, host_id: str) -> Mapping[str, str]:
+        """The `Size.domains` for a server that grows on this host."""
+        ...
+
     def plan_rebalance(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
         """How to level the load of these hosts by moving some of these servers among them."""
         ...

@@ -115,6 +115,7 @@ class Batch:
     different_host_from   servers that the server in it must not share its host with, at commit
     generations           generation by host id or SR id that the choice was made under, as far as known. Where one is no
                           longer in force the commit looks again; by itself that is no reason to refuse
+    domains               failure domains by host id, if a new server must leave room for the loss of any one of them
     """
 
     key: str
@@ -122,6 +123,7 @@ class Batch:
     same_host_as: tuple[str, ...] = ()
     different_host_from: tuple[str, ...] = ()
     generations: Mapping[str, int] = field(default_factory=dict, compare=False, hash=False)
+    domains: Mapping[str, str] = field(default_factory=dict, compare=False, hash=False)
 
     def __post_init__(self) -> None:
         if not self.key or len(self.key) > 255:
@@ -239,3 +241,5 @@ class Size:
     memory_mib: int
     vcpus: int
     disk_bytes: Mapping[str, int]
+    domains: Mapping[str, str] = field(default_factory=dict)
+    """As in `Batch`, for growth."""

@@ -38,6 +38,8 @@ NO_LIMITS: Final = "cannot-enforce-limits"
 SR_SPACE: Final = "sr-space"
 CLOSED: Final = "closed"
 """At commit: the host or SR takes nothing new now, or is gone."""
+RESERVE: Final = "reserve"
+"""At commit: too little room would be left for the loss of a host or zone."""
 CONTENDED: Final = "contended"
 """At commit: others changed the same host again and again while we tried."""
 
@@ -47,6 +49,10 @@ _OUT_OF_SERVICE: Final = (
 )
 _HINTS: Final = ("it must be with or apart from other servers", "drop that condition, or move those servers")
 _ADVICE: Final[Mapping[str, tuple[str, str]]] = {
+    RESERVE: (
+        "the remaining room is kept free for failover",
+        "choose a smaller flavor, delete servers, add a host, or have an administrator change `keep_room_for`",
+    ),
     SR_SPACE: ("storage lacks room", "ask for less, delete volumes or snapshots, or add storage"),
     NO_LIMITS: ("the storage cannot enforce the limits of its volume type", "choose a type without limits"),
     SR_TYPE: ("no usable storage is of the requested kind", "choose another volume type or storage"),

@@ -34,6 +34,7 @@ class PlacementSettings:
     alternate_count  hosts named to be tried next
     sr_spread        True puts a disk on the SR with most free bytes, False on the one with least that has room
     copy             times the share of the server's disks on the ring that have a copy on the host, or could get one
+    keep_room_for    `host` or `zone`: new and growing servers leave room for the loss of one (reserve.py); or `none`
     """
 
     spread: float = 1.0
@@ -47,11 +48,12 @@ class PlacementSettings:
     alternate_count: int = 3
     sr_spread: bool = True
     copy: float = 2.0
+    keep_room_for: str = "none"
 
     def __post_init__(self) -> None:
         for setting in fields(self):
             value = getattr(self, setting.name)
-            if not math.isfinite(value) or abs(value) > 1e6:
+            if not isinstance(value, str) and (not math.isfinite(value) or abs(value) > 1e6):
                 raise RequestError(f"placement setting {setting.name}: {value} is not a number within 1,000,000")
         if not 1 <= self.choice_count <= 16:
             raise RequestError(f"placement setting choice_count: {self.choice_count} is outside 1..16")

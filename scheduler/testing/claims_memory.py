@@ -7,9 +7,20 @@ process.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized, with_copies
+from scheduler.claims.check import (
+    Outcome,
+    change,
+    check_batch,
+    check_growth,
+    check_reserve,
+    grown,
+    moved,
+    resized,
+    with_copies,
+)
 from scheduler.claims.claim import Guard
 from scheduler.errors import ClaimStateError, KeyReused, KeySpent
 from scheduler.placement.claim import (
@@ -25,6 +36,7 @@ from scheduler.placement.claim import (
     SrLimit,
     SrUsage,
 )
+from scheduler.placement.reserve import Domains
 
 _NO_QUOTA = Quota()
 _NO_USAGE = ProjectUsage()
@@ -81,6 +93,7 @@ class MemoryClaims:
             if known is not None:
                 return self._repeat(batch, known[0])
             outcome = check_batch(batch, self)
+            self._keep_room(outcome, batch.domains, (), batch.claims)
             for claim in batch.claims:
                 before = self._claims.get(claim.owner, ())
                 self._claims[claim.owner] = (*before, claim)
@@ -144,13 +157,15 @@ class MemoryClaims:
 
     def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
         """Give a server's claim another size. See `Claims.resize`."""
-        return self._alter(owner, lambda claim: resized(claim, size), guard)
+        return self._alter(owner, lambda claim: resized(claim, size), guard, size.domains)
 
     def set_copies(self, owner: str, copies: Mapping[str, tuple[str, ...]]) -> Change:
         """Claim where copies are. See `Claims.set_copies`."""
         return self._alter(owner, lambda claim: with_copies(claim, copies), None)
 
-    def _alter(self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None) -> Change:
+    def _alter(
+        self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None, domains: Domains | None = None
+    ) -> Change:
         if guard is not None:
             guard(None)
         with self._lock:
@@ -159,6 +174,7 @@ class MemoryClaims:
                 raise ClaimStateError(f"{owner} " + ("is moving; wait for the move" if claims else "holds nothing"))
             new = alter(claims[0])
             outcome = check_growth(claims[0], new, self)
+            self._keep_room(outcome, domains, claims, (new,))
             self._claims[owner] = (new,)
             return self._write(outcome, claims=(new,), gone=claims)
 
@@ -236,6 +252,13 @@ class MemoryClaims:
             )
 
     # ------------------------------------------------------------------------------------------------------ inner works
+
+    def _keep_room(
+        self, outcome: Outcome, domains: Domains | None, gone: Sequence[Claim], come: Sequence[Claim]
+    ) -> None:
+        if domains:
+            held = Counter(own[0].host for own in self._claims.values() if own[0].host)
+            check_reserve(domains, (self._hosts | outcome.hosts).values(), held, gone, come)
 
     def _repeat(self, batch: Batch, first: Batch) -> Change:
         if batch.asked != first.asked:

@@ -115,6 +115,7 @@ def placement_settings(config: ControllerConfig) -> PlacementSettings:
         soft_affinity=config.placement_soft_affinity,
         choice_count=config.placement_choice_count,
         choice_margin=config.placement_choice_margin,
+        keep_room_for=config.keep_room_for,
     )
 
 

@@ -58,7 +58,7 @@ async def claim_size(job: Job) -> Outcome:
     if wanted.flavor != server.flavor and (wanted.vcpus > host.vcpu_count or not await has_traits(job, host, wanted)):
         return await _elsewhere(job, wanted, f"host {host.name} lacks processors or traits for flavor {wanted.flavor}")
     try:
-        await _claim(job, _size(server, wanted))
+        await _claim(job, replace(_size(server, wanted), domains=job.tools.chooser.reserve_around(host.uuid)))
     except Conflict as error:
         if error.kind == reasons.CONTENDED:
             raise

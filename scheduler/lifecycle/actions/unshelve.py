@@ -34,10 +34,12 @@ async def claim_again(job: Job) -> Outcome:
         why = f"host {host.name} lacks traits or aggregates that the server needs"
     else:
         try:
-            await claim_host(job.tools, server, job.fenced)
+            await claim_host(job.tools, server, job.fenced, keeps_room=True)
         except Conflict as error:
             if error.kind == reasons.CONTENDED:
                 raise
+            if error.kind == reasons.RESERVE:
+                return Outcome(Event.NO_ROOM, str(error), TaskData(lacks=CAPACITY))
             why = str(error).replace(host.uuid, host.name)
         else:
             asked = data.to_zone or server.zone

@@ -20,6 +20,7 @@ from scheduler.metadata import METADATA
 from scheduler.placement.claim import Batch, Claim, HostLimit, HostShare, Quota, Role, SrLimit
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.request import Disk, Membership, Policy, ServerRequest
+from scheduler.placement.settings import PlacementSettings
 from tests.scheduler.placement.worlds import GIB, flavor, host, sr
 
 CONTROLLERS = 4
@@ -54,6 +55,27 @@ def at_once(count: int, work: Callable[[int], object]) -> list[object]:
 def booking(engine: Engine, hosts, srs, seed: int) -> Booking:
     """A controller's scheduler, with the picture of an empty cloud."""
     return Booking(Inventory(hosts, srs, seed=1), SqlClaims(engine, lambda: 0.0), seed=seed)
+
+
+def test_racing_controllers_leave_the_reserve(engines):
+    """Four claims on four hosts, in four projects, share no row. One of them is refused all the same."""
+    hosts = [host(number, memory_mib=8192, pcpus=4) for number in range(CONTROLLERS)]
+    SqlClaims(engines[0], lambda: 0.0).set_limits(map(HostLimit.of, hosts))
+    settings = PlacementSettings(keep_room_for="host")
+
+    def work(number: int) -> str:
+        others = frozenset(each.host_id for each in hosts) - {hosts[number].host_id}
+        request = ServerRequest(f"s{number}", f"p{number}", flavor(6000, 1), excluded_host_ids=others)
+        try:
+            Booking(Inventory(hosts, (), seed=1), SqlClaims(engines[number], lambda: 0.0), settings).book(
+                request, str(number)
+            )
+        except NoValidHost as error:
+            return str(error)
+        return ""
+
+    (refusal,) = filter(None, at_once(CONTROLLERS, work))
+    assert "kept free for failover" in refusal
 
 
 def test_the_last_place_is_given_once(engines):

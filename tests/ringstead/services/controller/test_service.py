@@ -27,7 +27,7 @@ def test_every_weigher_has_a_setting() -> None:
     assert set(names) == {
         f"placement_{field.name}"
         for field in fields(PlacementSettings)
-        if field.name not in {"alternate_count", "sr_spread"}
+        if field.name not in {"alternate_count", "sr_spread", "keep_room_for"}
     }
 
 
