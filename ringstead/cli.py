@@ -56,7 +56,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "bucket": ("ringstead.commands.cluster.buckets", "Buckets, their quotas and replication."),
     "storage-policy": ("ringstead.commands.cluster.storage_policies", "Erasure coding, replicas and device classes."),
     "remote": ("ringstead.commands.cluster.remotes", "Other S3 servers, to replicate buckets and backups to."),
-    "notify": ("ringstead.commands.cluster.notify", "Webhooks and brokers for buckets' events."),
+    "notify": ("ringstead.commands.cluster.notify", "Where alerts and buckets' events are sent."),
     "daemon": ("ringstead.commands.cluster.daemons", "Show, pause, resume and throttle a node's daemons."),
     "device": ("ringstead.commands.cluster.devices", "Show devices; take them out of service and back."),
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
@@ -74,9 +74,9 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
 }
 """Commands in modules of their own, with the help that `ringstead --help` shows without importing them."""
 _SECTIONS: Mapping[str, str] = {
-    "Run a cluster": "up status node upgrade",
+    "Run a cluster": "up status node notify upgrade",
     "Users and projects": "user project role quota usage",
-    "Object storage": "bucket storage-policy key remote notify import",
+    "Object storage": "bucket storage-policy key remote import",
     "Servers and volumes": "server volume image flavor keypair template task",
     "Networks": "network subnet port security-group router floating-ip load-balancer certificate qos",
     "Backups": "backup restore promote-copy",

@@ -26,6 +26,7 @@ ANSWER_BYTES_MAX: Final = 64 * 1024
 """After a longer answer of a webhook the connection is closed instead of read to its end."""
 URL_CHARS_MAX: Final = 2048
 SCHEMES: Final = ("http", "https", "amqp", "amqps")
+FORMS: Final = "https://HOST/PATH or amqps://USER@HOST/VHOST"
 
 
 class NotDelivered(Exception):
@@ -47,15 +48,15 @@ class Endpoint(NamedTuple):
         """Verifies the target's certificate."""
         return ssl.create_default_context(cadata=self.ca_pem or None)
 
-    def problem(self, secret_input: str, ca_input: str) -> str:
-        """Why it can't be used; empty if it can. The arguments say where the user gave secret and certificates."""
+    def problem(self, secret_input: str, ca_input: str, schemes: tuple[str, ...] = SCHEMES, forms: str = FORMS) -> str:
+        """Why it can't be used; empty if it can. The inputs say where the user gave secret and certificates."""
         try:
             url = urlsplit(self.url)
-            valid = url.scheme in SCHEMES and (url.hostname or "").encode("idna") and url.port != 0
+            valid = url.scheme in schemes and (url.hostname or "").encode("idna") and url.port != 0
         except ValueError:
             valid = False
         if not valid or not re.fullmatch(f"[!-~]{{1,{URL_CHARS_MAX}}}", self.url):
-            return "the target's URL is invalid: write https://HOST/PATH or amqps://USER@HOST/VHOST"
+            return f"the target's URL is invalid: write {forms}"
         if url.password is not None:
             return f"a URL is not kept secret: move the URL's password to {secret_input}"
         if not (self.secret.isprintable() and (url.username or self.secret.isascii())):

@@ -9,16 +9,18 @@ from contextlib import suppress
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, BinaryIO, TypeVar
 
 import click
 
 from ringstead.commands.figures import parse_rate
+from ringstead.errors import UsageError
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 DATA_VARIABLE = "RINGSTEAD_DATA"
 COMPLETE_VARIABLE = "_RINGSTEAD_COMPLETE"
+FILE_BYTES_MAX = 16 * 1024
 _NEGATIVE = re.compile(r"-\.?[0-9].*")
 
 
@@ -129,3 +131,18 @@ class ImportedChoice(click.Choice[str]):
         """Without an enum's empty value, which stands for the default."""
         found: Iterable[Any] = getattr(import_module(self._place[0]), self._place[1])
         return tuple(sorted(found) if isinstance(found, dict) else (each.value for each in found if each.value))
+
+
+def file_text(file: BinaryIO | None) -> str:
+    """A short file that an option names; empty without one. Raises UsageError."""
+    from ring.text import NotText, text_of
+
+    if file is None:
+        return ""
+    content = file.read(FILE_BYTES_MAX + 1)
+    if len(content) > FILE_BYTES_MAX:
+        raise UsageError(f"{file.name} is longer than {FILE_BYTES_MAX // 1024} KiB; keep only what the target needs")
+    try:
+        return text_of(content).strip()
+    except NotText as error:
+        raise UsageError(f"{file.name}: {error}") from None

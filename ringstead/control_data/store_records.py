@@ -1,5 +1,5 @@
 """The store's records that a backup holds: users, projects and their quotas, keys, nodes, storage policies, event targets,
-remotes, the default for CORS, and buckets.
+the settings of alerts, remotes, the default for CORS, and buckets.
 
 They are copied as they are stored, with their secrets still encrypted. Queues, logs and images are left out:
 they belong to the objects.
@@ -45,6 +45,7 @@ OBJECTS: Final = (
     "registry",
     "console-profiles",
     "default-cors",
+    "alerts",
     KEYRING,
     NODES,
     POLICIES,

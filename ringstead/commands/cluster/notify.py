@@ -1,4 +1,4 @@
-"""`ringstead notify`: the webhooks and AMQP brokers that buckets can send events to."""
+"""`ringstead notify`: the webhooks and AMQP brokers that buckets can send events to. Alerts have a group of their own."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ import json
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 import click
 
+from ringstead.commands.cluster.alerts import alerts
 from ringstead.commands.cluster.project_check import check_project
 from ringstead.commands.figures import age_text
 from ringstead.commands.groups import Group
-from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.commands.options import FILE_BYTES_MAX as FILE_BYTES_MAX
+from ringstead.commands.options import config_option, data_option, file_text, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import RingsteadError, UsageError
 
@@ -23,12 +25,15 @@ if TYPE_CHECKING:
     from proxy.store.events.targets import Target
 
 T = TypeVar("T")
-FILE_BYTES_MAX: Final = 16 * 1024
 
 
-@click.group(cls=Group)
+@click.group(
+    cls=Group,
+    commands=[alerts],
+    sections={"For the operator": "alerts", "For buckets' events": "add list test skip remove"},
+)
 def notify() -> None:
-    """Webhooks and brokers for buckets' events."""
+    """Where alerts and buckets' events are sent."""
 
 
 @notify.command()
@@ -64,6 +69,8 @@ def add(
         )
     if (exchange or routing_key) and not url.lower().startswith("amqp"):
         raise UsageError("--exchange and --routing-key are for amqp:// and amqps:// targets only")
+    if url.lower().startswith("smtp"):
+        raise UsageError("buckets' events are not sent by mail; for the cluster's alerts, use `notify alerts add`")
     key = name if routing_key is None else routing_key
     endpoint = Endpoint(url.strip(), file_text(secret_file), file_text(ca_file), exchange, key)
     if problem := endpoint.problem("--secret-file", "--ca-file"):
@@ -100,7 +107,7 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(lines))
     elif not lines:
-        click.echo("there are no targets; `ringstead notify add NAME URL` adds one")
+        click.echo("there are no targets; `ringstead notify add NAME URL` adds one (for alerts: `notify alerts list`)")
     else:
         names = ["NAME", "ARN", "URL", "PROJECTS"]
         rows = [
@@ -190,18 +197,3 @@ async def _find(notifier: Notifier, name: str) -> Target:
     if target is None:
         raise UsageError(f"there is no target {name!r}; `ringstead notify list` shows them")
     return target
-
-
-def file_text(file: BinaryIO | None) -> str:
-    """A short file that an option names; empty without one. Raises UsageError."""
-    from ring.text import NotText, text_of
-
-    if file is None:
-        return ""
-    content = file.read(FILE_BYTES_MAX + 1)
-    if len(content) > FILE_BYTES_MAX:
-        raise UsageError(f"{file.name} is longer than {FILE_BYTES_MAX // 1024} KiB; keep only what the target needs")
-    try:
-        return text_of(content).strip()
-    except NotText as error:
-        raise UsageError(f"{file.name}: {error}") from None

@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 
 import click
 
-from ringstead.commands.cluster.notify import file_text
 from ringstead.commands.cluster.project_check import check_project
 from ringstead.commands.groups import Group
-from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.commands.options import config_option, data_option, file_text, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import RingsteadError, UsageError
 

@@ -52,6 +52,7 @@ from replicator.daemons.updater import UpdaterSettings
 from replicator.memory import Memory
 from replicator.peers import Peers
 from ring.generations import Generations, finish
+from ringstead.alerts.service import AlertService
 from ringstead.errors import ClusterBusy, ConfigError
 from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.control import Answer, control_path, serve_control
@@ -123,6 +124,10 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         if config.metrics_listen and not cluster.is_copy:  # the port is the original's
             await serve_metrics(nursery, config)
         operations = {**control.operations(), "rings": rings}
+        if daemon_runs("alerts", in_copy=cluster.is_copy):
+            alerts = AlertService(config, store, load_cluster_key(config.cluster_key_file))
+            operations["alerts"] = alerts.describe
+            nursery.start_soon(alerts.run)
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
         await nursery.start(AuditCollector(store, config.socket_dir, config.title).run)
         ready()

@@ -86,6 +86,7 @@ def fill_and_back_up(source: TestCluster) -> Path:
     run(data, "key", "master", "add")
     run(data, "key", "create", "payroll")
     run(data, "notify", "add", "hook", f"{source.endpoint}/hook")
+    run(data, "notify", "alerts", "add", "pager", f"{source.endpoint}/pager", "--no-test")
     run(data, "storage-policy", "create", "single", "--replicas", "1", "--force")
     account, token = source.log_in()
     for address, headers in (
@@ -174,6 +175,7 @@ def test_a_lost_machine_is_rebuilt(make_cluster: ClusterFactory) -> None:
     assert "payroll" in run(data, "key", "list")
     assert "777" in run(data, "bucket", "quota", "--project", "photos")
     assert "hook" in run(data, "notify", "list")
+    assert "pager" in run(data, "notify", "alerts", "list")
     until(lambda: attempt(data, "reconcile"), source.logs)
     assert [one["name"] for one in json.loads(run(data, "server", "list", "--json"))] == ["web"]
 

@@ -23,6 +23,7 @@ from ringstead.one_machine.home import Home, home_of, is_copied, write_home
 from ringstead.one_machine.http_service import api_url, set_up_api
 from ringstead.one_machine.layout import DataDirectory, load_shape, open_directory
 from ringstead.one_machine.up import lock
+from ringstead.processes.control import ask
 from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
 from ringstead.settings.isolation import DAEMONS_IN_COPY, isolated
 from tests.conftest import ClusterFactory
@@ -223,6 +224,10 @@ def test_a_copy_runs_beside_the_original(make_cluster: ClusterFactory, tmp_path:
         with socket.create_server(("127.0.0.1", 0)) as webhook:
             call(cli, ["notify", "add", "hook", f"http://127.0.0.1:{webhook.getsockname()[1]}", *data])
             assert "is a copy" in call(cli, ["notify", "test", "hook", *data]).error
+            pager = ["notify", "alerts", "add", "pager", f"http://127.0.0.1:{webhook.getsockname()[1]}", *data]
+            assert "is a copy" in call(cli, pager).error
+        assert "known" not in ask(copy.data / "run/daemons.control", "alerts")
+        assert "known" in ask(cluster.data / "run/daemons.control", "alerts")
     finally:
         assert copy.stop() == 0
     assert swift(cluster, "GET", "copied") == b"before\noriginal\n"

@@ -1,0 +1,135 @@
+"""When a condition becomes an alert, when the alert is updated, and when it ends. Pure.
+
+Problem: a restart looks like a failure for a minute, and a loose cable like a hundred failures.
+
+Idea: each change has a timer. An alert's opening timer runs while the condition is seen and runs back slowly while it is
+not, so a condition that flaps opens one alert. The end needs an unbroken quiet time, which doubles whenever the condition
+returns within a day. The time before an update doubles too.
+
+Rejected: a limit on messages per hour. It would hold back the one that matters.
+
+Invariant: only time in which a condition is known to be absent counts towards its end.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from proxy.monitoring.health.forecast import DAY_S, HOUR_S
+from ringstead.alerts.ledger import Alert, Ledger
+
+OF_A_KIND_MAX: Final = 100
+"""Unfinished alerts. Further ones wait, so that a thousand failed backups can't crowd out a dead disk."""
+QUIET_S_MAX: Final = 4 * HOUR_S
+DECAY: Final = 0.25
+"""How fast a timer runs back. A condition that is present for more than a fifth of the time opens an alert."""
+_DOUBLINGS_MAX: Final = 20
+_FIGURE: Final = re.compile(r"(?<![\w.-])\d[\d.,]*")
+
+
+@dataclass(frozen=True)
+class Condition:
+    """Something that is wrong now."""
+
+    key: str
+    level: int
+    text: str
+    remedy: str
+    hold_s: float
+    """How long it must last before a person is told."""
+
+
+@dataclass(frozen=True)
+class Observation:
+    """The result of one look at the cluster."""
+
+    conditions: Sequence[Condition]
+    knows: Callable[[str], bool]
+    """Whether a condition with that key would have been seen."""
+
+
+class Debouncer:
+    """The timers of one process. Losing them only delays a change."""
+
+    def __init__(self) -> None:
+        self._progress: dict[str, float] = {}
+        """By key. Above 1, an alert opens or is updated."""
+        self._quiet_s: dict[str, float] = {}
+        """By the id of an open alert."""
+
+    def raised(
+        self,
+        ledger: Ledger,
+        seen: Observation,
+        destinations: Collection[str],
+        *,
+        delay_s: float,
+        elapsed_s: float,
+        now_s: float,
+    ) -> list[Alert]:
+        """The alerts that open or are updated now."""
+        history: dict[str, list[Alert]] = defaultdict(list)
+        for alert in ledger.alerts.values():
+            history[alert.key].append(alert)
+        counts = Counter(_kind(one.key) for one in ledger.alerts.values() if not one.is_finished(destinations))
+        before, changed = self._progress, []
+        self._progress = {key: left for key, was in before.items() if (left := was - DECAY * elapsed_s / delay_s) > 0}
+        for one in seen.conditions:
+            current = next((alert for alert in history[one.key] if alert.is_open), None)
+            if (hold_s := _hold_s(one, current, delay_s)) is None:
+                continue
+            if hold_s and (progress := before.get(one.key, 0) + elapsed_s / hold_s) <= 1:
+                self._progress[one.key] = progress
+                continue
+            self._progress.pop(one.key, None)
+            if current is not None:
+                revision = current.revision + 1
+                changed.append(replace(current, level=one.level, text=one.text, remedy=one.remedy, revision=revision))
+            elif counts[_kind(one.key)] < OF_A_KIND_MAX:
+                counts[_kind(one.key)] += 1
+                number = 1 + max([ledger.floor, *(alert.number for alert in history[one.key])])
+                changed.append(Alert(one.key, number, one.level, one.text, one.remedy, now_s))
+        return changed
+
+    def ended(
+        self,
+        ledger: Ledger,
+        seen: Observation,
+        destinations: Collection[str],
+        *,
+        delay_s: float,
+        elapsed_s: float,
+        now_s: float,
+    ) -> list[Alert]:
+        """The alerts that end now."""
+        present = {one.key for one in seen.conditions}
+        gone = [one for one in ledger.alerts.values() if one.is_open and one.key not in present and seen.knows(one.key)]
+        self._quiet_s = {one.id: self._quiet_s.get(one.id, 0) + elapsed_s for one in gone}
+        returns = Counter(one.key for one in ledger.alerts.values() if not one.is_open)
+        owed = dict.fromkeys(destinations, 0)
+        return [
+            replace(one, ended_s=now_s, revision=one.revision + 1, confirmed={**owed, **one.confirmed})
+            for one in gone
+            if self._quiet_s[one.id] > min(QUIET_S_MAX, _doubled(delay_s, returns[one.key]))
+        ]
+
+
+def _hold_s(condition: Condition, current: Alert | None, delay_s: float) -> float | None:
+    """None if the condition is no news. Figures change all the time, and other words mean that more or less is affected."""
+    if current is None or condition.level > current.level:
+        return condition.hold_s
+    if condition.level == current.level and _FIGURE.sub("", condition.text) == _FIGURE.sub("", current.text):
+        return None
+    return max(condition.hold_s, min(DAY_S, _doubled(delay_s, current.revision)))
+
+
+def _doubled(duration_s: float, count: int) -> float:
+    return duration_s * (1 << min(count, _DOUBLINGS_MAX))
+
+
+def _kind(key: str) -> str:
+    return key.partition(":")[0]

@@ -1,0 +1,67 @@
+"""Asks the cluster for the conditions of alerts: the findings of `status`, a controller's failover, and VM storage's trend.
+
+Invariant: what could not be asked is unknown. If nothing could, that is a condition itself.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import structlog
+import trio
+
+from proxy.monitoring.health.verdict import Level
+from proxy.store.model import StoreError
+from proxy.store.store import ObjectStore
+from ringstead.alerts.conditions import CONTROLLER_FAILOVER, observation_of, of_controller_failover
+from ringstead.alerts.debounce import Condition, Observation
+from ringstead.alerts.records import in_time
+from ringstead.alerts.storage_trend import STORAGE_FILLING, Storage, StorageTrend
+from ringstead.control_data.stored_database import StoredDatabase
+from ringstead.health.survey import survey_cluster
+from ringstead.settings.config import ServiceConfig
+
+OBSERVE_S_MAX: Final = 120.0
+
+log = structlog.get_logger("ringstead.alerts")
+
+
+class Observer:
+    """Looks at the cluster from this node."""
+
+    def __init__(self, config: ServiceConfig, store: ObjectStore, cluster_key: bytes) -> None:
+        self._config = config
+        self._store = store
+        self._database = StoredDatabase(store, cluster_key)
+        self._trend = StorageTrend(store)
+
+    async def observe(self, delay_s: float) -> Observation:
+        """Does not raise."""
+        try:
+            with trio.fail_after(OBSERVE_S_MAX):
+                return await self._observe(delay_s)
+        except Exception:  # a defect must not look like a healthy cluster
+            log.exception("the cluster's state could not be judged")
+            text, remedy = "the cluster's state can't be judged", f"see the daemons' log on {self._config.node}"
+            return Observation([Condition("unknown:", Level.FEWER_COPIES, text, remedy, delay_s)], lambda _: False)
+
+    async def _observe(self, delay_s: float) -> Observation:
+        health, now_s = await survey_cluster(self._config, self._store), self._store.now_us() / 1e6
+        findings, unknown = list(health.findings), {CONTROLLER_FAILOVER, STORAGE_FILLING}
+        away = [one for one in health.machines.members if one.number in health.machines.hosts.maintenance]
+        in_maintenance = {name for one in away for name in (one.name, one.place.address)}
+        with suppress(StoreError), in_time():
+            if (head := await self._database.head()) is not None and head.failed_over:
+                findings += of_controller_failover(*head.failed_over, now_s)
+            unknown.remove(CONTROLLER_FAILOVER)
+        if health.cloud is not None and health.knows("storage-full:"):
+            with suppress(StoreError):
+                storages = [Storage(one.id, one.name, one.size_bytes, one.free_bytes) for one in health.cloud.storages]
+                findings += await self._trend.findings(storages, now_s)
+                unknown.remove(STORAGE_FILLING)
+
+        def knows(key: str) -> bool:
+            return key.partition(":")[0] not in unknown and health.knows(key)
+
+        return observation_of(findings, knows, in_maintenance, delay_s)

@@ -1,0 +1,94 @@
+"""Where a cluster's alerts go, and how soon.
+
+These targets have their own record and their own sealing key. The code for buckets' events reads neither, so no project
+can list or use them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from proxy.reports.senders import Endpoint
+from proxy.store.sealing import Sealer
+
+ROUND_S_MAX: Final = 30.0
+_PURPOSE: Final = b"ringstead alert targets"
+
+
+@dataclass(frozen=True)
+class AlertTarget:
+    """A mail server or a webhook."""
+
+    name: str
+    shown: str
+    """Scheme, host and port. The rest of a URL may be secret."""
+    sealed: str
+    recipients: tuple[str, ...] = ()
+    """Empty for a webhook."""
+    from_address: str = ""
+    tls: bool = True
+    """False: mail is sent without STARTTLS."""
+
+    @classmethod
+    def seal(cls, name: str, endpoint: Endpoint, cluster_key: bytes) -> AlertTarget:
+        """A target whose URL and secret are encrypted."""
+        url = urlsplit(endpoint.url)
+        sealed = Sealer(cluster_key, _PURPOSE).seal(json.dumps(endpoint).encode(), name.encode())
+        return cls(name, f"{url.scheme}://{url.netloc.rpartition('@')[2]}", sealed.hex())
+
+    def endpoint(self, cluster_key: bytes) -> Endpoint:
+        """How to reach it. Raises SecretUnreadable."""
+        return Endpoint(*json.loads(Sealer(cluster_key, _PURPOSE).open(bytes.fromhex(self.sealed), self.name.encode())))
+
+    @property
+    def destinations(self) -> list[Destination]:
+        """Each recipient gets a mail of their own, so that one refused address neither delays nor floods the others."""
+        return [Destination(self, recipient) for recipient in self.recipients or ("",)]
+
+
+@dataclass(frozen=True)
+class Destination:
+    """A webhook, or one recipient at a mail server."""
+
+    target: AlertTarget
+    recipient: str
+
+    @property
+    def name(self) -> str:
+        """What the ledger and `ringstead status` call it."""
+        return f"{self.target.name} ({self.recipient})" if self.recipient else self.target.name
+
+
+@dataclass(frozen=True)
+class AlertSettings:
+    """The same on every node."""
+
+    targets: Mapping[str, AlertTarget] = field(default_factory=dict)
+    cluster_name: str = ""
+    """Begins every message."""
+    delay_s: float = 120.0
+    """How long an ordinary condition must last, and how long it must be gone."""
+    muted_until_s: float = 0.0
+
+    @classmethod
+    def of(cls, plain: Mapping[str, Any]) -> AlertSettings:
+        """The reverse of `dataclasses.asdict`."""
+        targets = {
+            name: replace(AlertTarget(**one), recipients=tuple(one["recipients"]))
+            for name, one in plain["targets"].items()
+        }
+        return replace(cls(**plain), targets=targets)
+
+    @property
+    def destinations(self) -> dict[str, Destination]:
+        """Those of all targets, by name."""
+        return {one.name: one for target in self.targets.values() for one in target.destinations}
+
+    @property
+    def round_s(self) -> float:
+        """How often the cluster is looked at."""
+        return min(ROUND_S_MAX, self.delay_s / 4)

@@ -1,0 +1,82 @@
+"""When each VM storage will be full, by the same forecast as for the object disks.
+
+The samples are in the store, so that they outlive the node that took them. The table has a row for each hour of a week,
+and is overwritten in a circle.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import msgpack
+
+from proxy.monitoring.health.forecast import DAY_S, HOUR_S, WINDOW_S, Sample, forecast, rough_duration
+from proxy.monitoring.health.verdict import Level
+from proxy.store.model import ListQuery, StoreError
+from proxy.store.row_table import RowTable
+from proxy.store.store import ObjectStore
+from ringstead.alerts.records import in_time
+from ringstead.processes.findings import Finding
+
+STORAGE_FILLING: Final = "storage-filling"
+SOON_S: Final = 14 * DAY_S
+"""Shorter than for object disks: servers can be moved in an hour, and a few new ones look like a trend."""
+STORAGES_MAX: Final = 500
+"""So many fit into a row. The fullest are sampled."""
+_HOURS: Final = WINDOW_S // HOUR_S
+
+
+class Storage(NamedTuple):
+    """A VM storage now."""
+
+    id: str
+    name: str
+    size_bytes: int
+    free_bytes: int
+
+
+class StorageTrend:
+    """Takes a sample and renews its forecasts once an hour."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self._table = RowTable(store.containers, b"\x00storage-history")
+        self._hour: int | None = None
+        self._findings: list[Finding] = []
+
+    async def findings(self, storages: Sequence[Storage], now_s: float) -> list[Finding]:
+        """One for each storage that will be full soon. Raises StoreError."""
+        if storages and (hour := int(now_s // HOUR_S)) != self._hour:
+            fullest = sorted(storages, key=lambda one: one.free_bytes / max(1, one.size_bytes))[:STORAGES_MAX]
+            figures = [(one.id, one.size_bytes, one.free_bytes) for one in fullest]
+            with suppress(StoreError), in_time():  # a full store still has the earlier samples
+                await self._table.put(b"%03d" % (hour % _HOURS), msgpack.packb((now_s, figures)))
+            samples = await self._samples()
+            self._hour = hour
+            self._findings = [found for one in fullest if (found := _finding(one, samples[one.id], now_s))]
+        return self._findings if storages else []
+
+    async def _samples(self) -> dict[str, list[Sample]]:
+        samples: dict[str, list[Sample]] = defaultdict(list)
+        marker, more = b"", True
+        while more:
+            with in_time():
+                rows, more = await self._table.confirmed_page(ListQuery(marker=marker))
+            for row in rows:
+                marker, (time_s, figures) = row.name, msgpack.unpackb(row.payload)
+                for storage_id, size_bytes, free_bytes in figures:
+                    samples[storage_id].append(Sample(time_s, free_bytes, f"{size_bytes:.1e}"))
+        return samples
+
+
+def _finding(storage: Storage, samples: Sequence[Sample], now_s: float) -> Finding | None:
+    found = forecast(samples, max(0, storage.free_bytes), now_s)
+    if found is None or found.full_in_s is None or found.full_in_s >= SOON_S:
+        return None
+    when = f"will be full in about {rough_duration(found.full_in_s)}" if found.full_in_s else "has filled up"
+    remedy = "enlarge it, move servers and volumes away, or delete snapshots"
+    return Finding(
+        Level.ATTENTION, f"VM storage {storage.name} {when}", remedy, kind=STORAGE_FILLING, subject=storage.id
+    )
