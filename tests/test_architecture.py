@@ -36,9 +36,10 @@ INSIDE: dict[str, frozenset[str]] = {
     "health": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
     "api": frozenset({"health", "node", "settings", "processes", "rings", "one_machine"}),
     "control_data": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "alerts": frozenset({"health", "control_data", "settings", "processes"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services/controller": frozenset({"control_data", "settings", "processes", "rings", "one_machine", "api"}),
-    "services/daemons": frozenset({"settings", "processes", "rings"}),
+    "services/daemons": frozenset({"alerts", "settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),
     "node": frozenset({"settings", "processes", "rings", "one_machine"}),
     "commands": frozenset({"control_data", "node", "settings", "processes", "rings", "one_machine"}),
@@ -57,7 +58,7 @@ INSIDE: dict[str, frozenset[str]] = {
         }
     ),
     "commands/cluster": frozenset(
-        {"settings", "processes", "rings", "one_machine", "node", "health", "commands", "commands/ring"}
+        {"settings", "processes", "rings", "one_machine", "node", "health", "alerts", "commands", "commands/ring"}
     ),
     "commands/node": frozenset(
         {

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from proxy.monitoring.health.capacity import Room
     from proxy.monitoring.health.verdict import Verdict
     from proxy.sites.watch import LinkReport
+    from ringstead.alerts.report import AlertReport
     from ringstead.health.controllers import Controller
     from ringstead.node.pending import Pending
     from ringstead.processes.findings import Finding
@@ -99,6 +100,8 @@ class ClusterStatus:
     controllers: list[Controller] = field(default_factory=list)
     problems: list[Finding] = field(default_factory=list)
     """All findings, also those that the verdict speaks of."""
+    alerts: AlertReport | None = None
+    """None in a copy, and while that can't be read."""
 
     @property
     def has_outage(self) -> bool:
@@ -143,7 +146,9 @@ def _is_node(settings: ProxyConfig) -> bool:
 
 async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.store.store import ObjectStore
+    from ringstead.alerts.report import AlertReport, read_known
     from ringstead.health.survey import survey_cluster
+    from ringstead.processes.findings import with_findings
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
@@ -152,6 +157,10 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         health = await survey_cluster(settings, store)
         facts, machines, now_us = health.store, health.machines, store.now_us()
         ring, clocks, devices = cluster.rings[0], cluster.time.report(), device_statuses(cluster, facts.statistics)
+        known = None if cluster.is_copy else await read_known(settings.socket_dir, store)
+    alerts = AlertReport.of(known, now_us / 1e6) if known else None
+    undelivered = alerts.findings if alerts else []
+    verdict, others = with_findings(health.verdict, [*health.others, *undelivered])
     closed = [
         disk.id for one, said in machines.others if said for disk in one.disks if disk.name not in said.open_disks
     ]
@@ -167,12 +176,12 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         replace(move, waits=tuple(map(str, facts.waits))),
         machines.daemons,
         _controller_figures(machines.ask_process),
-        health.verdict,
+        verdict,
         facts.ring_problem,
         facts.forecast,
         health.silent,
         health.pending,
-        health.others,
+        others,
         clocks,
         EXIT_CODES[facts.verdict.level] == EXIT_FAILING,
         facts.census.counts._asdict(),
@@ -182,7 +191,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         health.ring,
         health.cloud,
         health.controllers,
-        health.findings,
+        [*health.findings, *undelivered],
+        alerts,
     )
 
 
@@ -198,6 +208,7 @@ def _controller_figures(ask_process: _Ask) -> dict[str, Any]:
 def _print(found: ClusterStatus) -> None:
     from rich.console import Console
 
+    from ringstead.commands.cluster.alerts import status_text
     from ringstead.commands.cluster.status_replication import link_lines
     from ringstead.rings.progress_text import progress_text
 
@@ -245,6 +256,8 @@ def _print(found: ClusterStatus) -> None:
         console.print(f"rebalance  {progress_text(found.rebalance)} (`ringstead rebalance`)")
     for line, style in link_lines(found.replication, found.now_us) if found.replication else ():
         say(line, style)
+    if found.alerts and (found.alerts.targets or len({device.node for device in found.devices}) > 1):
+        say(f"alerts     {status_text(found.alerts)}", "yellow" * bool(found.alerts.muted_until_s))
     if found.daemons:
         console.print(daemon_table(found.daemons, impeded=found.devices_failing))
     else:
