@@ -17,7 +17,7 @@ from proxy.store.store import ObjectStore
 from ringstead.alerts.conditions import CONTROLLER_FAILOVER, observation_of, of_controller_failover
 from ringstead.alerts.debounce import Condition, Observation
 from ringstead.alerts.records import in_time
-from ringstead.alerts.storage_trend import STORAGE_FILLING, Storage, StorageTrend
+from ringstead.alerts.storage_trend import STORAGE_FILLING, StorageTrend
 from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.health.survey import survey_cluster
 from ringstead.settings.config import ServiceConfig
@@ -55,10 +55,9 @@ class Observer:
             if (head := await self._database.head()) is not None and head.failed_over:
                 findings += of_controller_failover(*head.failed_over, now_s)
             unknown.remove(CONTROLLER_FAILOVER)
-        if health.cloud is not None and health.knows("storage-full:"):
-            with suppress(StoreError):
-                storages = [Storage(one.id, one.name, one.size_bytes, one.free_bytes) for one in health.cloud.storages]
-                findings += await self._trend.findings(storages, now_s)
+        with suppress(StoreError):
+            findings += await self._trend.findings(health.cloud.storages if health.cloud else (), now_s)
+            if health.knows("storage-full:"):
                 unknown.remove(STORAGE_FILLING)
 
         def knows(key: str) -> bool:

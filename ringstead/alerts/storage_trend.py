@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgpack
 
@@ -21,6 +21,9 @@ from proxy.store.store import ObjectStore
 from ringstead.alerts.records import in_time
 from ringstead.processes.findings import Finding
 
+if TYPE_CHECKING:  # clusters without pools never load the scheduler
+    from scheduler.lifecycle.safety.report import StorageSpace
+
 STORAGE_FILLING: Final = "storage-filling"
 SOON_S: Final = 14 * DAY_S
 """Shorter than for object disks: servers can be moved in an hour, and a few new ones look like a trend."""
@@ -29,32 +32,24 @@ STORAGES_MAX: Final = 500
 _HOURS: Final = WINDOW_S // HOUR_S
 
 
-class Storage(NamedTuple):
-    """A VM storage now."""
-
-    id: str
-    name: str
-    size_bytes: int
-    free_bytes: int
-
-
 class StorageTrend:
-    """Takes a sample and renews its forecasts once an hour."""
+    """Takes a sample and renews its forecasts once an hour, and when a storage comes or goes."""
 
     def __init__(self, store: ObjectStore) -> None:
         self._table = RowTable(store.containers, b"\x00storage-history")
-        self._hour: int | None = None
+        self._sampled: tuple[int, set[str]] | None = None
         self._findings: list[Finding] = []
 
-    async def findings(self, storages: Sequence[Storage], now_s: float) -> list[Finding]:
+    async def findings(self, storages: Sequence[StorageSpace], now_s: float) -> list[Finding]:
         """One for each storage that will be full soon. Raises StoreError."""
-        if storages and (hour := int(now_s // HOUR_S)) != self._hour:
+        hour, ids = int(now_s // HOUR_S), {one.id for one in storages}
+        if storages and (hour, ids) != self._sampled:
             fullest = sorted(storages, key=lambda one: one.free_bytes / max(1, one.size_bytes))[:STORAGES_MAX]
             figures = [(one.id, one.size_bytes, one.free_bytes) for one in fullest]
             with suppress(StoreError), in_time():  # a full store still has the earlier samples
                 await self._table.put(b"%03d" % (hour % _HOURS), msgpack.packb((now_s, figures)))
             samples = await self._samples()
-            self._hour = hour
+            self._sampled = hour, ids
             self._findings = [found for one in fullest if (found := _finding(one, samples[one.id], now_s))]
         return self._findings if storages else []
 
@@ -71,7 +66,7 @@ class StorageTrend:
         return samples
 
 
-def _finding(storage: Storage, samples: Sequence[Sample], now_s: float) -> Finding | None:
+def _finding(storage: StorageSpace, samples: Sequence[Sample], now_s: float) -> Finding | None:
     found = forecast(samples, max(0, storage.free_bytes), now_s)
     if found is None or found.full_in_s is None or found.full_in_s >= SOON_S:
         return None

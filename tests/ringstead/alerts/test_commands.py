@@ -60,6 +60,7 @@ def test_a_dead_disk_reaches_a_person(make_cluster):
         assert "there is no target" in run("notify test chat", 2)
 
         hook.status = 500
+        cluster.kill("daemons")  # they read the settings at their start, which saves waiting for a poll
         cluster.kill("storage", hold=True)
         assert mail.mails.get(timeout=120)["Subject"].startswith("[berlin] ERROR: disk ")
         until(lambda: "answered 500" in run("notify alerts list"), cluster.logs, poll_s=1)

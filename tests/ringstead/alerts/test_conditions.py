@@ -4,8 +4,9 @@ from dataclasses import replace
 
 from proxy.monitoring.health.verdict import Level
 from ringstead.alerts.conditions import observation_of, of_controller_failover
-from ringstead.alerts.storage_trend import Storage, StorageTrend
+from ringstead.alerts.storage_trend import StorageTrend
 from ringstead.processes.findings import Finding
+from scheduler.lifecycle.safety.report import StorageSpace
 from tests.support.small_cluster import small_cluster
 
 
@@ -41,6 +42,9 @@ async def test_a_vm_storage_that_fills_is_forecast():
     async with small_cluster(3) as small:
         found = []
         for hour, added in ((0, 0), (3, 0), (6, 0), (7, 5000)):
-            storages = [Storage("a", "fast", 1000 + added, 780 - 10 * hour + added), Storage("b", "old", 1000, 200)]
+            storages = [
+                StorageSpace("a", "fast", 1000 + added, 780 - 10 * hour + added),
+                StorageSpace("b", "old", 1000, 200),
+            ]
             found.append([one.text for one in await StorageTrend(small.store).findings(storages, hour * 3600.0)])
     assert found == [[], [], ["VM storage fast will be full in about 3 days"], []]
