@@ -28,7 +28,6 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     WrongState,
 )
-from scheduler.drivers.stalls import Ending
 from scheduler.libvirt.agent import holding, ports, xen, xen_xml
 from scheduler.libvirt.agent.access import create_nvram, keep_readable
 from scheduler.libvirt.agent.adopted_xml import description
@@ -129,7 +128,7 @@ async def cut(host: Host, vm: Vm, *, is_failure: bool = False) -> None:
     """Stop it at once, from any state. After a failure, the controller starts it again if this host stays its home."""
     if (domain := await host.domain(vm)) is not None:
         if is_failure:
-            host.runs.note(vm.uuid, Ending.FAILURE)
+            host.runs.note_failed(vm)
         with suppress(Gone, WrongState):  # it has just stopped by itself
             await host.libvirt.call(domain.destroy)
         if (await host.machine()).is_xen:

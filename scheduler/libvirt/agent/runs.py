@@ -100,6 +100,11 @@ class Runs:
             log.warning("a guest has ended without a shutdown", server=vm.name)
         self._noted.set()
 
+    def note_failed(self, vm: Vm) -> None:
+        """For a VM whose guest has not crashed here, but was lost in a takeover."""
+        self._runs[vm.uuid] = Run(self._boot, time.monotonic(), Ending.FAILURE)
+        self._noted.set()
+
     def catch_up(self, active: Collection[str]) -> None:
         """With the uuids of libvirt's domains, after a time without its events."""
         for vm in self._vms:

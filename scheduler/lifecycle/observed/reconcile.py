@@ -27,6 +27,7 @@ from enum import Enum
 from scheduler.disk_ids import Companion, cached_image, is_companion
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
+from scheduler.drivers.stalls import Ending
 from scheduler.lifecycle.observed.adoption import Ambiguous
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.placement.claim import Claim, DiskShare, Role
@@ -285,9 +286,14 @@ def _servers(picture: Picture) -> Iterable[Difference]:
         elif any(host.uuid == server.host_id and host.fenced for host in inventory.hosts):
             text = f"server {server.name} is on a fenced host; `ringstead server show` says what can be done"
             yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.LOOK)
-        elif STATES[vm.power] is not server.state:
+        elif STATES[vm.power] is not server.state and not _waits(server, vm):
             text = f"server {server.name} is recorded as {server.state.value} and is {STATES[vm.power].value}"
             yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.ADOPT_STATE)
+
+
+def _waits(server: ServerRecord, vm: VmFacts) -> bool:
+    """Whether it is off only until the watcher starts it again."""
+    return server.state is ServerState.ACTIVE and (vm.stall is not None or vm.ending is Ending.FAILURE)
 
 
 def _copies(picture: Picture, server_id: str) -> str:

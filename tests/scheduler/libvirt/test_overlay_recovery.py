@@ -142,6 +142,8 @@ async def test_a_server_restarts_elsewhere_although_its_host_died_while_it_got_a
             await cloud.idle()
         assert (await cloud.controller.await_task(adding.task_id, math.inf)).state is TaskState.FAILED
         await assert_connected(cloud, other, "lan")
+        refused = other.run("nft", "list", "set", "inet", "ringstead-tunnels", "stale0").stdout
+        assert (await cards_of(cloud))[0].mac.replace(":", "").lstrip("0") in refused
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(host.power_on)
