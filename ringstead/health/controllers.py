@@ -14,7 +14,7 @@ from proxy.monitoring.health.verdict import Level
 from ringstead.node.maintenance import Permission
 from ringstead.processes.findings import Finding
 
-SPREAD: Final = "`ringstead controller failover automatic`"
+_AUTOMATIC: Final = "`ringstead controller failover automatic`"
 _PROMOTE: Final = "`ringstead controller promote`"
 
 
@@ -28,7 +28,6 @@ class Controller:
     active: bool | None = False
     """None: its node runs an earlier release, which does not say."""
     failover: str = ""
-    term: int = 0
     problem: str = ""
 
     @property
@@ -42,9 +41,9 @@ class Controller:
 
 
 def controller_findings(
-    controllers: Sequence[Controller], absent: Sequence[str], *, has_hosts: bool, zone_count: int
+    controllers: Sequence[Controller], absent: Sequence[str], *, has_hosts: bool, wants_standby: bool
 ) -> Iterator[Finding]:
-    """`absent` names the nodes that do not answer, any of which may have a controller."""
+    """`absent` names the nodes that have a controller and do not answer."""
     if all(one.active is False for one in controllers):
         if controllers or absent or has_hosts:
             text = "no controller is active, so servers can't be managed or restarted elsewhere"
@@ -54,9 +53,13 @@ def controller_findings(
         if not one.answers:
             text = f"the controller of {one.node} is down"
             yield Finding(Level.ATTENTION, text, "run `ringstead status` there", "controller-down", one.address)
-    if has_hosts and zone_count >= 3 and len(controllers) == 1 and not absent:
-        text = f"{controllers[0].node} has the only controller, so no server restarts elsewhere if it fails"
-        yield Finding(Level.WELL, text, f"run {SPREAD}", "one-controller")
+    able = [one.node for one in controllers if one.active or one.failover != "manual"]
+    if has_hosts and wants_standby and len(able) == 1 and not absent:
+        what = (
+            "has the only controller" if len(controllers) == 1 else "has a controller that no other replaces by itself"
+        )
+        text = f"{able[0]} {what}, so no server restarts elsewhere if it fails"
+        yield Finding(Level.WELL, text, f"run {_AUTOMATIC}", "one-controller")
 
 
 def controllers_without(controllers: Sequence[Controller], addresses: Collection[str]) -> Permission:
@@ -86,4 +89,4 @@ def _remedy(controllers: Sequence[Controller], absent: Sequence[str]) -> str:
         steps.append(f"run {command} on {standby.node}")
     elif controllers:
         steps.append(f"see the controller's log on {controllers[0].node}")
-    return ", or ".join(steps) or f"run {SPREAD}"
+    return ", or ".join(steps) or f"run {_AUTOMATIC}"

@@ -13,7 +13,7 @@ from proxy.sites.watch import LinkReport, trouble_text
 from ring.topology import Device
 from ringstead.node.pending import Pending
 from ringstead.node.record import Member
-from ringstead.processes.findings import Finding
+from ringstead.processes.findings import Finding, printable
 from ringstead.rings.move_rules import Wait
 from ringstead.settings.isolation import OFF_IN_COPY, PROMOTE
 from storage_node.cluster_time import ClockReport
@@ -65,7 +65,7 @@ def link_findings(report: LinkReport) -> list[Finding]:
     if not (troubled := report.troubled):
         return []
     several = f"replication to {len(troubled):,} targets is blocked or failing"
-    text = several if len(troubled) > 1 else _printable(trouble_text(troubled[0]))
+    text = several if len(troubled) > 1 else printable(trouble_text(troubled[0]))
     return [Finding(Level.ATTENTION, text, "see `ringstead bucket replicate`", "replication")]
 
 
@@ -75,10 +75,18 @@ def of_node_down(member: Member) -> Finding:
     return Finding(Level.ATTENTION, f"node {member} is down", remedy, "node-down", member.place.address)
 
 
+def of_maintenance(member: Member) -> Finding:
+    """The operator has taken the node out of service."""
+    remedy = f"`ringstead node maintenance off {member.name}` ends that"
+    return Finding(
+        Level.ATTENTION, f"{member.name} is in maintenance", remedy, "node-maintenance", member.place.address
+    )
+
+
 def of_concern(concern: Concern) -> Finding:
     """What the controller has found."""
     level = Level.WELL if concern.is_advice else Level.ATTENTION
-    return Finding(level, _printable(concern.text), _printable(concern.remedy), concern.kind, concern.subject)
+    return Finding(level, printable(concern.text), printable(concern.remedy), concern.kind, concern.subject)
 
 
 def of_unknown_servers() -> Finding:
@@ -125,8 +133,3 @@ def of_pools_down(problems: Mapping[str, str]) -> Finding:
     return Finding(
         Level.ATTENTION, text, f"check {whose} master and the network to it, and see `ringstead pool list`", "pool-down"
     )
-
-
-def _printable(text: str) -> str:
-    """Names and errors may contain characters that a terminal would act on."""
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)

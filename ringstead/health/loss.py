@@ -26,6 +26,7 @@ from ringstead.node.maintenance import Permission
 from ringstead.node.record import canonical
 from ringstead.node.registry import Registry
 from ringstead.one_machine.layout import DataDirectory
+from ringstead.processes.findings import printable
 from ringstead.processes.ring_disks import health_of, is_host
 from ringstead.settings.config import ServiceConfig
 
@@ -68,6 +69,13 @@ async def may_stop(
     return without_services(objects, machines, addresses)
 
 
+async def controllers_without_zone(settings: ServiceConfig, store: ObjectStore, zone: str) -> Permission:
+    """For a cluster of nodes. `zone` is written with its region: `r1z2`."""
+    machines = await ask_machines(settings, store)
+    inside = [one.place.address for one in machines.members if f"r{one.place.region}z{one.place.zone}" == zone]
+    return controllers_without(machines.controllers, inside) if machines.record else _NO_RECORD
+
+
 def without_services(objects: Permission, machines: Machines, addresses: Sequence[str]) -> Permission:
     """The answer for the objects, with all else counted. The loss of the controller is told, but is no reason for a no."""
     loss, ring = _loss_of(machines), health_of(machines.ring_news)
@@ -78,7 +86,9 @@ def without_services(objects: Permission, machines: Machines, addresses: Sequenc
         ring = replace(ring, stops={addresses[0]: disks})
     details = _details("controller", [controllers_without(machines.controllers, addresses).reason])
     if loss and loss.guests:
-        details += (f"servers: {loss.guests:,} would stay there; before you switch it off, ask with --power-off",)
+        details += (
+            f"servers: {loss.guests:,} would stay there; before a reboot, run `ringstead node may-stop --power-off`",
+        )
     return replace(maintenance.with_ring_disks(objects, addresses[0], ring), details=details)
 
 
@@ -106,11 +116,13 @@ def without_power(
         obstacles.append(control.reason)
     details += _details("controller", [control.reason])
     harm = "its servers would restart elsewhere" if loss and loss.guests else "no server runs there"
-    return Permission(not obstacles, next(iter(obstacles), f"clients are served without it, and {harm}"), details)
+    return Permission(
+        not obstacles, next(map(printable, obstacles), f"clients are served without it, and {harm}"), details
+    )
 
 
 def _details(title: str, lines: Sequence[str]) -> tuple[str, ...]:
-    return tuple(f"{title}: {line}" for line in lines if line)
+    return tuple(f"{title}: {printable(line)}" for line in lines if line)
 
 
 def _replicators(machines: Machines) -> dict[str, Mapping[str, Any]]:

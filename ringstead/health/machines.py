@@ -13,6 +13,8 @@ from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.errors import ClusterDown
 from ringstead.health.controllers import Controller
+from ringstead.node.controllers.choice import Controllers, Entry
+from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.hosts import HostPorts
 from ringstead.node.protocol import Report, ask_reports
 from ringstead.node.record import Member, Record
@@ -42,6 +44,7 @@ class Machines:
     ring_news: list[News] = field(default_factory=list)
     record: Record | None = None
     hosts: HostPorts = field(default_factory=HostPorts)
+    assigned: Controllers = field(default_factory=Controllers)
     reports: dict[int, Report] = field(default_factory=dict)
 
     @property
@@ -65,10 +68,16 @@ class Machines:
         return [_controller(*each) for each in sorted(told, key=lambda each: each[0])]
 
     @property
+    def absent_controllers(self) -> list[str]:
+        """The nodes that do not answer and have a controller. One of an earlier release may have."""
+        entries, old = self.assigned.entries, Entry(runs=True)
+        return [one.name for one, said in self.others if not said and entries.get(one.number, old).runs]
+
+    @property
     def judgement(self) -> Mapping[str, Any]:
-        """The `cloud_news` of the active controller. One that was replaced may still call itself active for a moment."""
+        """The `cloud_news` of the active controller."""
         told = (self.cloud, *(report.cloud or {} for report in self.reports.values()))
-        return max(told, key=lambda news: (bool(news.get("active")), news.get("term", 0), "answer" in news))
+        return max(told, key=lambda news: (bool(news.get("active")), "answer" in news))
 
     def ask_process(self, name: str, operation: str) -> dict[str, Any]:
         """What a process of this machine says; nothing if it does not answer. Blocks."""
@@ -105,6 +114,7 @@ async def ask_machines(settings: ServiceConfig, store: ObjectStore, without: Seq
             with suppress(StoreError), trio.move_on_after(ASK_S_MAX):
                 registry = Registry(store)
                 found.record, found.hosts = await registry.read(), await registry.read_hosts()
+                found.assigned = await StoredControllers(store).read_degraded()
         for member, _ in found.others:
             nursery.start_soon(ask_node, member)
     found.ring_news += [report.ring_disks for report in found.reports.values()]
@@ -116,4 +126,4 @@ def _controller(node: str, address: str, news: Mapping[str, Any] | None) -> Cont
         return Controller(node, address, active=None)
     if not news:
         return Controller(node, address, answers=False)
-    return Controller(node, address, True, news["active"], news["failover"], news["term"], news["problem"])
+    return Controller(node, address, True, news["active"], news["failover"], news["problem"])

@@ -33,9 +33,11 @@ from proxy.store.policy_table import PolicyTable
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
+from ring.ring import Ring
 from ringstead.health import findings as found
 from ringstead.health.controllers import Controller, controller_findings
 from ringstead.health.machines import ASK_S_MAX, Machines, ask_machines
+from ringstead.node.controllers.choice import MANUAL, survives_a_node
 from ringstead.node.pending import Pending, pending_changes
 from ringstead.node.state import AGENT
 from ringstead.processes.findings import Finding, of_all_silent, with_findings, worst_first
@@ -146,8 +148,13 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
     shown = [found.of_copy()] if cluster.is_copy else found.link_findings(store.links) if store.links else []
     shown += _service_findings(machines, silent)
     shown += [found.of_node_down(member) for address, member in down.items() if address not in holders]
-    shown += [*ring_findings(ring), *map(found.of_wait, store.waits), *_cloud_findings(machines, cloud)]
+    shown += [
+        *ring_findings(ring),
+        *map(found.of_wait, store.waits),
+        *_cloud_findings(cluster.rings[-1], machines, cloud),
+    ]
     shown += [found.of_pending(pending, store.verdict)] if pending else []
+    shown += [found.of_maintenance(one) for one in machines.members if one.number in machines.hosts.maintenance]
     objects = of_objects_only(with_clocks(store.verdict, clocks), shown)
     verdict, others = with_findings(objects, shown)
 
@@ -203,13 +210,15 @@ def _service_findings(machines: Machines, silent: Sequence[tuple[str, SilentServ
         yield from found.crash_findings(member.place.address, report.crashed if report else ())
 
 
-def _cloud_findings(machines: Machines, cloud: CloudHealth | None) -> Iterator[Finding]:
-    if machines.record or not machines.is_node:
+def _cloud_findings(ring: Ring, machines: Machines, cloud: CloudHealth | None) -> Iterator[Finding]:
+    # Without a record of nodes, only a standby can tell that a controller is active on another machine.
+    if machines.record or not (machines.is_node or machines.cloud.get("holder_alive")):
+        assigned, can_fail_over = machines.assigned, survives_a_node(ring)
         yield from controller_findings(
             machines.controllers,
-            [member.name for member, report in machines.others if not report],
+            machines.absent_controllers,
             has_hosts=bool(machines.hosts.ports),
-            zone_count=len({member.place.zone_name for member in machines.members}),
+            wants_standby=can_fail_over and assigned.policy != MANUAL and not assigned.obstacle(machines.members),
         )
     news = machines.judgement
     figures = news.get("figures", {})

@@ -30,7 +30,7 @@ def cloud_news(socket_dir: Path, without: Sequence[str] = ()) -> dict[str, Any]:
         role = call("controller.role", ROLE_S_MAX)
         # A controller whose database is not replicated has no role, and is always active.
         news = {"active": role.get("active", True), "failover": role.get("failover", "off")}
-        news |= {"term": role.get("token") or 0, "problem": role.get("problem", "")}
+        news |= {"problem": role.get("problem", ""), "holder_alive": role.get("holder_alive", True)}
         if news["active"]:
             kind, fields = ("ShowCloudLoss", {"addresses": list(without)}) if without else ("ShowCloudHealth", {})
             said = call("request", JUDGE_S_MAX, type=kind, fields=fields)

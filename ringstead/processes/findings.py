@@ -33,7 +33,7 @@ _OUTAGES: Final = {
 _HEADLINES: Final = {
     **_OUTAGES,
     "single-copy": "Some servers have a single copy",
-    "one-controller": "There is only one controller",
+    "one-controller": "No other controller would take over",
     "no-room": "Not all servers could restart after a failure",
 }
 _BY_LEVEL: Final = {
@@ -110,3 +110,8 @@ def with_findings(verdict: Verdict, findings: Sequence[Finding]) -> tuple[Verdic
         ), others
     before = [str(verdict)] * (verdict.level != Level.WELL) + [verdict.detail] * bool(verdict.detail)
     return replace(verdict, level=worst.level, text=worst.text, remedy=worst.remedy, detail="; ".join(before)), others
+
+
+def printable(text: str) -> str:
+    """Names and errors may contain characters that a terminal would act on."""
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
