@@ -1,9 +1,10 @@
 """What an idle node costs: processor time, wake-ups and memory of each process.
 
-    python -m bench.idle [--against CHECKOUT] [--seconds 30] [--objects 5000] [--up]
+    python -m bench.idle [--against CHECKOUT] [--seconds 30] [--objects 5000] [--standby | --up]
 
 It builds the three nodes of docs/start/cluster.md on loopback addresses, with default settings, and measures the second:
 empty, holding objects, and after its console was opened. The first also runs the controller, and has a line of its own.
+With `--standby`, failover is automatic, and the second node has a standby controller.
 
 PSS divides a page among all processes that map it, so several nodes on one machine flatter each other: they share the
 interpreter and its libraries. `alone` is what a node would take on a machine of its own: the PSS of its anonymous memory,
@@ -23,6 +24,7 @@ import urllib.request
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -100,17 +102,17 @@ def _print_row(name: str, figures: Sequence[float]) -> None:
 
 
 @contextmanager
-def three_nodes(checkout: Path, folder: Path, port: int, api_port: int) -> Iterator[None]:
+def three_nodes(checkout: Path, folder: Path, port: int, api_port: int, standby: bool) -> Iterator[None]:
     """A cluster whose second node is at 127.0.0.1, with all data in place. Raises SystemFailed."""
 
-    def node(number: int, *words: str, check: bool = True) -> str:
+    def node(number: int, *words: str, check: bool = True, group: str = "node") -> str:
         settings = {"PYTHONPATH": str(checkout), "RINGSTEAD_NODE": str(folder / f"n{number}" / "node.toml")}
-        command = [sys.executable, "-m", "ringstead", "node", *words]
+        command = [sys.executable, "-m", "ringstead", group, *words]
         done = subprocess.run(
             command, cwd=folder, env=os.environ | settings, capture_output=True, text=True, check=False
         )
         if check and done.returncode:
-            raise SystemFailed(f"node {words[0]}: {done.stderr}")
+            raise SystemFailed(f"{group} {words[0]}: {done.stderr}")
         return done.stdout
 
     ports = f"--port={port}", f"--api-port={api_port}", f"--node-port={free_port_range('', port, 4)}"
@@ -121,6 +123,8 @@ def three_nodes(checkout: Path, folder: Path, port: int, api_port: int) -> Itera
             stack.callback(node, number, "stop", check=False)
             node(number, *how, f"--address={address}", f"--zone=z{number}", *ports, "--allow-folders", f"disk{number}")
         node(1, "apply", "--yes", "--wait")
+        if standby:
+            node(1, "failover", "automatic", group="controller")
         yield
 
 
@@ -133,16 +137,19 @@ def fill(state_dir: Path, port: int, count: int) -> None:
     send_each(port, (head + os.urandom(OBJECT_BYTES) for head in heads))
 
 
-def measure_nodes(checkout: Path, folder: Path, seconds: float, object_count: int) -> None:
+def measure_nodes(checkout: Path, folder: Path, seconds: float, object_count: int, standby: bool) -> None:
     """The nodes of a cluster of three."""
     port, api_port = free_port(), free_port()
-    nodes = {"storage node": folder / "n2" / "state", "node with controller": folder / "n1" / "state"}
-    with three_nodes(checkout, folder, port, api_port):
+    nodes = {
+        "node with standby" if standby else "storage node": folder / "n2" / "state",
+        "node with controller": folder / "n1" / "state",
+    }
+    with three_nodes(checkout, folder, port, api_port, standby):
         measure("empty", nodes, seconds)
         fill(folder / "n1" / "state", port, object_count)
         measure(f"{object_count:,} objects", nodes, seconds)
         began_s = time.monotonic()
-        urllib.request.urlopen(f"http://127.0.0.1:{api_port}/", timeout=60).close()
+        urllib.request.urlopen(f"http://127.0.0.1:{api_port}/console/buckets", timeout=60).close()
         measure(f"console opened in {time.monotonic() - began_s:.1f} s", nodes, seconds)
 
 
@@ -164,14 +171,16 @@ def main() -> None:
     )
     parser.add_argument("--seconds", type=float, default=30.0, help="of each measurement")
     parser.add_argument("--objects", type=int, default=5000, help="of 4 KiB")
-    parser.add_argument("--up", action="store_true", help="`ringstead up` instead of three nodes")
+    kinds = parser.add_mutually_exclusive_group()
+    kinds.add_argument("--standby", action="store_true", help="three controllers with automatic failover")
+    kinds.add_argument("--up", action="store_true", help="`ringstead up` instead of three nodes")
     arguments = parser.parse_args()
     if arguments.seconds <= 0:
         parser.error("--seconds must be above 0")
     for checkout in filter(None, (Ringstead.checkout, arguments.against)):
         print(f"\n{checkout}")
         with tempfile.TemporaryDirectory(prefix="ringstead-idle-") as folder:
-            run = measure_up if arguments.up else measure_nodes
+            run = measure_up if arguments.up else partial(measure_nodes, standby=arguments.standby)
             run(checkout.resolve(), Path(folder), arguments.seconds, arguments.objects)
 
 

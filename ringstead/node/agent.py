@@ -101,7 +101,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
         nursery.start_soon(agent.follow)
         serve = partial(agent.serve, server_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
-        operations = {"time": agreed_time, "names": agent.names}
+        operations = {"time": agreed_time, "names": agent.names, "reread_controller": agent.reread_controller}
         await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), operations)
         await nursery.start(serve_gateway, Finder(node.directory), node.directory.run_dir)
         with trio.move_on_after(FOLLOW_S):  # so that the first command after a join finds the controller
@@ -131,6 +131,12 @@ class Agent:
     async def names(self, _: Mapping[str, Any]) -> Answer:
         """The nodes' names as last read, for shell completion."""
         return {"names": [member.name for member in self._record.members] if self._record else []}
+
+    async def reread_controller(self, _: Mapping[str, Any]) -> Answer:
+        """For `node restart --controller`, which has checked node.toml."""
+        self._node = node = self._node.with_controller_reread()
+        self._controllers = ControllerFollower(self._registry.controllers, node.settings, node.member.number)
+        return {}
 
     async def follow(self) -> None:
         """Follow the record until cancelled."""

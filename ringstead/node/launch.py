@@ -19,7 +19,7 @@ from typing import Final
 from ringstead.errors import ClusterDown, ServiceFailed
 from ringstead.node import network
 from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
-from ringstead.node.state import Node
+from ringstead.node.state import AGENT, Node
 from ringstead.one_machine.up import SUPERVISOR
 from ringstead.processes.control import Answer, ask, control_path
 from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
@@ -27,6 +27,7 @@ from ringstead.settings.config import NETWORK_SOCKET
 
 UNIT: Final = "ringstead.service"
 NETWORK_UNIT: Final = "ringstead-network.service"
+_RESTART_S_MAX: Final = 120.0
 _LOOK_S: Final = 0.2
 
 
@@ -129,6 +130,18 @@ def stop(node: Node) -> None:
                 select.select([handle], [], [])
             finally:
                 os.close(handle)
+
+
+def restart_controller(node: Node) -> bool:
+    """Start, restart or stop only its controller, as node.toml says. Whether one runs now. Raises RingsteadError."""
+    if not is_running(node):
+        raise ClusterDown(f"{node.member} is not running; `ringstead node start` starts it")
+    for service, operation in ((AGENT, "reread_controller"), (SUPERVISOR, "restart_controller")):
+        answer = ask(control_path(node.directory.run_dir, service), operation, _RESTART_S_MAX)
+        if error := answer.get("error"):
+            is_old = error.startswith("no such operation")
+            raise ServiceFailed("the node runs an earlier release; restart all of it" if is_old else error)
+    return bool(answer["runs"])
 
 
 def _supervisor(node: Node) -> Answer:

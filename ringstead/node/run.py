@@ -34,7 +34,7 @@ from ringstead.processes import logs
 from ringstead.processes.control import Answer, ask, control_path, serve_control
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
 from ringstead.processes.sockets import is_port_free
-from ringstead.processes.supervisor import ServiceSpec, Supervisor
+from ringstead.processes.supervisor import ServiceSpec, State, Supervisor
 from ringstead.rings.in_force import load_ring
 from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import RING_DISKS, split_port
@@ -42,6 +42,7 @@ from storage_node.polling import next_poll
 
 LOOK_S: Final = 1.0
 RENEW_S: Final = RENEW_AFTER.total_seconds()
+CONTROLLER_START_S: Final = 45.0
 CERTIFICATE_LOOK_S: Final = 5.0
 
 log = structlog.get_logger("ringstead.node")
@@ -188,6 +189,7 @@ class _Running:
         self._notify_socket = notify_socket
         self._say = say
         self._ready = False
+        self._changing = trio.Lock()
 
     async def run(self, stop: Stop) -> None:
         async def ready(_: Mapping[str, Any]) -> Answer:
@@ -197,7 +199,9 @@ class _Running:
         operations = up.control_operations(self._supervisor, lambda: _specs(self._node, self._shape), stop)
         path = control_path(self._node.directory.run_dir, up.SUPERVISOR)
         async with trio.open_nursery() as nursery:
-            await nursery.start(serve_control, path, {**operations, "ready": ready})
+            await nursery.start(
+                serve_control, path, {**operations, "ready": ready, "restart_controller": self._restart_controller}
+            )
             nursery.start_soon(self._announce, stop)
             nursery.start_soon(self._follow, stop)
             nursery.start_soon(self._renew)
@@ -249,20 +253,32 @@ class _Running:
             try:
                 if (content := [file.read_bytes() for file in files if file.exists()]) == seen:
                     continue
-                if (node := self._node.refreshed()) != self._node:
-                    await self._adopt(node)
+                async with self._changing:
+                    if (node := self._node.refreshed()) != self._node:
+                        await self._adopt(node)
                 seen = content
             except (RingsteadError, OSError) as error:
                 log.error("the state folder can't be kept up to date", reason=str(error))
         self._say(left_text(self._node))
         stop.set()
 
-    async def _adopt(self, node: Node) -> None:
+    async def _restart_controller(self, _: Mapping[str, Any]) -> Answer:
+        await self._supervisor.started.wait()
+        async with self._changing:
+            await self._adopt(self._node.refreshed().with_controller_reread(), restart=True)
+        if service := self._supervisor.services.get("controller"):
+            with trio.move_on_after(CONTROLLER_START_S):
+                await service.until_ready()
+            if service.state is not State.READY:
+                return {"error": f"the controller does not start: {service.last_words or 'see its log'}"}
+        return {"runs": service is not None}
+
+    async def _adopt(self, node: Node, *, restart: bool = False) -> None:
         """Start and stop only the services that differ."""
         before, self._shape = self._node, node.write_services()
         await self._supervisor.adopt(_specs(node, self._shape))
         self._node = node
-        if before.runs_controller and node.runs_controller and before.controller() != node.controller():
+        if before.runs_controller and node.runs_controller and (restart or before.controller() != node.controller()):
             await self._supervisor.restart("controller")
 
     async def _renew(self) -> None:

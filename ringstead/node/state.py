@@ -76,6 +76,15 @@ class Node:
         """With the same settings, and the disks and the assignment that it has now."""
         return replace(self, member=_read_member(self.directory), assignment=Assignment.read(self.directory.path))
 
+    def with_controller_reread(self) -> Node:
+        """With what node.toml now says about the controller, and all else unchanged. Raises ConfigError."""
+        old, new = self.settings, load_settings(self.settings.file)
+        config = replace(
+            old.config, run_controller=new.config.run_controller, standby_controller=new.config.standby_controller
+        )
+        tables = {**old.tables, "controller": new.tables.get("controller", {})}
+        return replace(self, settings=replace(old, config=config, tables=tables))
+
     @property
     def runs_controller(self) -> bool:
         """Whether its node.toml or the cluster gives it a controller."""

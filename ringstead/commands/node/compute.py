@@ -11,6 +11,7 @@ import click
 
 from ring.text import text_of, toml_document
 from ringstead.commands.access import run_command
+from ringstead.commands.node.interruption import warn_of_restart
 from ringstead.commands.node.joining import bridge_option, parse_assignment
 from ringstead.commands.node.running import start_and_say
 from ringstead.commands.node.session import this_node
@@ -88,6 +89,7 @@ def _apply(node: Node, text: str, settings: NodeSettings) -> None:
     os.chown(file, before.st_uid, before.st_gid)
     file.chmod(before.st_mode)
     if launch.is_running(node):
+        warn_of_restart(node)
         launch.stop(node)
         start_and_say(replace(node, settings=settings))
 

@@ -66,11 +66,18 @@ def stop() -> None:
 
 
 @click.command()
-def restart() -> None:
-    """Check node.toml, then stop and start this node."""
+@click.option("--controller", is_flag=True, help="Start, restart or stop only the controller, as node.toml says.")
+def restart(controller: bool) -> None:
+    """Check node.toml, then stop and start this node. It warns first if that interrupts clients."""
     node = Node.load(node_file())
+    if controller:
+        click.echo(f"{node.member} runs {'a' if launch.restart_controller(node) else 'no'} controller.")
+        return
+    from ringstead.commands.node.interruption import warn_of_restart
+
     node.settings.check_certificate()
     check_address(node)
+    warn_of_restart(node)
     launch.stop(node)
     start_and_say(node)
 

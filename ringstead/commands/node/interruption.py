@@ -1,0 +1,56 @@
+"""The warning before a node restarts.
+
+It never refuses, and never asks: a restart is also the remedy for a broken node, and scripts rely on it. On a terminal it
+leaves a moment for Ctrl-C.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from typing import Final
+
+import click
+import trio
+
+from ringstead.commands.access import open_store, run_command
+from ringstead.errors import RingsteadError
+from ringstead.health.controllers import controllers_without
+from ringstead.health.loss import may_stop
+from ringstead.health.machines import ask_machines
+from ringstead.node import launch
+from ringstead.node.state import Node
+
+CHECK_S_MAX: Final = 20.0
+PAUSE_S: Final = 5.0
+
+
+def warn_of_restart(node: Node) -> None:
+    """Print what clients would notice, if the node runs."""
+    if not launch.is_running(node):
+        return
+    try:
+        with launch.as_owner(node):
+            warnings = run_command(lambda: _warnings(node))
+    except (RingsteadError, OSError) as error:
+        warnings = [f"may interrupt clients, and that could not be checked: {error}"]
+    for warning in warnings:
+        click.echo(f"Warning: this restart {warning}.")
+    click.echo(f"Clients that use only {node.member.place.address} are interrupted until it is back.", err=True)
+    if warnings and sys.stdin.isatty() and sys.stdout.isatty():
+        click.echo(f"It begins in {PAUSE_S:g} s; Ctrl-C cancels it.")
+        threading.Event().wait(PAUSE_S)
+
+
+async def _warnings(node: Node) -> list[str]:
+    settings, address = node.proxy(), node.member.place.address
+    with trio.move_on_after(CHECK_S_MAX):
+        async with open_store(settings) as store:
+            data = await may_stop(settings, store, [address], census_s_max=CHECK_S_MAX / 2)
+            machines = await ask_machines(settings, store, [address])
+            control = controllers_without(machines.controllers, [address])
+            warnings = [] if data.may_stop else [f"may interrupt the clients of all nodes: {data.reason}"]
+            if node.runs_controller and not control.may_stop:
+                warnings.append(f"interrupts commands and APIs for servers: {control.reason}")
+            return warnings
+    return [f"may interrupt clients: the cluster has not answered in {CHECK_S_MAX:g} s"]
