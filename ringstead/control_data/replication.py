@@ -54,6 +54,8 @@ YIELD_SHARE: Final = 0.5
 """Of the lease. A controller that has stepped down gives the others this long to take over."""
 TOKEN_AGE_S_MAX: Final = 5.0
 """While the journal grows the head gets a new token this often, so that an old copy of the folder does not own it."""
+IDLE_TOKEN_AGE_S_MAX: Final = 30.0
+"""The same otherwise. A controller whose own disk is full or broken fails at that, and gives way."""
 TOKENS_KEPT: Final = 8
 LOCK_RETRY_S: Final = 0.05
 
@@ -401,7 +403,8 @@ class Replication:
         token, lease_s = await self._next_token(head), 0.0 if release else self.lease_s
         head = replace(head, token=token, holder=self.name, lease_s=lease_s, automatic=self.automatic)
         head = replace(head, has_heartbeat=self.journaling, complete=head.complete and self.journaling)
-        self._new_token_s = math.inf  # also if it fails: a lock on the head must not hold up the journal
+        # Also if the write fails: a lock on the head must not hold up the journal.
+        self._new_token_s = started_s + IDLE_TOKEN_AGE_S_MAX
         head = await self._stored.write_head(head)
         self.seen, self._seen_s, self._renewed_s = head, self._now_s(), max(self._renewed_s, started_s)
         await self._note(replace(read_marker(self.file.path), standby=False))
