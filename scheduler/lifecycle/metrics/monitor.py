@@ -38,10 +38,12 @@ class Histories:
 
     def __init__(self) -> None:
         self._by_id: dict[str, History] = {}
+        self._now_s = trio.current_time
 
     def add(self, key: str, span_s: float, load: Load, host: str) -> None:
         """Take a sample that has just arrived."""
-        now_s = trio.current_time()
+        self._now_s = trio.lowlevel.current_clock().current_time  # `current` also runs in the database's thread
+        now_s = self._now_s()
         if key not in self._by_id:
             self._by_id[key] = History(now_s)
         self._by_id[key].add(now_s, span_s, load, host)
@@ -49,7 +51,7 @@ class Histories:
     def current(self, key: str, host: str) -> tuple[Load, Totals] | tuple[None, None]:
         """The latest figures, if they are fresh and were measured on that host."""
         found = self._by_id.get(key)
-        if found is None or found.host != host or trio.current_time() - found.measured_s > FRESH_S:
+        if found is None or found.host != host or self._now_s() - found.measured_s > FRESH_S:
             return None, None
         return found.latest, found.totals
 
