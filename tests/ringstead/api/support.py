@@ -17,6 +17,7 @@ from ringstead.api.core.backend import Backend
 from ringstead.api.core.rights import may
 from ringstead.api.core.server import Server
 from ringstead.services.controller.backup_store import StoreBackups
+from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from tests.scheduler.served import ServedCloud, served_cloud
 from tests.support.small_cluster import small_cluster
@@ -57,9 +58,11 @@ async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served
             object.__setattr__(cloud.controller.tools, "backups", StoreBackups(small.store))
         sockets = open_listeners("127.0.0.1", 0)
         port = sockets[0].getsockname()[1]
+        folder.mkdir(parents=True, exist_ok=True)
+        write_private(key_file := folder / "api.key", KEY.hex())
         backend = Backend(
             config=ApiConfig(port=port),
-            proxy=ProxyConfig(),
+            proxy=ProxyConfig(ring_file=folder / "ring", socket_dir=folder / "run", cluster_key_file=key_file),
             cluster=small.cluster,
             store=small.store,
             identity=Identity(small.store, KEY),

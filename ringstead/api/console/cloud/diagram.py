@@ -26,7 +26,7 @@ from scheduler.service.balancers import BalancerDetails, ListBalancers
 from scheduler.service.networks import ListNetworks, NetworkDetails
 from scheduler.service.ports import ListPorts
 from scheduler.service.routers import ListFloatingIps, ListRouters, RouterDetails
-from scheduler.service.server_details import silence_of
+from scheduler.service.server_details import silence_of, stall_of
 from scheduler.service.servers import SummarizeServers
 
 routes = Routes()
@@ -82,7 +82,8 @@ async def _servers(visit: Visit, project: str) -> dict[str, list[Thing]]:
         outer += floating.get(port.record.id, ())
 
     def state(server: ServerSummary) -> Badge:
-        return server_state(server.record, silence_of(server.record, things.pools_of(visit).links))
+        record, links = server.record, things.pools_of(visit).links
+        return server_state(record, silence_of(record, links), stall_of(record, links))
 
     found: dict[str, list[Thing]] = {}
     for server in sorted(await visit.ask(SummarizeServers(project)), key=lambda one: natural(displayed(one.record))):

@@ -8,12 +8,12 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.backups import backups_of
+from ringstead.api.console.cloud.meters import cpu_cell, memory_cell
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.recovery import recovery_notice
 from ringstead.api.console.cloud.safety import HEADING, copy_tables, safety_cell, safety_fact, safety_notices
 from ringstead.api.console.cloud.server_actions import ACTIONS, RESTARTS, offers
 from ringstead.api.console.cloud.things import key_of, link, state_badge
-from ringstead.api.console.cluster.load import cpu_cell, memory_cell
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import (
     Badge,
@@ -37,6 +37,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.drivers.metrics import Load
+from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
 from scheduler.lifecycle.safety.disks import worst
@@ -48,7 +49,7 @@ from scheduler.records.networks import Direction, Protection
 from scheduler.records.types import ServerRecord
 from scheduler.service.ports import ListPorts
 from scheduler.service.qos_policies import ListQosPolicies, QosPolicyDetails
-from scheduler.service.server_details import ServerDetails, silence_of
+from scheduler.service.server_details import ServerDetails, silence_of, stall_of
 from scheduler.service.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers
 from scheduler.service.stats import ListServerStats
 
@@ -82,8 +83,10 @@ _POLICIES: Final = {
 }
 
 
-def server_state(record: ServerRecord, silence: str) -> Badge:
-    """A server that can't be seen must not look healthy."""
+def server_state(record: ServerRecord, silence: str, stall: Stall | None) -> Badge:
+    """A server that can't be seen, or that waits, must not look healthy."""
+    if stall and not silence:
+        return Badge(stall.label, "bad")
     words = {"dead": "host down", "silent": "host silent", "fenced": "host fenced"}
     return Badge(words.get(silence, silence), "bad") if silence else state_badge(record.state)
 
@@ -103,7 +106,7 @@ async def servers(visit: Visit) -> Page:
             return Meter(one.progress, work_text(one.work), progress=True)
         marks = {"locked": one.record.locked_by, "rescue": one.record.rescue_image}
         return (
-            server_state(one.record, silence_of(one.record, pools)),
+            server_state(one.record, silence_of(one.record, pools), stall_of(one.record, pools)),
             *(Badge(mark) for mark, on in marks.items() if on),
         )
 
@@ -151,7 +154,7 @@ def server_page(visit: Visit, server: ServerDetails, blocks: Sequence[Block]) ->
     return Page(
         displayed(record),
         [*_notices(server), *blocks],
-        subtitle=(server_state(record, server.silence), record.description),
+        subtitle=(server_state(record, server.silence, server.stall), record.description),
         buttons=[
             Button(path, {**key, "leave": "1" * path.endswith("delete")})
             for path in paths
@@ -168,6 +171,8 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
         yield Notice("A task is running", "busy", [things.state_cell(record.state, server.task), server.task.error])
     if server.silence:
         yield Notice(_SILENCES[server.silence], "bad", [f"When it was last seen, it was {record.state.value}."])
+    elif server.stall:
+        yield Notice(f"It is {server.stall.label}", "bad", [f"{server.stall.text[:1].upper()}{server.stall.text[1:]}."])
     if server.recovery:
         yield recovery_notice("It cannot restart elsewhere", record.project, server.recovery)
     yield from safety_notices(worst(server.disk_safety))

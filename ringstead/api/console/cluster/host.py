@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringstead.api.console.cloud.meters import cpu_cell, memory_cell
 from ringstead.api.console.cloud.things import state_badge
 from ringstead.api.console.cluster.fencing import failure_notices
 from ringstead.api.console.cluster.hosts import ACTIONS, host_memory, host_state, host_vcpus, offers
-from ringstead.api.console.cluster.load import STYLES, cpu_cell, load_charts, memory_cell, period_of
+from ringstead.api.console.cluster.load import STYLES, load_charts, period_of
 from ringstead.api.console.cluster.storage import usage_columns
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Routes
 from ringstead.api.console.frame.view import (

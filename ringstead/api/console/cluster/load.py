@@ -1,4 +1,4 @@
-"""The load of a host or server, as graphs and as cells of a table."""
+"""The load of a host or server, as graphs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ringstead.api.console.cluster.charts import chart
-from ringstead.api.console.frame.view import Beside, Block, Cell, Custom, Meter, Refused
+from ringstead.api.console.frame.view import Beside, Block, Custom, Refused
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
@@ -53,21 +53,3 @@ def load_charts(period: Period, series: Series, cpu_count: int, memory_bytes: in
     note = f"Averages over {age_text(series.step_s)}. They are kept for a day, or until the controller restarts."
     periods = Custom("periods.html", {"periods": _PERIODS, "chosen": period.value, "note": note})
     return [periods, Beside([cpu, memory]), Beside([disk, network])]
-
-
-def cpu_cell(load: Load | None, cpu_count: int) -> Cell:
-    """Empty if it was not measured."""
-    if load is None or load.cpus is None:
-        return ""
-    share = load.cpus / (cpu_count or 1)
-    return Meter(share, f"{share:.0%} of {cpu_count}")
-
-
-def memory_cell(load: Load | None, memory_bytes: int) -> Cell:
-    """Empty if it was not measured."""
-    return "" if load is None or load.memory_bytes is None else size_meter(load.memory_bytes, memory_bytes)
-
-
-def size_meter(used_bytes: float, size_bytes: int) -> Meter:
-    """`1.0 GiB of 4.0 GiB`."""
-    return Meter(used_bytes / (size_bytes or 1), f"{size_text(used_bytes)} of {size_text(size_bytes)}")

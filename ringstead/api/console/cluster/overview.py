@@ -1,8 +1,10 @@
-"""The first page: whether all data is safe and what needs attention, then capacity, traffic, backups and tasks.
+"""The first page: whether anything is down or at risk, then capacity, traffic, backups and tasks.
 
 Administrators see the cluster, everybody else their project.
 
-Invariant: the page is most needed when something is broken. A part that fails or hangs becomes a line that says so.
+Invariants:
+- The headline is green only if nothing is down, nothing has a single copy, and every part has answered.
+- The page is most needed when something is broken. A part that fails or hangs becomes a line that says so.
 """
 
 from __future__ import annotations
@@ -20,10 +22,13 @@ from proxy.monitoring.health.verdict import Level, Verdict
 from proxy.sites.watch import trouble_text
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
-from ringstead.api.console.cloud.things import link
+from ringstead.api.console.cloud.server_health import project_findings
+from ringstead.api.console.cloud.things import link, pools_of
 from ringstead.api.console.cluster import ring_disks
 from ringstead.api.console.cluster.backup_summary import BackupSummaries, backup_tile
 from ringstead.api.console.cluster.charts import chart
+from ringstead.api.console.cluster.health import HealthWatch, finding_cell, health_facts
+from ringstead.api.console.cluster.host_tiles import host_tiles
 from ringstead.api.console.cluster.layouts import layout_tables, stored_bytes
 from ringstead.api.console.cluster.survey import TONES, Survey, sentence, survey
 from ringstead.api.console.frame.routes import SIGNED_IN, Menu, Routes, cloud
@@ -45,7 +50,8 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.site_links import visible_links
-from ringstead.processes.findings import Finding
+from ringstead.health.survey import Health
+from ringstead.processes.findings import Finding, worst_first
 from ringstead.processes.ring_disks import of_objects_only, ring_findings
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
@@ -57,14 +63,19 @@ from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.service.backups import ShowProtection
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.failures import ListFailed
-from scheduler.service.hosts import ListHosts
 from scheduler.service.quotas import QuotaDetails, ShowQuota
+from scheduler.service.servers import SummarizeServers
+from scheduler.service.stats import ListHostStats, ListStorageUsage
 from scheduler.service.tasks import ListTasks, WaitForTask
 
 routes = Routes()
 
 PART_S_MAX: Final = 4.0
 CONCERNS_SHOWN: Final = 8
+_DRAWN_APART: Final = (
+    "objects:", "clocks:", "device-", "disks-filling:", "ring-disks:", "replication:", "tasks-held:", "backup-failed:",
+)  # fmt: skip
+"""The keys of findings for which this page asks by itself, so that it shows them however long other machines take."""
 HEADLINES: Final = {
     Level.WELL: "All data is safe",
     Level.ATTENTION: "No copy is missing, but the cluster needs attention",
@@ -85,10 +96,14 @@ class _Parts:
     charts: list[Block] = field(default_factory=list)
     rest: list[Block] = field(default_factory=list)
     ring: RingHealth | None = None
+    health: Health | None = None
+    findings: list[Finding] = field(default_factory=list)
+    host_tiles: list[Block] = field(default_factory=list)
 
 
 @routes.page("/", "Overview", SIGNED_IN, menu=Menu("", "home"))
 async def overview(visit: Visit) -> Page:
+    visit.shared(HealthWatch).begin()
     parts = _Parts(await survey(visit), "" if visit.admin else visit.project)
     if visit.admin:
         parts.concerns += _concerns(parts.survey)
@@ -97,15 +112,21 @@ async def overview(visit: Visit) -> Page:
     elif visit.user.iam is None and not visit.user.guest:
         await _add("Storage", _project_storage, visit, parts)
     await _add("Disks on the ring", _ring_disks, visit, parts)
+    await _health(visit, parts)
     if visit.may("server.list"):
+        await _add("The state of servers", _server_health, visit, parts)
         await _add("Servers", _hosts if visit.admin else _project_servers, visit, parts)
         await _add("Failures", _failures, visit, parts)
         await _add("Tasks", _tasks, visit, parts)
         await _add("Backups", _backups, visit, parts)
     if parts.survey.verdict.level != Level.FAILING:
         await _add("Replication", _replication, visit, parts)
-    rows: list[Block] = [Beside(row) for row in (parts.tiles, parts.charts, [*parts.rest, _endpoints(visit)]) if row]
-    rows[1:1] = layout_tables(parts.survey) if visit.admin else []
+    rows: list[Block] = [Beside(row) for row in (parts.tiles, parts.host_tiles) if row]
+    if (health := parts.health) and (health.cloud or health.machines.hosts.ports):
+        rows.append(Beside([health_facts(health, parts.survey.verdict), *parts.rest]))
+        parts.rest.clear()
+    rows += layout_tables(parts.survey) if visit.admin else []
+    rows += [Beside(row) for row in (parts.charts, [*parts.rest, _endpoints(visit)]) if row]
     return Page("Overview", [*_statements(visit, parts), *rows], styles=["cluster.css"])
 
 
@@ -149,15 +170,28 @@ def _ring_headline(ring: RingHealth | None, findings: Sequence[Finding], verdict
     return Notice(text, TONES[level]) if text and level > verdict.level else None
 
 
+def _with_cloud(first: Notice, findings: Sequence[Finding], level: Level) -> Notice:
+    """The headline on the data, whose `level` is given, unless the findings are worse. They come worst first."""
+    if first.tone == "bad":
+        return first
+    if down := next((one for one in findings if one.is_outage or one.level == Level.FAILING), None):
+        return Notice(down.headline, "bad")
+    if findings and (findings[0].level > level or first.tone != "warn"):
+        return Notice(findings[0].headline, "warn")
+    return first
+
+
 def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
-    findings, concerns = ring_findings(parts.ring), parts.concerns
-    verdict = of_objects_only(parts.survey.verdict, findings)
+    of_ring, findings = ring_findings(parts.ring), worst_first(parts.findings)
+    verdict = of_objects_only(parts.survey.verdict, [*of_ring, *findings])
     said = [str(verdict), verdict.detail] if visit.admin else []
     said.insert(0 if verdict.level == Level.WELL else len(said), verdict.caveat)  # first the reason for the headline
-    first = _ring_headline(parts.ring, findings, verdict) or headline(verdict, has_concerns=bool(concerns))
-    grave = [str(finding) for finding in findings if visit.admin and finding.level >= Level.FEWER_COPIES]
-    yield replace(first, details=[*map(sentence, (*grave, *said))])
-    if concerns:
+    first = _ring_headline(parts.ring, of_ring, verdict) or headline(verdict, has_concerns=bool(parts.concerns))
+    first = _with_cloud(first, findings, max([verdict.level, *(one.level for one in of_ring)]))
+    reasons = [one for one in findings if one.is_outage or one.headline == first.text][:CONCERNS_SHOWN]
+    grave = [str(one) for one in of_ring if visit.admin and one.level >= Level.FEWER_COPIES]
+    yield replace(first, details=[*map(finding_cell, reasons), *map(sentence, (*grave, *said))])
+    if concerns := [*(finding_cell(one) for one in findings if one not in reasons), *parts.concerns]:
         more = [f"And {len(concerns) - CONCERNS_SHOWN:,} more."] if concerns[CONCERNS_SHOWN:] else []
         yield Notice("Needs attention", "warn", [*concerns[:CONCERNS_SHOWN], *more])
 
@@ -267,16 +301,31 @@ def _quota(used: int, limit: int | None, text: Callable[[int], str] = str) -> Ce
 
 
 async def _hosts(visit: Visit, parts: _Parts) -> None:
-    hosts = await visit.ask(ListHosts())
-    parts.concerns += [Link(f"Host {one.name}: {one.state}.", "/hosts") for one in hosts if one.state != "up"]
-    share = sum(one.memory_mib for one in hosts) / (sum(one.memory_limit_mib for one in hosts) or 1)
-    parts.tiles.append(
-        Tile(
-            "Servers",
-            Link(f"{sum(one.servers for one in hosts):,}", "/servers", {"all": "1"}),
-            Meter(share, f"{share:.0%} of hosts' memory"),
-        )
-    )
+    stats = await visit.ask(ListHostStats())
+    told = {one.subject for one in parts.findings if one.kind.startswith("host-")}
+    closed = (one.host for one in stats if one.host.state != "up" and one.host.name not in told)
+    parts.concerns += [Link(f"Host {host.name}: {host.state}.", "/hosts") for host in closed]
+    parts.host_tiles += host_tiles(stats, await visit.ask(ListStorageUsage()))
+
+
+async def _health(visit: Visit, parts: _Parts) -> None:
+    """Members learn only that something is down."""
+    health, problem = await visit.shared(HealthWatch).result()
+    if problem:
+        parts.concerns.append(problem if visit.admin else "The cluster's health can't be shown in full.")
+    if health and visit.admin:
+        here = f"service:{visit.backend.proxy.node}/"
+        parts.health = health
+        parts.findings += [one for one in health.findings if not one.key.startswith((*_DRAWN_APART, here))]
+    elif health and any(one.is_outage or one.kind.endswith("-down") for one in health.findings):
+        parts.concerns.append("A part of the cluster is down. Administrators see which.")
+
+
+async def _server_health(visit: Visit, parts: _Parts) -> None:
+    """For members, and for administrators while the survey says nothing of the servers."""
+    if parts.health is None or parts.health.cloud is None:
+        servers = await visit.ask(SummarizeServers(parts.project))
+        parts.findings += project_findings((one.record for one in servers), pools_of(visit).links)
 
 
 async def _ring_disks(visit: Visit, parts: _Parts) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from ringstead.api.console.cloud.meters import size_meter
 from ringstead.api.console.cloud.safety import HEADING, safety_cell
 from ringstead.api.console.cloud.things import link, state_badge
-from ringstead.api.console.cluster.load import size_meter
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Beside,

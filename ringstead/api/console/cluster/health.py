@@ -1,0 +1,116 @@
+"""The judgement of `ringstead.health` for the overview: one survey for all visitors, and how its parts look.
+
+Problem: beside a frozen node a survey takes longer than a page may wait.
+
+Idea: it runs in the background. A page waits briefly, and then shows the previous survey.
+
+Invariant: a page that has no current survey says so, and is not green.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from proxy.monitoring.health.verdict import Level, Verdict
+from ringstead.api.console.cluster.survey import FRESH_S, sentence
+from ringstead.api.console.frame.site import explained
+from ringstead.api.console.frame.view import Badge, Cell, Facts, Link
+from ringstead.api.core.backend import Backend
+from ringstead.health.survey import Health, survey_cluster
+from ringstead.processes.findings import Finding
+from scheduler.lifecycle.safety.disks import Safety
+
+WAIT_S_MAX: Final = 3.0
+SHOWN_S_MAX: Final = 60.0
+_PAGES: Final = {
+    "/servers": ("servers-down", "servers-paused", "servers-unknown", "single-copy"),
+    "/networks/routers": ("routers-down",),
+    "/networks/load-balancers": ("balancers-down",),
+    "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
+    "/pools": ("pool-down",),
+    "/storage": (
+        "storage-full",
+        "storage-low",
+    ),
+    "/nodes": ("node-down", "node-maintenance", "service", "controller-down", "no-controller", "one-controller"),
+    "/ring": ("pending", "move"),
+}
+_DOWN, _FINE, _UNKNOWN = Badge("down", "bad"), Badge("ok", "good"), Badge("unknown", "warn")
+
+
+class HealthWatch:
+    """Surveys only while somebody looks."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._health: Health | None = None
+        self._problem = ""
+        self._began_s = self._ended_s = -math.inf
+        self._running: trio.Event | None = None
+
+    def begin(self) -> None:
+        """Start a survey, unless one runs or has just ended."""
+        if self._running is None and trio.current_time() >= self._ended_s + FRESH_S:
+            assert self._backend.cluster.background is not None
+            self._running, self._began_s = trio.Event(), trio.current_time()
+            self._backend.cluster.background.start_soon(self._survey, self._running)
+
+    async def result(self) -> tuple[Health | None, str]:
+        """After `begin`: the latest survey, and a sentence if it is not current."""
+        if (running := self._running) is not None:
+            with trio.move_on_at(self._began_s + WAIT_S_MAX):
+                await running.wait()
+            if not running.is_set():
+                is_recent = trio.current_time() < self._ended_s + SHOWN_S_MAX
+                return self._health if is_recent else None, "A machine answers slowly, so this page may be out of date."
+        return self._health, self._problem
+
+    async def _survey(self, done: trio.Event) -> None:
+        try:
+            self._health, self._problem = await survey_cluster(self._backend.proxy, self._backend.store), ""
+        except Exception as error:  # it would end the service's other background work
+            self._health, self._problem = None, f"The cluster's health can't be shown in full: {explained(error)}"
+        self._running, self._ended_s = None, trio.current_time()
+        done.set()
+
+
+def finding_cell(finding: Finding) -> Cell:
+    """What is wrong, as a link to its page, and the remedy."""
+    path = next((path for path, kinds in _PAGES.items() if finding.kind in kinds), "")
+    return Link(sentence(finding.text), path, {"all": "1"}), sentence(finding.remedy)
+
+
+def health_facts(health: Health, objects: Verdict) -> Facts:
+    """One line for each part of a cluster with servers."""
+
+    def state(*kinds: str) -> Badge:
+        found = [one for one in health.findings if one.kind in kinds]
+        return _badge(found) if found else _FINE if health.unknown.isdisjoint(kinds) else _UNKNOWN
+
+    cloud, ring = health.cloud, health.ring
+    trouble = [Finding(objects.level, "", "")] if objects.level or objects.caveat else []
+    facts: dict[str, Cell] = {
+        "Objects": (_badge(trouble) if trouble else _FINE, f"{objects.copies} of {objects.wanted} copies")
+    }
+    if ring:
+        safe = f"{ring.disks[Safety.SAFE]:,} of {sum(ring.disks.values()):,} have all copies" if ring.known else ""
+        facts["Ring disks"] = state("ring-disks"), safe
+    words = {name: name for name in ("running", "down", "paused", "unknown")} | {"single_copy": "with a single copy"}
+    counts = [f"{count:,} {word}" for name, word in words.items() if cloud and (count := cloud.counts.get(name))]
+    facts["Servers"] = state("servers-down", "servers-paused", "single-copy"), ", ".join(counts)
+    facts["Routers"] = state("routers-down", "balancers-down")
+    roles = ", ".join(map(str, health.controllers))
+    facts["Controllers"] = state("no-controller", "controller-down", "one-controller"), roles
+    if cloud and cloud.room:
+        facts["Room for a failure"] = state("no-room"), cloud.room
+    return Facts("Health", facts)
+
+
+def _badge(findings: Sequence[Finding]) -> Badge:
+    if any(one.is_outage or one.level == Level.FAILING for one in findings):
+        return _DOWN
+    return Badge("degraded" if any(one.level for one in findings) else "at risk", "warn")

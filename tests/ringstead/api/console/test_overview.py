@@ -1,0 +1,83 @@
+"""The overview answers for servers, hosts and controllers, and tells members only of their own project."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from ringstead.api.console.cluster import health
+from ringstead.processes.control import control_path, serve_control
+from ringstead.services.controller.control_api import control_operations
+from scheduler.drivers.stalls import Stall, StallReason
+from tests.ringstead.api.console.visitor import new_visitor
+from tests.ringstead.api.support import ServedApi, served_api
+from tests.scheduler.ring_copies import ring_cloud, silence
+
+
+@pytest.fixture
+async def api(memory_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ServedApi]:
+    """With a controller at its socket. Each page waits for a survey of its own."""
+    monkeypatch.setattr(health, "FRESH_S", 0.0)
+    monkeypatch.setattr(health, "WAIT_S_MAX", 60.0)
+    async with served_api(memory_path, make_cloud=ring_cloud) as served, trio.open_nursery() as nursery:
+        (run := served.backend.proxy.socket_dir).mkdir()
+        await nursery.start(serve_control, control_path(run, "controller"), control_operations(served.cloud.service))
+        yield served
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+async def test_servers_with_one_copy_and_servers_that_are_down_are_named(api: ServedApi) -> None:
+    """A member reads no host's name, and another project no server's."""
+    admin, member = await new_visitor(api, "ops", "root", admin=True), await new_visitor(api)
+    stranger = await new_visitor(api, "other", "eve")
+    page = await admin.read("/")
+    for words in ("Hosts up 3 of 3", "Processors", "Memory for servers", "VM storage", "Servers ok 1 running"):
+        assert words in page
+    await api.cloud.create("lonely", storage="local")
+    await api.cloud.look()
+    for visitor in (admin, member):
+        page = await visitor.read("/")
+        assert "Server lonely has a disk with a single copy" in page
+        assert "all data" not in page.lower().replace("all data is on one", "")
+    await silence(api.cloud, host := (await api.cloud.server("lonely")).host)
+    for visitor in (admin, member):
+        page = await visitor.read("/")
+        assert "Overview Some servers are down" in page
+        assert (f" {host}" in page) == (visitor is admin)
+    page = await stranger.read("/")
+    assert "A part of the cluster is down" in page
+    assert "lonely" not in page
+
+
+@pytest.mark.slow
+async def test_a_paused_server_says_why(api: ServedApi) -> None:
+    """In the list, on its page and on the overview."""
+    member, web = await new_visitor(api), (await api.cloud.server("web")).record
+    stall = Stall(StallReason.STORAGE_FULL, "storage ring is full")
+    api.cloud.controller.tools.pools.links[web.pool_id].stalls = {web.id: stall}
+    assert "web paused (storage full)" in await member.read("/servers")
+    assert "Storage ring is full." in await member.read("/servers/show?name=web")
+    assert "Some servers are paused Server web is paused." in await member.read("/")
+
+
+async def test_a_slow_survey_is_admitted_and_delays_one_page(nursery, autojump_clock, monkeypatch) -> None:
+    """Its result is shown while the next one runs, but not for ever."""
+
+    async def slow(*_: object) -> str:
+        await trio.sleep(20)
+        return "found"
+
+    monkeypatch.setattr(health, "survey_cluster", slow)
+    watch = health.HealthWatch(SimpleNamespace(cluster=SimpleNamespace(background=nursery), proxy=None, store=None))
+    for pause_s, shown, waited_s in ((0, None, 3), (1, None, 0), (30, "found", 3), (600, None, 3)):
+        await trio.sleep(pause_s)
+        began_s = trio.current_time()
+        watch.begin()
+        found, problem = await watch.result()
+        assert (found, trio.current_time() - began_s) == (shown, waited_s)
+        assert "out of date" in problem
