@@ -8,6 +8,8 @@ answers again.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol, cast
 
@@ -42,3 +44,32 @@ class FencingVerbs(Protocol):
 def fencing_verbs(hypervisor: Hypervisor) -> FencingVerbs | None:
     """None for a driver whose pool guards its disks itself."""
     return cast("FencingVerbs | None", getattr(hypervisor, "fencing", None))
+
+
+@dataclass(frozen=True, slots=True)
+class HostLoss:
+    """The verdict on a silent host. `obstacle` says why it does not count as lost; empty if it does."""
+
+    obstacle: str
+    was_stopped: bool = False
+    """Its services were stopped in order."""
+
+
+class FailoverVerbs(Protocol):
+    """Of a pool whose servers on the ring restart elsewhere by themselves."""
+
+    def losses(self) -> Mapping[str, HostLoss]:
+        """The latest verdict on each silent host of the ring, by uuid."""
+        ...
+
+    async def fail_over(self, server_id: str, host: str) -> None:
+        """Give a lost host's server to `host`, halted. One that is halted on a live host stays there.
+
+        Raises TryAgain while its host is silent but not lost, WrongState if it runs, and NextHost.
+        """
+        ...
+
+
+def failover_verbs(hypervisor: Hypervisor) -> FailoverVerbs | None:
+    """None for a driver without them."""
+    return cast("FailoverVerbs | None", getattr(hypervisor, "failover", None))

@@ -13,6 +13,8 @@ RING: Final = "ring"
 RING_SR: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, "ringstead:disks-on-the-ring"))
 """Its uuid."""
 COPIES: Final = 3
+FAILOVER_AFTER_S_MIN: Final = 15.0
+"""A crashed service is back sooner, and a host that is cut off has paused its guests by then."""
 
 
 class CopyState(Enum):
@@ -85,6 +87,8 @@ class RingSettings:
     scrub_every_s: float = 30 * 86400.0
     replace_after_s: float = 600.0
     """How long a copy may be away or failed before another store gets one."""
+    failover_after_s: float = FAILOVER_AFTER_S_MIN
+    """How long a host may be silent before its servers restart elsewhere."""
 
 
 class RingVerbs(Protocol):

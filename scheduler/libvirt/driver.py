@@ -77,7 +77,7 @@ class LibvirtPool:
         self._building = Building(self.hosts, self.volumes)
         self.changes: ChangeVerbs = Changes(self.hosts, self.volumes)
         self.disowning = Adoptions(self.hosts)
-        self.fencing = Takeover(self.hosts)
+        self.fencing = self.failover = Takeover(self.hosts)
         self.backups = Backups(self.hosts, self.volumes)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
@@ -88,6 +88,7 @@ class LibvirtPool:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """See `Hypervisor.run`."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.failover.loss_detector.run)  # first, so that the start waits for no lost host
             await nursery.start(self.hosts.run)
             nursery.start_soon(self.storages.run)
             nursery.start_soon(self.fencing.run)

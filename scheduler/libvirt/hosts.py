@@ -16,9 +16,10 @@ from __future__ import annotations
 import itertools
 import math
 import zlib
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import structlog
@@ -98,6 +99,22 @@ class Link:
     following: trio.CancelScope | None = None
     is_misdirected: bool = False
     """Another host of the pool answers at its address."""
+    is_lost: bool = False
+    """Neither the controller nor the other hosts hear it: see `scheduler.libvirt.losses`. Only its follower calls it."""
+    calls: list[trio.CancelScope] = field(default_factory=list)
+
+    @contextmanager
+    def until_lost(self) -> Iterator[None]:
+        """Around a call. Raises Unreachable as soon as the host is lost."""
+        if not self.is_lost:
+            with trio.CancelScope() as scope:
+                self.calls.append(scope)
+                try:
+                    yield
+                finally:
+                    self.calls.remove(scope)
+                return
+        raise Unreachable(f"host {self.agent.name} does not answer", NO_ANSWER)
 
     @property
     def has_left(self) -> bool:
@@ -128,7 +145,8 @@ class Hosts:
         if self._view is None:
             links = self.links.values()
             self._view = View(
-                self.owner, (Seen(caught_up(k.report, k.missed), k.order, k.problem, k.dead) for k in links if k.report)
+                self.owner,
+                (Seen(caught_up(k.report, k.missed), k.order, k.problem, k.dead, k.is_lost) for k in links if k.report),
             )
         return self._view
 
@@ -140,6 +158,14 @@ class Hosts:
     def changed(self) -> None:
         """Call this after changing a link."""
         self._view = None
+
+    def set_lost(self, link: Link, *, is_lost: bool) -> None:
+        """Record the verdict on a silent host. Nothing waits for a lost one any longer."""
+        if link.is_lost != is_lost:
+            link.is_lost = is_lost
+            self.changed()
+            for scope in link.calls if is_lost else ():
+                scope.cancel()
 
     # ------------------------------------------------------------------------------------------------------- following
 
@@ -238,7 +264,7 @@ class Hosts:
                         await trio.sleep(RETRY_S)
                     elif not await self._await_change(link, link.report.generation):
                         continue
-                    await self._read(link)
+                    await self._read(link, even_if_lost=True)
         finally:
             link.following = None
 
@@ -250,12 +276,13 @@ class Hosts:
                 return link.report is None or link.report.generation == generation
         return True
 
-    async def _read(self, link: Link) -> None:
+    async def _read(self, link: Link, *, even_if_lost: bool = False) -> None:
         order, name = next(self._orders), link.agent.name
         report, problem, answers = None, f"host {name} did not finish its report in {REPORT_S_MAX:.0f} s", True
         try:
             with trio.move_on_after(REPORT_S_MAX):
-                found = await link.agent.call(Describe())
+                with nullcontext() if even_if_lost else link.until_lost():
+                    found = await link.agent.call(Describe())
                 if order > link.order:
                     await self._identify(link, found)
                 report, problem = found, ""
@@ -272,6 +299,7 @@ class Hosts:
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
         link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
         link.is_death_checked &= link.dead
+        link.is_lost &= not answers
         self.changed()
         try:
             await self.note(link)
@@ -356,7 +384,7 @@ class Hosts:
         finally:
             link.expected[vm.uuid] = expected, next(self._orders)
 
-    async def refresh(self, hosts: Iterable[str] | None = None) -> View:
+    async def refresh(self, hosts: Iterable[str] | None = None, *, even_if_lost: bool = False) -> View:
         """With new reports of these hosts, or of all. Hosts that are known to be silent are left to their followers."""
         await self._update_members()
         if hosts is None:
@@ -367,7 +395,7 @@ class Hosts:
             links = [link for link in self.links.values() if link.report and link.report.host.uuid in wanted]
         async with trio.open_nursery() as nursery:
             for link in links:
-                nursery.start_soon(self._read, link)
+                nursery.start_soon(partial(self._read, link, even_if_lost=even_if_lost))
         return self.view
 
     # --------------------------------------------------------------------------------------------------------- calling
@@ -395,7 +423,8 @@ class Hosts:
         if link.is_misdirected:
             raise Unreachable(link.problem, NO_ANSWER)
         try:
-            answer = await link.agent.call(call, progress, upload)
+            with link.until_lost():
+                answer = await link.agent.call(call, progress, upload)
         except HypervisorError as error:
             if call.changes and error.code != NO_ANSWER:
                 await self._read(link)

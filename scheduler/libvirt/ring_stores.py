@@ -80,3 +80,14 @@ def wanted_stores(
         return is_open and store.sr in view.stores
 
     return tuple(replace(store, accepts=accepts(store)) for _, store in sorted(known.items()) if is_needed(store))
+
+
+def watched_hosts(view: View, stores: Iterable[Store], members: Collection[str]) -> tuple[Store, ...]:
+    """See `RingConfig.watched`."""
+    holders = {disk.holder for disk in view.copies if disk.sr == RING_SR} - {store.host for store in stores}
+    reports = (view.hosts[host].report for host in sorted(holders & view.hosts.keys()))
+    return tuple(
+        Store("", each.host.uuid, each.host.name, each.host.zone, each.ring_address, accepts=False)
+        for each in reports
+        if each.host.zone and each.ring_address and each.host.name in members
+    )

@@ -10,14 +10,14 @@ is only silent. That host does not count as dead by this, and its guest may run 
 
 Invariants:
 - A disk is taken only from a host that was declared dead, or that has just reported that it does not have the server. A
-  disk on the ring is also taken from a silent host, but only on request, and only from the server's last known home.
+  disk on the ring is also taken from a silent host, on request from the server's last known home, or from a lost host.
 - A returning host deletes no shared disk that another host holds, and local disks only for a server that was deleted.
 - The notes guard no data. Without them a stale record still loses by its epoch, and its disks name another holder.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -26,7 +26,7 @@ from typing import Final
 import structlog
 import trio
 
-from scheduler.drivers.fencing import Signs
+from scheduler.drivers.fencing import HostLoss, Signs
 from scheduler.drivers.hypervisor import (
     HypervisorError,
     NextHost,
@@ -43,11 +43,12 @@ from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.calls.servers import DestroyVm, Detach
 from scheduler.libvirt.calls.takeover import DiscardLeftover, Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.hosts import Hosts, Link
+from scheduler.libvirt.losses import LossDetector
 from scheduler.libvirt.missed import Missed
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.probe import PROBE_S, machine_answers
 from scheduler.libvirt.verbs.servers import RELEASE_S
-from scheduler.libvirt.view import Placed, View
+from scheduler.libvirt.view import Placed, View, is_on_ring
 
 TIDY_S: Final = 1.0
 NOTES_EVERY_S: Final = 10.0
@@ -76,17 +77,39 @@ def is_orphan(view: View, placed: Placed) -> bool:
     if view.is_dead(placed.host):
         return True
     has_left = move is not None and move.source == placed.host and move.prepared and placed.report.power not in _UP
-    return move is not None and has_left and not move.copied and view.is_dead(move.target)
+    if move is None or not has_left or move.copied:
+        return False
+    return view.is_dead(move.target) or (view.is_lost(move.target) and is_on_ring(view, placed.vm.server_id))
 
 
-def is_on_ring(view: View, server_id: str) -> bool:
-    """Whether a server is built, and has disks on the ring and nowhere else.
+def ring_disks_of(view: View, server_id: str) -> tuple[tuple[str, str, int], ...]:
+    """As `TakeOver.ring_disks`."""
+    return tuple((d.disk_id, d.holder, d.epoch) for d in view.copies if (d.sr, d.user) == (RING_SR, server_id))
 
-    A silent host's last report may lack a volume that was attached just then, so the disks' own records count too.
+
+def lost_holders(view: View, server_id: str) -> set[str]:
+    """The lost hosts that hold disks of a server on the ring: its home, or the target of an interrupted takeover."""
+    if not any(map(view.is_lost, view.hosts)):
+        return set()
+    found = {holder for _, holder, _ in ring_disks_of(view, server_id) if view.is_lost(holder)}
+    return found if found and is_on_ring(view, server_id) else set()
+
+
+def _is_shut_out(view: View, placed: Placed) -> bool:
+    """Whether a halted VM cannot start, because a host took its disks and was then lost."""
+    return placed.vm.move is None and placed.report.power not in _UP and bool(lost_holders(view, placed.vm.server_id))
+
+
+def next_epoch(view: View, placed: Placed) -> int:
+    """For a VM's new home: above all its records, also those that no report has shown.
+
+    The other end of a move may have the next one. So may the target of each interrupted takeover, which has raised the
+    epochs of the disks on the ring first.
     """
-    vms = [each.vm for each in view.records if each.vm.server_id == server_id]
-    srs = {slot.sr for vm in vms for slot in vm.media} | {disk.sr for disk in view.copies if disk.user == server_id}
-    return srs == {RING_SR} and not any(vm.unfinished or (vm.move and vm.move.copied) for vm in vms)
+    vm, disks = placed.vm, ring_disks_of(view, placed.vm.server_id)
+    unseen = sum(epoch for _, holder, epoch in disks if holder != placed.host)
+    epoch = vm.epoch + 1 + (vm.move is not None) + (unseen + 1 if unseen else 0)
+    return max([epoch, *(each.vm.epoch + 1 for each in view.records if each.vm.uuid == vm.uuid)])
 
 
 def _discarding_host(view: View, disk: Disk) -> str:
@@ -127,14 +150,19 @@ def _require_no_guests(view: View, host: str) -> None:
 
 
 class Takeover:
-    """The `FencingVerbs` of one pool."""
+    """The `FencingVerbs` and `FailoverVerbs` of one pool."""
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
+        self.loss_detector = LossDetector(hosts)
         self._lock = trio.Lock()
         """Keeps `tidy` from undoing half a takeover."""
 
     # ----------------------------------------------------------------------------------------------------------- hosts
+
+    def losses(self) -> Mapping[str, HostLoss]:
+        """See `FailoverVerbs.losses`."""
+        return self.loss_detector.verdicts()
 
     async def signs_of_life(self, host: str) -> Signs:
         """See `FencingVerbs.signs_of_life`."""
@@ -148,7 +176,7 @@ class Takeover:
                     found.add(sign)
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(hosts.refresh, [host])
+            nursery.start_soon(partial(hosts.refresh, [host], even_if_lost=True))
             nursery.start_soon(ask, partial(machine_answers, link.agent.address), Signs.MACHINE)
             for witness in witnesses:
                 nursery.start_soon(ask, partial(witness.agent.call, Probe(link.agent.address)), Signs.SEEN_BY_OTHERS)
@@ -157,7 +185,7 @@ class Takeover:
     async def declare_dead(self, host: str) -> None:
         """See `Hypervisor.declare_dead`. It holds until the host's agent answers again."""
         hosts = self._hosts
-        await hosts.refresh([host] if host in hosts.view.hosts else None)
+        await hosts.refresh([host] if host in hosts.view.hosts else None, even_if_lost=True)
         link = hosts.link(host)
         if link.has_left:
             _require_no_guests(await hosts.refresh(), host)
@@ -184,10 +212,29 @@ class Takeover:
                 raise WrongState(f"server {placed.vm.name} is on host {name}, which is not fenced (any more)")
             return hosts.view.vm_facts(placed)
 
+    async def fail_over(self, server_id: str, host: str) -> None:
+        """See `FailoverVerbs.fail_over`."""
+        hosts = self._hosts
+        async with self._lock:
+            await self._catch_up()
+            placed = hosts.view.vms.get(server_id) or await hosts.vm(server_id)
+            if hosts.view.is_lost(placed.host) and is_on_ring(hosts.view, server_id):
+                placed = await self._end_arrivals(placed)
+            view, name = hosts.view, hosts.agent(placed.host).name
+            if view.is_live(placed.host):
+                if placed.host != host and placed.report.power is not PowerState.HALTED:
+                    raise WrongState(f"host {name} answers, and server {placed.vm.name} runs there")
+            elif not view.is_lost(placed.host):
+                raise TryAgain(f"host {name} does not count as lost now")
+            elif not is_on_ring(view, server_id):
+                raise Refused(f"not all disks of server {placed.vm.name} are on the ring")
+            else:
+                await self._take_over(placed, host, is_unasked=True)
+
     async def _await_silence(self, server_id: str) -> None:
         """Wait until the server's silent host has been so for long enough. Raises WrongState if it answers meanwhile."""
         hosts = self._hosts
-        if (home := (await hosts.vm(server_id)).host) in self._silent_hosts(server_id):
+        if (home := (await hosts.vm(server_id)).host) in self._silent_hosts(server_id) and not hosts.view.is_lost(home):
             link = hosts.link(home)
             await trio.sleep_until(link.silent_since_s + TAKE_OVER_AFTER_S)
             if (await hosts.refresh([home])).is_live(home):
@@ -196,7 +243,7 @@ class Takeover:
     def _silent_hosts(self, server_id: str, for_s: float = 0.0) -> set[str]:
         """The hosts that are not fenced, and that a server can be taken from all the same."""
         links, now_s = self._hosts.links.values(), trio.current_time()
-        silent = (link for link in links if link.silent_since_s + for_s <= now_s and not link.dead)
+        silent = (link for link in links if (link.is_lost or link.silent_since_s + for_s <= now_s) and not link.dead)
         found = {link.report.host.uuid for link in silent if link.report}
         return found if found and is_on_ring(self._hosts.view, server_id) else set()
 
@@ -215,7 +262,7 @@ class Takeover:
                 await hosts.call(target, EndMove(vm.server_id, move_id, commit=False))
         return await hosts.vm(vm.server_id)
 
-    async def _take_over(self, placed: Placed, host: str) -> None:
+    async def _take_over(self, placed: Placed, host: str, *, is_unasked: bool = False) -> None:
         hosts, view, vm = self._hosts, self._hosts.view, placed.vm
         if vm.unfinished:
             raise WrongState(f"the VM of server {vm.name} is not finished")
@@ -226,22 +273,28 @@ class Takeover:
         # A source whose guest has left starts none while it waits for its dead target.
         waiting = (each.host for each in hosts.view.records if each.vm.uuid == vm.uuid and is_orphan(hosts.view, each))
         from_hosts = {*waiting, *hosts_without(hosts.view, vm.server_id)}
-        # Any other silent host that holds a disk may have a newer record of the VM, which no report has shown.
-        silent = ends & self._silent_hosts(vm.server_id)
+        from_hosts |= {placed.host} & {host}
+        # Any other silent host that holds a disk may run the VM from a newer record, which no report has shown.
+        silent = (ends & self._silent_hosts(vm.server_id)) | lost_holders(hosts.view, vm.server_id)
+        if is_unasked:
+            silent = set(filter(hosts.view.is_lost, silent))
         if placed.host not in from_hosts | silent:
             raise TryAgain(f"host {hosts.agent(placed.host).name} has just answered")
         if unsure := (ends & view.hosts.keys()) - from_hosts - silent:
             raise TryAgain(f"server {vm.name} was moving, and host {hosts.agent(min(unsure)).name} may still run it")
         if silent:
             _require_majorities(hosts.view, vm)
-        # The other end of a move may have a record of the next epoch that no report has shown.
-        epoch = vm.epoch + (1 if vm.move is None else 2)
-        epoch = max([epoch, *(each.vm.epoch + 1 for each in hosts.view.records if each.vm.uuid == vm.uuid)])
-        moved = replace(vm, epoch=epoch, move=None)
-        on_ring = (disk for disk in hosts.view.copies if (disk.sr, disk.user) == (RING_SR, vm.server_id))
-        ring_disks = tuple((disk.disk_id, disk.holder, disk.epoch) for disk in on_ring)
-        await hosts.call(host, TakeOver(moved, tuple(from_hosts), placed.report.nvram, tuple(silent), ring_disks))
-        for end in (ends & view.hosts.keys()) - {host}:
+        epoch = next_epoch(hosts.view, placed)
+        call = TakeOver(
+            replace(vm, epoch=epoch, move=None),
+            tuple(sorted(from_hosts)),
+            placed.report.nvram,
+            tuple(sorted(silent)),
+            ring_disks_of(hosts.view, vm.server_id),
+            is_unasked,
+        )
+        await hosts.call(host, call)
+        for end in sorted(((ends | silent) & view.hosts.keys()) - {host}):
             await hosts.note_missed(hosts.link(end), vm.uuid, Missed(vm.server_id, epoch - 1))
 
     async def before_power(self, server_id: str, action: PowerAction, host: str) -> VmFacts | None:
@@ -266,11 +319,13 @@ class Takeover:
         They delete their local disks when they return.
         """
         hosts = self._hosts
-        if not any(link.dead for link in hosts.links.values()) and not self._silent_hosts(server_id):
+        if not any(link.dead or link.is_lost for link in hosts.links.values()) and not self._silent_hosts(server_id):
             return
         async with self._lock:
             await self._catch_up()
             view, silent = hosts.view, self._silent_hosts(server_id)
+            if is_on_ring(view, server_id, unfinished_too=True):  # so that its build goes on elsewhere
+                silent.update(filter(view.is_lost, view.hosts))
             dead = tuple(filter(view.is_dead, view.hosts))
             absent = {*dead, *silent}
             for each in view.records:
@@ -278,7 +333,8 @@ class Takeover:
                     await hosts.note_missed(hosts.link(each.host), each.vm.uuid, Missed(server_id, deleted=True))
             held = (d for d in view.copies if (d.user, d.owner) == (server_id, hosts.owner) and d.holder in absent)
             for sr in sorted({disk.sr for disk in held if view.srs[disk.sr].facts.shared}):
-                await hosts.call(hosts.host_of_sr(sr), TakeDisks(server_id, dead, silent_hosts=tuple(silent)))
+                call = TakeDisks(server_id, dead, silent_hosts=tuple(silent), ring_disks=ring_disks_of(view, server_id))
+                await hosts.call(hosts.host_of_sr(sr), call)
 
     def _is_out_of_reach(self, placed: Placed) -> bool:
         """Whether a volume may be taken out of a VM without its host."""
@@ -388,8 +444,8 @@ class Takeover:
             is_told_later = view.is_dead(placed.host) or placed.host in self._silent_hosts(vm.server_id)
             if is_told_later or (is_live and vm.move is None):
                 return partial(hosts.note_missed, hosts.link(placed.host), vm.uuid, Missed(vm.server_id, vm.epoch))
-        elif is_live and is_orphan(view, placed):
-            return partial(self._take_over, placed, placed.host)
+        elif is_live and (is_orphan(view, placed) or _is_shut_out(view, placed)):
+            return partial(self._take_over, placed, placed.host, is_unasked=True)
         return None
 
     def _repair_of_disk(self, disk: Disk) -> Repair | None:
@@ -410,7 +466,8 @@ class Takeover:
             and disk.holder in hosts_without(view, disk.user)
             and not self._may_hide(disk.holder, disk.user)
         ):
-            return partial(hosts.call, home.host, TakeDisks(disk.user, (disk.holder,), as_home=True))
+            call = TakeDisks(disk.user, (disk.holder,), as_home=True, ring_disks=ring_disks_of(view, disk.user))
+            return partial(hosts.call, home.host, call)
         return None
 
     def _may_hide(self, host: str, server_id: str) -> bool:

@@ -60,6 +60,7 @@ class Seen:
     """Why the host cannot be used now."""
     dead: bool = False
     """It is known to be switched off."""
+    is_lost: bool = False
 
 
 @dataclass(frozen=True)
@@ -150,6 +151,10 @@ class View:
     def is_dead(self, host: str) -> bool:
         """Whether it was declared dead, and has not answered since."""
         return host in self.hosts and self.hosts[host].dead
+
+    def is_lost(self, host: str) -> bool:
+        """See `Link.is_lost`."""
+        return host in self.hosts and self.hosts[host].is_lost
 
     def is_current(self, placed: Placed) -> bool:
         """Whether this record is the VM, and not one that a move has left or prepared."""
@@ -282,3 +287,15 @@ class View:
                     unfinished=snapshot.unfinished,
                     disks=tuple(self._attached(slot, "", False, True) for slot in slots),
                 )
+
+
+def is_on_ring(view: View, server_id: str, *, unfinished_too: bool = False) -> bool:
+    """Whether a server is built, and has disks on the ring and nowhere else.
+
+    A silent host's last report may lack a volume that was attached just then, so the disks' own records count too.
+    """
+    vms = [each.vm for each in view.records if each.vm.server_id == server_id]
+    srs = {slot.sr for vm in vms for slot in vm.media} | {disk.sr for disk in view.copies if disk.user == server_id}
+    return srs == {RING_SR} and not any(
+        (vm.unfinished and not unfinished_too) or (vm.move and vm.move.copied) for vm in vms
+    )

@@ -57,6 +57,8 @@ class Call(Generic[A]):
     """Whether it may change the host's report."""
     cancellable: ClassVar[bool] = False
     """Whether the agent stops when the caller goes away. Otherwise it finishes the work."""
+    silence_s: ClassVar[float | None] = None
+    """In place of SILENCE_S."""
 
 
 def answer_type(kind: type[Call[Any]]) -> Any:
@@ -194,7 +196,7 @@ class Agent:
                 async with trio.open_nursery() as nursery:
                     if upload is not None:
                         nursery.start_soon(_upload, frames, upload)
-                    _, body = await self._next(frames, progress)
+                    _, body = await self._next(frames, progress, call.silence_s)
                     nursery.cancel_scope.cancel()
         return cast("A", unpack(body, answer_type(type(call))))
 
@@ -243,9 +245,11 @@ class Agent:
                 raise
             return stream
 
-    async def _next(self, frames: Frames, progress: Progress = lambda done: None) -> tuple[int, bytes]:
+    async def _next(
+        self, frames: Frames, progress: Progress = lambda done: None, silence_s: float | None = None
+    ) -> tuple[int, bytes]:
         while True:
-            with self._silence(), trio.fail_after(SILENCE_S):
+            with self._silence(), trio.fail_after(silence_s or SILENCE_S):
                 kind, body = await frames.receive()
             if kind == Kind.ERROR:
                 raise _unpack_error(body)

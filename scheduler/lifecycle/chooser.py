@@ -42,6 +42,7 @@ from scheduler.placement.rebalance import plan_rebalance
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.reserve import Domains, domains_around
 from scheduler.placement.resources import Host, Sr
+from scheduler.placement.restarts import plan_restarts
 from scheduler.placement.settings import PlacementSettings
 
 RELOAD_S: Final = 15.0
@@ -161,6 +162,12 @@ class RingChooser:
             return plan_evacuation(
                 self._booking.inventory, self._placed(servers), host_ids, self._settings, seed=self._draw_seed
             )
+
+    def plan_restarts(self, lost: Collection[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
+        """Where these servers go without these hosts. They get room in the order given."""
+        with self._lock:
+            self._reload()
+            return plan_restarts(self._booking.inventory, self._placed(servers), lost, self._settings, self._draw_seed)
 
     def plan_rebalance(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
         """How to level the load of these hosts by moving some of these servers among them."""

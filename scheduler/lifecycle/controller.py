@@ -33,6 +33,7 @@ from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
+from scheduler.lifecycle.failover.keeper import FailoverKeeper
 from scheduler.lifecycle.fencing import Fencer
 from scheduler.lifecycle.image_transfers import ImageTransfers
 from scheduler.lifecycle.machine import MACHINES
@@ -124,6 +125,7 @@ class Controller:
         self.watcher = Watcher(tools, servers)
         self.image_transfers = ImageTransfers(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)
+        self.failover = FailoverKeeper(tools, self.refresher, self.executor)
         self.summaries = Summaries(servers)
         self.monitor = Monitor(tools.pools)
         """Measures only while somebody runs it."""
@@ -148,6 +150,7 @@ class Controller:
                 await self._until_answered(self.watcher.look)
             await nursery.start(self.executor.run)
             nursery.start_soon(self._keep_looking)
+            nursery.start_soon(self.failover.run)
             nursery.start_soon(self._keep_house)
             nursery.start_soon(self.image_transfers.run)
             nursery.start_soon(keep_returning, self.tools, self.chooser)

@@ -29,6 +29,7 @@ from scheduler.drivers.hypervisor import HostFacts, HypervisorError, WrongState
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import requests_on
+from scheduler.lifecycle.failover.rejoining import note_failure
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.silence import Look, Silence, after_look
 from scheduler.lifecycle.task_data import HostsData
@@ -174,6 +175,7 @@ class Fencer:
     async def _restart(self, host: HostRecord, notice: str) -> None:
         def submit(connection: Connection) -> None:
             if not store.get(connection, HostRecord, host.id, lock=True).maintenance:  # another controller was quicker
+                note_failure(connection, host.id, self._tools.now_s(), is_fenced=True)
                 submit_restarts(connection, host, self._tools.now_s(), [notice])
 
         await self._tools.database.transact(submit)

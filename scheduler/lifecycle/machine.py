@@ -201,6 +201,17 @@ MACHINES: Final[Mapping[str, Machine]] = {
         MOVE_ROUNDS_MAX,
         "evacuate server",
     ),
+    "failover": Machine(
+        "claim",
+        {
+            "claim": _step("claim_failover", "take", "back"),
+            "take": _step("take_server", "settle", "back"),
+            "settle": _undoing("settle_failover", Go("start")),
+            "start": _step("start_failed_over", DONE, FAILED),
+            "back": Stage("abort_failover", {Event.OK: Go(FAILED), Event.ARRIVED: Go("settle")}, Go("itself"), None),
+        },
+        verb="fail over server",
+    ),
     "resize": Machine(
         "claim",
         {

@@ -20,7 +20,7 @@ from scheduler.records import store
 from scheduler.records.tables import SERVERS, TASKS
 from scheduler.records.types import HostRecord, TaskRecord, TaskState
 
-_KINDS: Final = ("migrate", "evacuate", "resize")
+_KINDS: Final = ("migrate", "evacuate", "failover", "resize")
 _ABORTED: Final = "the move was aborted"
 
 
@@ -84,7 +84,11 @@ def read_migrations(connection: Connection, server_id: str = "") -> list[ServerM
 def _entry(task: TaskRecord, hosts: Mapping[str, HostRecord]) -> ServerMigration:
     data = MoveData.of(task.data)
     is_live = data.power is not PowerState.HALTED if data.live is None else data.live
-    kind = {"resize": MigrationKind.RESIZE, "evacuate": MigrationKind.EVACUATION}.get(task.kind)
+    kind = {
+        "resize": MigrationKind.RESIZE,
+        "evacuate": MigrationKind.EVACUATION,
+        "failover": MigrationKind.EVACUATION,
+    }.get(task.kind)
     target = data.host or (data.from_host if task.kind == "resize" else "")
     return ServerMigration(
         task,

@@ -50,6 +50,7 @@ STAGE_WORDS: Final[Mapping[str, Mapping[str, str]]] = {
         "restart": "recovering on the new host",
         **_MOVE_ENDS,
     },
+    "failover": {"claim": _RESERVE, "take": "taking over its disks", "start": _START, **_MOVE_ENDS},
     "resize": {
         "claim": _RESERVE,
         "target": _HOST,

@@ -139,6 +139,19 @@ class MoveData(TaskData):
     """It is to return to that host."""
 
 
+FAILOVER: Final = "failover"
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class FailoverData(MoveData):
+    """`failover`. It has its planned `host` from the start."""
+
+    order: int | None = None
+    """The server's `start_order`; None if it stays off."""
+    together: tuple[str, ...] = ()
+    """The members of its affinity group, if several move."""
+
+
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ServerSize(JsonFields):
     """The fields of a server's record that a resize changes; None for those that stay."""

@@ -5,7 +5,8 @@ work on one server must never overtake other work on it.
 
 Idea: a task is taken by an UPDATE that only succeeds if it is open, due, nobody's (or its lease has run out) and the oldest
 open one of its subject; the same UPDATE raises `fence`. Every later change names the fence it was taken with and changes
-nothing if that has moved on. A lease is renewed while the work goes on, and given back at its end.
+nothing if that has moved on. A lease is renewed while the work goes on, and given back at its end. Only a failover
+need not be the oldest: see `scheduler.lifecycle.failover.actions`.
 
 The clock by which leases run out is the database's where controllers share one over a network (PostgreSQL), so that skewed
 clocks cannot make two believe that they hold a lease; with SQLite it is the machine's.
@@ -22,7 +23,7 @@ from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
 from scheduler import statements
 from scheduler.lifecycle.machine import MACHINES
-from scheduler.lifecycle.task_data import RestartData, Uses
+from scheduler.lifecycle.task_data import FAILOVER, RestartData, Uses
 from scheduler.lifecycle.task_names import subject_names
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
@@ -37,7 +38,8 @@ _DUE: Final = (
         TASKS.c.state == TaskState.OPEN.value,
         TASKS.c.not_before_s <= bindparam("now_s"),
         TASKS.c.lease_until_s <= bindparam("lease_now_s"),
-        ~exists().where(
+        (TASKS.c.kind == FAILOVER)
+        | ~exists().where(
             _EARLIER.c.subject == TASKS.c.subject, _EARLIER.c.state == TaskState.OPEN.value, _EARLIER.c.id < TASKS.c.id
         ),
     )

@@ -106,6 +106,10 @@ class Chooser(Protocol):
         """The `Size.domains` for a server that grows on this host."""
         ...
 
+    def plan_restarts(self, lost: Collection[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
+        """Where these servers go without these hosts. They get room in the order given."""
+        ...
+
     def plan_rebalance(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
         """How to level the load of these hosts by moving some of these servers among them."""
         ...

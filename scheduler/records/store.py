@@ -49,6 +49,7 @@ from scheduler.records.decoding import from_values as from_values
 from scheduler.records.decoding import row_reader, stored_row_reader
 from scheduler.records.deleted_images import DELETED_IMAGES, DeletedImageRecord
 from scheduler.records.guest_services import GUEST_SERVICES, GuestServicesRecord
+from scheduler.records.host_failures import HOST_FAILURES, HostFailuresRecord
 from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
 from scheduler.records.types import (
     FlavorRecord,
@@ -72,6 +73,7 @@ R = TypeVar("R")
 TABLES: Final[Mapping[type[Any], Table]] = {
     AggregateRecord: AGGREGATES,
     BmcRecord: HOST_BMCS,
+    HostFailuresRecord: HOST_FAILURES,
     FlavorRecord: tables.FLAVORS,
     GroupRecord: tables.GROUPS,
     GuestServicesRecord: GUEST_SERVICES,
@@ -102,6 +104,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
 NOUNS: Final[Mapping[type[Any], str]] = {
     AggregateRecord: "host aggregate",
     BmcRecord: "BMC",
+    HostFailuresRecord: "list of failures",
     FlavorRecord: "flavor",
     GroupRecord: "server group",
     GuestServicesRecord: "record of guest services",

@@ -14,12 +14,15 @@ from scheduler.drivers.hypervisor import Gone, Unreachable, WrongState
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
+from scheduler.lifecycle.failover.history import Failover, failovers
+from scheduler.lifecycle.failover.rejoining import KEPT_OUT, note_failure
 from scheduler.lifecycle.fencing import fence, forget_bmc, stored_login, submit_restarts
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.recovery import Recovery, recovery_of
 from scheduler.lifecycle.task_data import MoveData
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
+from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.types import HostRecord, ServerRecord, TaskRecord
 from scheduler.service.hosts import Drain
 from scheduler.service.servers import ServerWork, begin_work
@@ -28,6 +31,7 @@ from scheduler.service.tasks import await_claim
 
 FENCE_AFTER_S_MIN: Final = 30.0
 FENCE_AFTER_S_MAX: Final = 7 * 86400.0
+FAILOVERS_SHOWN_S: Final = 86400.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +55,10 @@ class HostFencing:
     stranded: tuple[StrandedServer, ...] = ()
     can_evacuate: bool = False
     """It is silent, and has servers on the ring, which can restart elsewhere without a fence."""
+    failover_notes: tuple[str, ...] = ()
+    """Why its servers do not restart elsewhere by themselves, or why it does not rejoin."""
+    failovers: tuple[Failover, ...] = ()
+    """The last one of each server that has left it within a day."""
 
 
 @dataclass(frozen=True)
@@ -74,12 +82,28 @@ class ShowHostFencing(Request[HostFencing]):
             ]
             bmc = store.find(connection, BmcRecord, host.id)
             found = HostFencing(host.id, host.name, bmc, silence.obstacle if silence else "", tuple(stranded))
+            found = _with_failover(context, connection, found, servers)
             with suppress(Gone, Unreachable):
                 if needs_fence(pools, host.id) and servers_on_ring(pools, host.id) & {each.id for each in servers}:
                     return replace(found, can_evacuate=True)
             return found
 
         return await controller.read(read)
+
+
+def _with_failover(
+    context: Context, connection: Connection, found: HostFencing, servers: list[ServerRecord]
+) -> HostFencing:
+    keeper, visible = context.controller.failover, context.visible("server", servers)
+    notes = [f"server {each.name} stays: {keeper.stranded[each.id]}" for each in visible if each.id in keeper.stranded]
+    if servers and (loss := keeper.losses().get(found.host_id)) and loss.obstacle:
+        notes.append(f"its servers stay: {loss.obstacle}")
+    if (failures := store.find(connection, HostFailuresRecord, found.host_id)) and failures.is_kept_out:
+        notes.append(f"it is disabled because {KEPT_OUT}; after its repair, `ringstead host enable {found.host}`")
+    recent = failovers(connection, context.controller.tools.now_s() - FAILOVERS_SHOWN_S)
+    last = {each.server_id: each for each in recent if each.from_host == found.host}
+    shown = tuple(each for each in last.values() if context.sees("server", each.server, each.project))
+    return replace(found, failover_notes=tuple(notes), failovers=shown)
 
 
 @dataclass(frozen=True)
@@ -182,7 +206,13 @@ class FenceHost(Request[Drain]):
             await fence(controller.tools, host, login)
         except BmcError as error:
             raise BmcError(f"host {host.name} is not fenced: {error}; {by_word}") from error
-        task = await controller.request(lambda desk: submit_restarts(desk.connection, host, desk.now_s))
+
+        def submit(desk: TransactionContext) -> TaskRecord:
+            if fencing_verbs(controller.tools.pools.hypervisor(host.pool_id)):
+                note_failure(desk.connection, host.id, desk.now_s, is_fenced=True)
+            return submit_restarts(desk.connection, host, desk.now_s)
+
+        task = await controller.request(submit)
         await controller.refresher.settle()
         return Drain(task.id, (host.name,))
 

@@ -18,6 +18,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
 from scheduler.lifecycle.actions.drain import servers_on
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
+from scheduler.lifecycle.failover.rejoining import keep_closed
 from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
@@ -27,6 +28,7 @@ from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.resources import OVERCOMMIT_MAX, Host, zone_name
 from scheduler.records import store
+from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.service.disk_safety import ring_without
@@ -205,6 +207,7 @@ async def _switch(context: Context, name: str, *, enabled: bool) -> SwitchedHost
         if enabled:
             tasks.cancel_open(transaction.connection, host.id)
             store.change(transaction.connection, HostRecord, host.id, keeps_copies=False)
+            store.remove(transaction.connection, HostFailuresRecord, host.id)
         store.change(
             transaction.connection, HostRecord, host.id, enabled=changed.enabled, maintenance=changed.maintenance
         )
@@ -286,6 +289,7 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
             tasks.cancel_open(transaction.connection, subject)
         for host in hosts:
             store.change(transaction.connection, HostRecord, host.id, maintenance=True, keeps_copies=False)
+            keep_closed(transaction.connection, host.id)
         data = HostsData(hosts=tuple(host.id for host in hosts), any_zone=any_zone, silent=tuple(silent))
         return transaction.submit("drain", subject, CLOUD_PROJECT, **data).id
 

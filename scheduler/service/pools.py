@@ -28,6 +28,7 @@ from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.zones import forget_zones, reported_zones, zones_of_pool
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
+from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.pool_notes import forget_notes
 from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord, VolumeRecord
@@ -316,6 +317,7 @@ class RemovePool(Request[PoolDetails]):
             for resource in resources:
                 store.remove(transaction.connection, HostRecord, resource)
                 forget_bmc(transaction.connection, context.secrets, resource)
+                store.remove(transaction.connection, HostFailuresRecord, resource)
                 store.remove(transaction.connection, SrRecord, resource)
             store.remove(transaction.connection, PoolRecord, pool.id)
             forget_zones(transaction.connection, pool.id)

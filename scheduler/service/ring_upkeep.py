@@ -8,7 +8,7 @@ from typing import ClassVar, Final
 
 from scheduler import references
 from scheduler.drivers.hypervisor import PoolInventory, WrongState
-from scheduler.drivers.replication import RING_SR, RingSettings, RingVerbs, ring_verbs
+from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN, RING_SR, RingSettings, RingVerbs, ring_verbs
 from scheduler.errors import RequestError
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.ring_upkeep.keeper import choose_store
@@ -72,6 +72,7 @@ class SetRingUpkeep(Request[RingUpkeep]):
     repair_bytes_per_s: int | None = None
     scrub_every_s: float | None = None
     replace_after_s: float | None = None
+    failover_after_s: float | None = None
 
     async def perform(self, context: Context) -> RingUpkeep:
         if self.repair_bytes_per_s and self.repair_bytes_per_s not in REPAIR_BYTES_PER_S:
@@ -80,6 +81,8 @@ class SetRingUpkeep(Request[RingUpkeep]):
             raise RequestError("the interval of scrubs is an hour to a year, or never")
         if self.replace_after_s and not REPLACE_AFTER_S_MIN <= self.replace_after_s <= WAIT_S_MAX:
             raise RequestError(f"a copy is replaced after {REPLACE_AFTER_S_MIN:g} seconds to a year, or never")
+        if self.failover_after_s and not FAILOVER_AFTER_S_MIN <= self.failover_after_s <= WAIT_S_MAX:
+            raise RequestError(f"servers fail over after {FAILOVER_AFTER_S_MIN:g} seconds to a year, or never")
         _, verbs = _ring_pool(context)
         given = {name: value for name, value in vars(self).items() if value is not None}
         await verbs.store_settings(replace(await verbs.settings(), **given))

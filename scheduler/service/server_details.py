@@ -12,6 +12,7 @@ from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.failover.history import Failover
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.recovery import Recovery
@@ -61,6 +62,10 @@ class ServerDetails:
     """Why it does not run although it is active. The same two requests have it."""
     load: Load | None = field(default=None, compare=False)
     """If it was measured just now. The same two requests have it."""
+    failover: Failover | None = field(default=None, compare=False, kw_only=True)
+    """The last one. Only `ShowServer` has this and the next."""
+    not_restarted: str = field(default="", compare=False, kw_only=True)
+    """Why it stays on its lost host."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:

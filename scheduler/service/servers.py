@@ -26,6 +26,7 @@ from scheduler.lifecycle import (
     takeover_operations,
 )
 from scheduler.lifecycle.change_operations import label_server, note_server
+from scheduler.lifecycle.failover.history import failovers
 from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
@@ -326,6 +327,11 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
             snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
             layout = read_own_layout(connection, server.id)
             details = replace(server_details(connection, server), instance_id=running_instance_id(connection, server))
+            details = replace(
+                details,
+                failover=next(reversed(failovers(connection, server_id=server.id)), None),
+                not_restarted=context.controller.failover.stranded.get(server.id, ""),
+            )
             return _observed(context, connection, details, layout, guests, safety), tuple(snapshots)
 
         return await context.controller.read(read)

@@ -61,6 +61,7 @@ WORK: Final = {
     "delete": Work("delete", "deleting"),
     "migrate": Work("live-migration", "migrating", "MIGRATING"),
     "evacuate": Work("evacuate", "rebuilding", "REBUILD"),
+    "failover": Work("evacuate", "rebuilding", "REBUILD"),
     "resize": Work("resize", "resize_migrating", "RESIZE"),
     "rebuild": Work("rebuild", "rebuilding", "REBUILD"),
     "unshelve": Work("unshelve", "unshelving"),

@@ -132,6 +132,7 @@ def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
     found = next((each for each in controller.send_fields("ListHosts")["hosts"] if each["id"] == fencing.host_id), None)
     if found is None:
         raise RingsteadError(f"host {fencing.host} is in no pool that answers; see `ringstead pool list`")
+    found["failover"] = [*(f"server {each.server} {each.text}" for each in fencing.failovers), *fencing.failover_notes]
     if as_json:
         click.echo(json.dumps({**found, **{key: asdict(fencing)[key] for key in ("bmc", "obstacle", "stranded")}}))
         return
@@ -148,7 +149,8 @@ def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
             ("tags", ", ".join(found["tags"])),
             ("fencing", _fencing_text(fencing.bmc)),
             ("not fenced", fencing.obstacle),
-            ("next", advice if found["state"] == "silent" else ""),
+            *(("failover", line) for line in found["failover"]),
+            ("next", advice if found["state"] == "silent" and found["servers"] else ""),
             *(("stranded", f"server {each.name}: {each.recovery.text}") for each in fencing.stranded),
         ]
     )
@@ -171,7 +173,7 @@ def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: boo
         click.echo(f"fencing host {name} ...", err=True)
     answer = controller.send(FenceHost(name, is_off))
     if not as_json:
-        click.echo(f"host {name} is fenced; after its repair, `ringstead host enable {name}`")
+        click.echo(f"host {name} is fenced; if it does not rejoin after its repair, `ringstead host enable {name}`")
     report_drain(controller, answer, f"host {name}", wait=wait, as_json=as_json)
 
 

@@ -43,11 +43,17 @@ def show(data: Path, config: Path | None, as_json: bool) -> None:
 )
 @click.option("--scrub-every", type=Duration(), help="How often each disk's copies are compared, or never.  [30d]")
 @click.option("--replace-after", type=Duration(), help="How long a copy may be away or failed, or never.  [10m]")
+@click.option(
+    "--failover-after",
+    type=Duration(),
+    help="How long a host may be silent before its servers restart elsewhere, or never.  [15s]",
+)
 @cloud_command
 def set_(
     repair_rate: str | None,
     scrub_every: int | None,
     replace_after: int | None,
+    failover_after: int | None,
     data: Path,
     config: Path | None,
     as_json: bool,
@@ -56,9 +62,9 @@ def set_(
     from scheduler.service.ring_upkeep import SetRingUpkeep
 
     rate = None if repair_rate is None else 0 if repair_rate == "unlimited" else max(1, round(parse_rate(repair_rate)))
-    request = SetRingUpkeep(rate, scrub_every, replace_after)
+    request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after)
     if request == SetRingUpkeep():
-        raise UsageError("nothing to set: give --repair-rate, --scrub-every or --replace-after")
+        raise UsageError("nothing to set: give --repair-rate, --scrub-every, --replace-after or --failover-after")
     _show(Controller(data, config).call(request), as_json)
 
 
@@ -77,6 +83,7 @@ def _show(found: RingUpkeep, as_json: bool) -> None:
             ("repair rate", f"{size_text(rate)}/s for each host" if rate else "unlimited"),
             ("scrub every", duration_text(every_s) if every_s else "never"),
             ("replace after", duration_text(after_s) if after_s else "never"),
+            ("failover after", duration_text(silent_s) if (silent_s := found.settings.failover_after_s) else "never"),
             *map(_line, found.replacements),
             *(("problem", problem) for problem in found.problems),
         ]

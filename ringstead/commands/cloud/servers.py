@@ -271,6 +271,8 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("own zone", _own_zone_text(found)),
             ("host", _host_text(found)),
             ("returns", "to its former host, after maintenance" if found.get("home_host") else ""),
+            ("failover", found.get("failover")),
+            ("not restarted", found.get("not_restarted")),
             ("recovery", found.get("recovery", {}).get("text")),
             ("pool", found["pool"]),
             ("flavor", found["flavor"]),

@@ -114,6 +114,8 @@ def server(details: ServerDetails) -> Answer:
         "zone": details.zone,
         "host": details.host,
         "silence": details.silence,
+        **({"failover": details.failover.text} if details.failover else {}),
+        **({"not_restarted": details.not_restarted} if details.not_restarted else {}),
         **({"stall": {**asdict(details.stall), "label": details.stall.label}} if details.stall else {}),
         **({"recovery": {**asdict(details.recovery), "text": details.recovery.text}} if details.recovery else {}),
         "pool": details.pool,

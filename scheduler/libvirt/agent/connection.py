@@ -162,6 +162,8 @@ class Libvirt:
             self._runs.note(uuid, None)
         elif (event, detail) == (libvirt.VIR_DOMAIN_EVENT_SHUTDOWN, libvirt.VIR_DOMAIN_EVENT_SHUTDOWN_HOST):
             self._signalled.add(uuid)
+        elif (event, detail) == (libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED):
+            self._runs.note_interrupted(uuid)
         elif event == libvirt.VIR_DOMAIN_EVENT_STOPPED:
             was_killed = uuid in self._signalled and detail == libvirt.VIR_DOMAIN_EVENT_STOPPED_SHUTDOWN
             self._signalled.discard(uuid)

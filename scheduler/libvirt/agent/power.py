@@ -128,7 +128,7 @@ async def cut(host: Host, vm: Vm, *, is_failure: bool = False) -> None:
     """Stop it at once, from any state. After a failure, the controller starts it again if this host stays its home."""
     if (domain := await host.domain(vm)) is not None:
         if is_failure:
-            host.runs.note_failed(vm)
+            host.runs.note_interrupted(vm.uuid)
         with suppress(Gone, WrongState):  # it has just stopped by itself
             await host.libvirt.call(domain.destroy)
         if (await host.machine()).is_xen:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -25,6 +25,7 @@ from scheduler.libvirt.calls.ring import (
     Configure,
     ConfigureRing,
     ListRingDisks,
+    ListSilentHosts,
     ReadRingConfig,
     RecoverRingDisk,
     ReplaceCopy,
@@ -153,16 +154,17 @@ async def _await_news(ring: RingStorage, generation: str) -> tuple[str, str]:
     return listed.generation, listed.problem
 
 
-async def pass_on(host: Host, call: Call[None], channel: Channel) -> None:
+async def pass_on(host: Host, call: Call[Any], channel: Channel) -> Any:
     """To the disk service."""
     if (ring := ring_of(host)) is None:
         raise Refused(f"host {host.name} keeps no disks on the ring")
-    await ring.call(call)
+    return await ring.call(call)
 
 
 HANDLERS: Final[Handlers] = {
     ConfigureRing: configure_ring,
     ReadRingConfig: read_ring_config,
+    ListSilentHosts: pass_on,
     ReplaceCopy: pass_on,
     ScrubRingDisk: pass_on,
     RecoverRingDisk: pass_on,

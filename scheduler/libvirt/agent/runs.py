@@ -100,9 +100,9 @@ class Runs:
             log.warning("a guest has ended without a shutdown", server=vm.name)
         self._noted.set()
 
-    def note_failed(self, vm: Vm) -> None:
-        """For a VM whose guest has not crashed here, but was lost in a takeover."""
-        self._runs[vm.uuid] = Run(self._boot, time.monotonic(), Ending.FAILURE)
+    def note_interrupted(self, uuid: str) -> None:
+        """Its guest was last on another host. If it is halted here, that host has failed, which is no crash of the guest."""
+        self._runs[uuid] = Run(self._boot, time.monotonic(), Ending.FAILURE)
         self._noted.set()
 
     def catch_up(self, active: Collection[str]) -> None:

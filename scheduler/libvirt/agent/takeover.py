@@ -3,6 +3,7 @@
 Invariants:
 - A disk's holder changes only from a host that the caller names, and only while the disk belongs to the same server.
 - A takeover takes a disk on the ring only if its holder and epoch are still those that the caller saw.
+- All hosts take a server's disks in the same order, and stop at the first that they lose. So one host wins them all.
 - The disks are taken before the VM's record is written, so a new home never has a VM that it may not start.
 - A takeover raises the epoch of each disk on the ring, so the target of an earlier move can no longer take it.
 """
@@ -11,21 +12,23 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import structlog
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, Refused, TryAgain
+from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.power import cut, require_bridges
 from scheduler.libvirt.agent.report import read_domains
-from scheduler.libvirt.agent.ring import ring_slots
+from scheduler.libvirt.agent.ring import ring_of, ring_slots
 from scheduler.libvirt.agent.storage.base import evict
 from scheduler.libvirt.agent.vms import FOLDER_MODE
-from scheduler.libvirt.calls.ring import RING_SR
+from scheduler.libvirt.calls.ring import RING_SR, ListSilentHosts
 from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.probe import machine_answers
@@ -47,14 +50,14 @@ async def take_disks(host: Host, call: TakeDisks, channel: Channel) -> None:
         if call.as_home:
             if vm is None or vm.move is not None:
                 return
-            await _cut_if_shut_out(host, vm, call.from_hosts)
+            await _cut_if_shut_out(host, vm, call)
         await _take_disks(host, call.server_id, call)
 
 
-async def _cut_if_shut_out(host: Host, vm: Vm, holders: tuple[str, ...]) -> None:
+async def _cut_if_shut_out(host: Host, vm: Vm, call: TakeDisks) -> None:
     """A guest that has lost a disk on the ring must not get it back: another one may have written to it meanwhile."""
     for slot in ring_slots(vm):
-        if (disk := await host.storage(RING_SR).find(slot.disk_id)) is not None and disk.holder in holders:
+        if (disk := await host.storage(RING_SR).find(slot.disk_id)) is not None and _is_offered(call, disk):
             await cut(host, vm, is_failure=True)
             break
 
@@ -63,7 +66,7 @@ def _is_offered(call: TakeDisks | TakeOver, disk: Disk) -> bool:
     """Whether the caller lets this host take the disk from its holder."""
     if disk.sr != RING_SR:
         return disk.holder in call.from_hosts
-    is_as_seen = isinstance(call, TakeDisks) or (disk.disk_id, disk.holder, disk.epoch) in call.ring_disks
+    is_as_seen = (disk.disk_id, disk.holder, disk.epoch) in call.ring_disks
     return is_as_seen and disk.holder in (*call.from_hosts, *call.silent_hosts)
 
 
@@ -92,7 +95,11 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         await require_bridges(host, vm)
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
-            await host.storage(slot.sr).find(slot.disk_id)  # take none unless all answer
+            disk = await host.storage(slot.sr).find(slot.disk_id)  # take none unless all answer, and are offered
+            if disk is not None and disk.sr == RING_SR:
+                _taken(host, call, disk)
+        if call.is_unasked and call.silent_hosts:
+            await _require_silence(host, call)
         await _fence_ring_disks(host, call)
         await _take_disks(host, vm.server_id, call)
         vm = await _with_held_disks(host, vm)
@@ -100,22 +107,34 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
             await evict(host.storage(slot.sr), await host.disk(slot.sr, slot.disk_id))
         await cut(host, vm)  # memory that was saved here before does not fit the disks any more
         files = host.vms.files(vm.server_id)
-        await trio.Path(files.folder).mkdir(FOLDER_MODE, exist_ok=True)
+        await trio.to_thread.run_sync(partial(files.folder.mkdir, FOLDER_MODE, exist_ok=True))
         await trio.to_thread.run_sync(files.write_nvram, call.nvram)
         await host.vms.save(vm)
+        host.runs.note_interrupted(vm.uuid)
         log.warning("a failed host's server is taken over", server=vm.name)
+
+
+async def _require_silence(host: Host, call: TakeOver) -> None:
+    """The call may be served late, when the server's host is back. Raises TryAgain."""
+    silent_s = (await ring.call(ListSilentHosts())).silent_s if (ring := ring_of(host)) else {}
+    if any(silent_s.get(each, 0.0) < FAILOVER_AFTER_S_MIN for each in call.silent_hosts):
+        raise TryAgain(f"host {host.name} does not confirm that the host of server {call.vm.name} is silent")
+
+
+def _taken(host: Host, call: TakeOver, disk: Disk) -> Disk:
+    """The record of a disk on the ring after the takeover. Raises TryAgain if another host has won it."""
+    if disk.user != call.vm.server_id:
+        return disk
+    if disk.holder != host.uuid and not _is_offered(call, disk):
+        raise TryAgain(f"disk {disk.name} is held by a host that is not fenced")
+    return replace(disk, holder=host.uuid, epoch=disk.epoch + 1)
 
 
 async def _fence_ring_disks(host: Host, call: TakeOver) -> None:
     """From then on their copies refuse the old holder, which may still be running."""
-
-    def taken(disk: Disk) -> Disk:
-        is_wanted = (disk.holder == host.uuid or _is_offered(call, disk)) and disk.user == call.vm.server_id
-        return replace(disk, holder=host.uuid, epoch=disk.epoch + 1) if is_wanted else disk
-
     for slot in ring_slots(call.vm):
         with suppress(Gone):
-            await host.storage(slot.sr).change(slot.disk_id, taken)
+            await host.storage(slot.sr).change(slot.disk_id, partial(_taken, host, call))
 
 
 async def _with_held_disks(host: Host, vm: Vm) -> Vm:

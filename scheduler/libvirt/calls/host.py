@@ -21,6 +21,7 @@ class AwaitChange(Call[bool]):
 
     changes = False
     cancellable = True
+    silence_s = 5.0  # this is how a dead host is noticed, and a false alarm only costs a report
 
     generation: str
     wait_s: float

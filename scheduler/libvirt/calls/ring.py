@@ -48,6 +48,8 @@ class RingConfig:
     """What one host's writers may copy or scrub in the background, together. 0: no limit."""
     scrub_every_s: float = 30 * 86400.0
     """0: never."""
+    watched: tuple[Store, ...] = ()
+    """Hosts without a store that hold disks. The others follow them only to tell whether they live."""
 
     @property
     def digest(self) -> str:
@@ -270,3 +272,21 @@ class RecoverRingDisk(Call[None]):
 
     disk_id: str
     stores: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class SilentHosts:
+    """What one disk service hears of the others, by their hosts' uuids. See `scheduler.libvirt.ring_disks.witness`."""
+
+    zone_count: int
+    heard: tuple[str, ...]
+    silent_s: dict[str, float]
+    """Empty while it is cut off itself."""
+    stopped: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class ListSilentHosts(Call[SilentHosts]):
+    """From the controller to an agent, which passes it on."""
+
+    changes = False

@@ -29,6 +29,8 @@ class TakeDisks(Call[None]):
     as_home: bool = False
     """Only if this host still has the VM, and is not moving it."""
     silent_hosts: tuple[str, ...] = ()
+    ring_disks: tuple[tuple[str, str, int], ...] = ()
+    """As in `TakeOver`."""
 
 
 @dataclass(frozen=True)
@@ -42,6 +44,8 @@ class TakeOver(Call[None]):
     ring_disks: tuple[tuple[str, str, int], ...] = ()
     """Id, holder and epoch of its disks on the ring, as the caller saw them. Only such a disk is taken: this call may be
     served late, when one of `from_hosts` has become the server's home."""
+    is_unasked: bool = False
+    """No operator has asked for it. It is refused unless this host, too, has long heard nothing of `silent_hosts`."""
 
 
 @dataclass(frozen=True)

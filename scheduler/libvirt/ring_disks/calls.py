@@ -61,3 +61,11 @@ class NextDataThere(Call[tuple[int, int] | None]):
     opening: Opening
     start: int
     end: int
+
+
+@dataclass(frozen=True)
+class Stopping(Call[None]):
+    """That run of the host's service ends in order. Its guests wait for the next one."""
+
+    host: str
+    run: int

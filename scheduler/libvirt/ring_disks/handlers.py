@@ -107,6 +107,17 @@ async def next_data_there(node: Node, call: calls.NextDataThere) -> tuple[int, i
         return await export.next_data(call.start, call.end)
 
 
+async def list_silent_hosts(node: Node, call: ring.ListSilentHosts) -> ring.SilentHosts:
+    """See `ListSilentHosts`."""
+    return node.witness.report(trio.current_time())
+
+
+async def note_stop(node: Node, call: calls.Stopping) -> None:
+    """See `Stopping`."""
+    node.witness.stopped[call.host] = call.run
+    node.changed.notify()
+
+
 def _on_seen(node: Node, call: Any) -> Awaitable[None]:
     return operations.perform(node, call.seen.disk_id, call)
 
@@ -118,6 +129,7 @@ def _on_disk(node: Node, call: Any) -> Awaitable[None]:
 FOR_AGENT: Final[Handlers] = {
     ring.Configure: configure,
     ring.ListRingDisks: list_disks,
+    ring.ListSilentHosts: list_silent_hosts,
     ring.FindRingDisk: find_disk,
     ring.CheckRingDisks: check_disks,
     ring.CreateRingDisk: operations.create,
@@ -135,6 +147,7 @@ FOR_AGENT: Final[Handlers] = {
 }
 FOR_PEERS: Final[Handlers] = {
     calls.ListCopies: list_copies,
+    calls.Stopping: note_stop,
     calls.Forwarded: operations.forwarded,
     calls.ReadThere: read_there,
     calls.NextDataThere: next_data_there,

@@ -28,6 +28,7 @@ from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.repair import Pace
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.ring_disks.volume import Volume
+from scheduler.libvirt.ring_disks.witness import Witness
 from scheduler.libvirt.ring_disks.writer import Surroundings, Writer
 
 ELECTION_S_MAX: Final = 30.0
@@ -86,6 +87,7 @@ class Node:
         self.stores: dict[str, LocalStore] = {}
         self.store_locks = Locks()
         self.peers: dict[str, Peer] = {}
+        self.witness = Witness()
         self.opened: dict[str, Opened] = {}
         self.changed = Signal()
         """When the listing or the catalog has."""
@@ -109,7 +111,7 @@ class Node:
                 folder, changed = machine.folder(sr, path), lambda: machine.soon(self.listing_changed)
                 self.stores[sr] = LocalStore(sr, folder, machine.boot, machine.random, machine.geometry, changed)
                 new.append(self.stores[sr])
-        wanted = {store.host: store for store in call.config.stores if store.host != call.host}
+        wanted = {store.host: store for store in (*call.config.watched, *call.config.stores) if store.host != call.host}
         for host, peer in list(self.peers.items()):
             if host not in wanted or wanted[host].address != peer.address:
                 self.peers.pop(host).scope.cancel()
@@ -117,6 +119,7 @@ class Node:
             if host not in self.peers:
                 self.peers[host] = Peer(host, store.host_name, store.address, machine.network, self._peer_changed)
                 self.nursery.start_soon(self.peers[host].follow)
+        self._tell_witness()
         self.listing_changed()
         return new
 
@@ -133,7 +136,13 @@ class Node:
         self._catalog = None
         self.changed.notify()
 
+    def _tell_witness(self) -> None:
+        zones = {store.host: store.zone for store in (*self.config.watched, *self.config.stores)}
+        heard = {host: peer.listing.run for host, peer in self.peers.items() if peer.listing}
+        self.witness.update(zones, {self.host: self.run, **heard}, trio.current_time())
+
     def _peer_changed(self) -> None:
+        self._tell_witness()
         if self._silent() != self._listed_silent:
             self.listing_changed()
         self._catalog_changed()

@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -27,24 +28,32 @@ from scheduler.libvirt.agent.machine import boot_id
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import handlers, nbd
-from scheduler.libvirt.ring_disks.calls import Opening
+from scheduler.libvirt.ring_disks.calls import Opening, Stopping
 from scheduler.libvirt.ring_disks.exports import Export, export_name, opening_of
 from scheduler.libvirt.ring_disks.folder import StoreFolder
 from scheduler.libvirt.ring_disks.network import Sockets, enlarge_buffers
 from scheduler.libvirt.ring_disks.node import Machine, Node
+from scheduler.libvirt.ring_disks.peers import Peer
 from scheduler.libvirt.ring_disks.pipes import SocketPipe
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 from scheduler.libvirt.ring_disks.upkeep import Upkeep
 from scheduler.libvirt.wire import Access, Call, split_address
 
 STOP_S_MAX: Final = 2.0
-"""For each step of an orderly end: the writers, the copies' connections, the stamps."""
+"""For each step of an orderly end: the writers, the announcement, the copies' connections, the stamps."""
 PEERS_STOP_S: Final = 1.0
 """How long the copies stay for other hosts' writers. Hosts that stop together need them to end their tenures."""
 SWITCH_S: Final = 0.0005
 """How long one thread keeps the interpreter from another. A copy's thread needs it after each system call."""
 
 log = structlog.get_logger("scheduler.disks")
+
+
+@dataclass(frozen=True)
+class StoppedHosts:
+    """The stored `Witness.stopped`."""
+
+    runs: dict[str, int]
 
 
 class Service:
@@ -62,6 +71,10 @@ class Service:
         self.node: Node = Node(
             self.name, Machine(self.sockets, StoreFolder, blocking, soon, boot, Random(), time.time), nursery
         )
+        self._stopped_file = settings.folder / ring.FOLDER / "stopped"
+        with suppress(HypervisorError, OSError):
+            if stored := read_record(self._stopped_file, StoppedHosts):
+                self.node.witness.stopped = stored.runs
         own = {
             ring.Configure: self._configure,
             ring.ExportRingDisk: self._export,
@@ -128,6 +141,33 @@ class Service:
         finally:
             del self._clients[client]
 
+    async def keep_stops(self) -> None:
+        """Store which hosts have stopped in order, whenever that changes. Runs until cancelled."""
+        while True:
+            stored = await self._store_stops()
+            await self.node.changed.until(lambda: self.node.witness.stopped != stored)  # noqa: B023
+
+    async def _store_stops(self) -> dict[str, int]:
+        """A full disk must not end the service. The other hosts know of the stops too."""
+        runs = dict(self.node.witness.stopped)
+        with suppress(HypervisorError, OSError):
+            await self.node.machine.blocking(partial(write_record, self._stopped_file, StoppedHosts(runs)))
+        return runs
+
+    async def _announce_stop(self) -> None:
+        """So that this host's servers are not restarted elsewhere."""
+
+        async def tell(peer: Peer) -> None:
+            with suppress(HypervisorError, trio.TooSlowError):
+                await peer.call(Stopping(self.node.host, self.node.run))
+
+        self.node.witness.stop(trio.current_time())
+        with trio.move_on_after(STOP_S_MAX):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._store_stops)
+                for peer in self.node.peers.values():
+                    nursery.start_soon(tell, peer)
+
     def close_writers_soon(self) -> None:
         """A change that waits for its copies cannot be cancelled. Only the end of its writer ends it."""
 
@@ -143,6 +183,7 @@ class Service:
         async with trio.open_nursery() as nursery:
             for opened in self.node.opened.values():
                 nursery.start_soon(self.node.release, opened)
+        await self._announce_stop()
         self.node.nursery.cancel_scope.cancel()
         await self.node.machine.blocking(partial(self.sockets.await_writers, PEERS_STOP_S))
         with trio.move_on_after(2 * STOP_S_MAX):
@@ -227,6 +268,7 @@ async def _run(
 ) -> None:
     try:
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(service.keep_stops)
             nursery.start_soon(Upkeep(service.node).run)
             nursery.start_soon(trio.serve_listeners, service.answer_agent, [for_agent])
             nursery.start_soon(trio.serve_listeners, service.answer_nbd, [for_qemu])

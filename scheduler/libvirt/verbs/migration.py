@@ -17,12 +17,13 @@ from scheduler.drivers.hypervisor import (
     NextSr,
     Progress,
     TryAgain,
+    WrongState,
 )
 from scheduler.libvirt.calls.moves import MoveVm
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Move, Vm
 from scheduler.libvirt.verbs.fabric import HostFabric
-from scheduler.libvirt.view import POOL_UUID, Placed, View
+from scheduler.libvirt.view import POOL_UUID, Placed, View, is_on_ring
 
 CANCEL_S_MAX: Final = 30.0
 """How long a cancelled move is waited for, so that whoever looks next sees where the server has stayed."""
@@ -81,6 +82,8 @@ class Migrations:
 
     async def _move(self, placed: Placed, migration: Migration, progress: Progress) -> None:
         hosts, vm, target = self._hosts, placed.vm, migration.host
+        if hosts.view.is_lost(placed.host) and is_on_ring(hosts.view, vm.server_id):  # its failover waits for this
+            raise WrongState(f"host {hosts.agent(placed.host).name} has failed")
         if vm.move is not None:
             raise TryAgain(f"server {vm.name} is being moved")
         await self._require_target(target)
@@ -94,7 +97,8 @@ class Migrations:
         agents, stores = ((here.name, here.address), (there.name, there.address)), tuple(migration.copies.items())
         move = Move(str(uuid.uuid4()), placed.host, target, *agents, copied, stores=stores)
         try:
-            await here.call(MoveVm(vm.server_id, move), progress)
+            with hosts.link(placed.host).until_lost():
+                await here.call(MoveVm(vm.server_id, move), progress)
         except trio.Cancelled:
             with trio.move_on_after(CANCEL_S_MAX, shield=True), suppress(HypervisorError):
                 while self._is_open(await self._look(move), move):  # noqa: ASYNC110

@@ -19,7 +19,7 @@ from scheduler.libvirt.calls.ring import (
     ScrubRingDisk,
 )
 from scheduler.libvirt.hosts import Hosts
-from scheduler.libvirt.ring_stores import can_begin, wanted_stores
+from scheduler.libvirt.ring_stores import can_begin, wanted_stores, watched_hosts
 from scheduler.libvirt.wire import Call, pack, unpack
 
 CALL_S_MAX: Final = 60.0
@@ -56,8 +56,10 @@ class Ring:
         if set(digests.values()) - {"", *self._configs}:
             return []  # another controller has just changed one, and it may list a store that no other does
         told = {store for config in self._configs.values() for store in config.stores}
-        stores = wanted_stores(hosts.view, told, {member.name for member in hosts.members()}, closed)
-        wanted = RingConfig(stores, settings.repair_bytes_per_s, settings.scrub_every_s)
+        members = {member.name for member in hosts.members()}
+        stores = wanted_stores(hosts.view, told, members, closed)
+        watched = watched_hosts(hosts.view, stores, members)
+        wanted = RingConfig(stores, settings.repair_bytes_per_s, settings.scrub_every_s, watched)
 
         async def tell(host: str) -> None:
             try:

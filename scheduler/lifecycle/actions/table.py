@@ -27,6 +27,7 @@ from scheduler.lifecycle.actions import (
     volumes,
 )
 from scheduler.lifecycle.backups import recovery
+from scheduler.lifecycle.failover import actions as failover
 from scheduler.lifecycle.task_data import CaptureData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
@@ -106,6 +107,7 @@ ACTIONS: Final[Mapping[str, Action]] = {
         adopt.claim_adopted,
         *adopt_vm.ACTIONS,
         *backups.ACTIONS,
+        *failover.ACTIONS,
         *pool_check.ACTIONS,
         *recovery.ACTIONS,
         *restore.ACTIONS,

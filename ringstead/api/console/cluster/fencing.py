@@ -28,7 +28,9 @@ async def failure_notices(visit: Visit, hosts: Iterable[HostDetails]) -> list[No
         if host.state == "silent":
             details = [host.problem, found.obstacle and f"It is not fenced automatically: {found.obstacle}."]
             details.append("Evacuate restarts those that have all their disks on the ring." * found.can_evacuate)
-            text = f"Host {host.name} does not answer. Its servers may still run."
+            details += [f"Server {each.server} {each.text}." for each in found.failovers]
+            details += [f"Failover: {note}." for note in found.failover_notes]
+            text = f"Host {host.name} does not answer." + " Its servers may still run." * bool(host.servers)
             notices.append(Notice(text, "bad", [*filter(None, details)], [Button("/hosts/fence", {"name": host.id})]))
         for server in found.stranded:
             title = f"Server {server.name} of host {host.name} cannot restart elsewhere"

@@ -1,0 +1,104 @@
+"""The stages of the task `failover`: claim the planned host, take the server over, record that, and start it in its turn.
+
+Problem: a server's earlier tasks may wait for the lost host for ever, as the rollback of a capture does.
+
+Idea: this task alone does not queue behind them. They go on at the new host, as they would after a reboot.
+
+Invariant: the driver checks at each attempt that the host is lost. So the task may run late or twice, and is never held.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+import trio
+from sqlalchemy import Connection
+
+from scheduler.drivers.fencing import FailoverVerbs, failover_verbs
+from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.actions.drain import requests_on
+from scheduler.lifecycle.actions.move import abort_move, claim_target, settle_move
+from scheduler.lifecycle.actions.servers import read_server, start_again
+from scheduler.lifecycle.failover.plan import delays_start
+from scheduler.lifecycle.task_data import FAILOVER, FailoverData
+from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.records import store
+from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
+
+TURN_POLL_S: Final = 0.5
+TURN_S_MAX: Final = 60.0
+"""How long a server waits for those of an earlier start order. One that cannot start must not keep the others down."""
+
+
+def _verbs(job: Job) -> FailoverVerbs:
+    if (verbs := failover_verbs(job.tools.pools.hypervisor(job.task.data.pool))) is None:
+        raise Refused("the server's pool has no failover")
+    return verbs
+
+
+async def claim_failover(job: Job) -> Outcome:
+    """No member of an affinity group may be claimed elsewhere alone, so the first one claims for all."""
+    tools, data = job.tools, job.data(FailoverData)
+
+    def guard(connection: Connection | None) -> None:
+        assert connection is not None
+        job.fenced(connection)
+        claiming = store.all_of(connection, TaskRecord, state=TaskState.OPEN, kind=FAILOVER)
+        if not {task.subject for task in claiming if task.stage != "back"}.issuperset(data.together):
+            raise WrongState("the failover of another member of its affinity group has ended")
+
+    if data.together and (await job.holds(job.task.subject))[1] is None:
+        found = await requests_on(tools, {data.from_host}, any_zone=True)
+        requests = {key: replace(found[key], host_ids=frozenset([data.host])) for key in data.together if key in found}
+        plan = await tools.database.block(lambda: tools.chooser.plan_restarts([data.from_host], requests))
+        if plan.moves:
+            await tools.database.block(lambda: tools.chooser.book_together(plan.moves, job.claim_key, guard=guard))
+    return await claim_target(job)
+
+
+async def take_server(job: Job) -> Outcome:
+    """Give its disks and its VM to the claimed host."""
+    await _verbs(job).fail_over(job.task.subject, job.task.data.host)
+    return Outcome()
+
+
+async def abort_failover(job: Job) -> Outcome:
+    """As `abort_move`, but a server that has arrived halted still counts as one that should run."""
+    return replace(await abort_move(job), data=TaskData())
+
+
+async def settle_failover(job: Job) -> Outcome:
+    """As `settle_move`. The tasks that waited for the lost host go on at once."""
+    outcome = await settle_move(job)
+    return replace(outcome, changes=[*outcome.changes, lambda connection: tasks.hurry(connection, job.task.subject)])
+
+
+async def start_failed_over(job: Job) -> Outcome:
+    """Start it if it should run, after its own earlier tasks and the servers of an earlier start order."""
+    task, order, until_s = job.task, job.data(FailoverData).order, trio.current_time() + TURN_S_MAX
+
+    def comes_first(other: TaskRecord) -> bool:
+        if other.subject == task.subject:
+            return other.id < task.id and delays_start(other)
+        if other.kind != FAILOVER or order is None or task.attempt or trio.current_time() >= until_s:
+            return False
+        return (theirs := FailoverData.of(other.data).order) is not None and theirs < order
+
+    while True:
+        if (loss := _verbs(job).losses().get(task.data.host)) and not loss.obstacle:
+            raise NextHost(f"host {job.tools.pools.host(task.data.host).name} has failed too")
+        if not any(map(comes_first, await job.tools.database.read_cached(open_tasks))):
+            break
+        await trio.sleep(TURN_POLL_S)
+    server, _, _ = await read_server(job)
+    return await start_again(job) if server.state is ServerState.ACTIVE else Outcome()
+
+
+def open_tasks(connection: Connection) -> list[TaskRecord]:
+    """Of all subjects."""
+    return store.all_of(connection, TaskRecord, state=TaskState.OPEN)
+
+
+ACTIONS: Final = (claim_failover, take_server, abort_failover, settle_failover, start_failed_over)

@@ -1,0 +1,60 @@
+"""Where the servers of some hosts would restart. The controller acts on the same plan that `zone lose` shows."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+
+from scheduler.drivers.replication import ring_verbs
+from scheduler.lifecycle.actions.drain import requests_on, together
+from scheduler.lifecycle.failover.plan import FailoverPlan, in_order, obstacles
+from scheduler.lifecycle.tools import Tools
+from scheduler.placement.request import ServerRequest
+from scheduler.records import store
+from scheduler.records.types import ServerRecord
+
+
+async def forecast(tools: Tools, host_ids: Collection[str]) -> FailoverPlan:
+    """For all servers of these hosts, which may still answer. Nothing is claimed."""
+    servers = await tools.database.transact(
+        lambda c: [server for host in host_ids for server in store.all_of(c, ServerRecord, host_id=host)]
+    )
+    return await plan_for(tools, servers, host_ids, {})
+
+
+async def plan_for(
+    tools: Tools, servers: Sequence[ServerRecord], lost: Collection[str], avoided: Mapping[str, Collection[str]]
+) -> FailoverPlan:
+    """`avoided` has further hosts that a server does not go to."""
+    stranded = await _obstacles(tools, servers, lost)
+    if not (able := in_order(server for server in servers if server.id not in stranded)):
+        return FailoverPlan(stranded=stranded)
+    found = await requests_on(tools, {server.host_id for server in able}, any_zone=False)
+    requests = {each.id: _in_place(found[each.id], avoided.get(each.id, ())) for each in able if each.id in found}
+    plan = await tools.database.block(lambda: tools.chooser.plan_restarts(lost, requests))
+    targets = {move.server.request.server_id: move.to.host_id for move in plan.moves}
+    for server in (server for server in able if server.id not in targets):
+        why = plan.stranded.get(server.id, "it has no claim; `ringstead reconcile` says why")
+        if server.zone and not server.may_leave_zone:
+            why += f"; `ringstead server set {server.name} --leave-zone` lets it leave its zone"
+        stranded[server.id] = why
+    groups = [tuple(move.server.request.server_id for move in moves) for moves in together(plan.moves).values()]
+    return FailoverPlan(targets, stranded, frozenset(plan.stranded), {key: group for group in groups for key in group})
+
+
+async def _obstacles(tools: Tools, servers: Sequence[ServerRecord], lost: Collection[str]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for pool_id in sorted({server.pool_id for server in servers}):
+        own, link = [server for server in servers if server.pool_id == pool_id], tools.pools.links.get(pool_id)
+        if link is None or (inventory := link.inventory) is None:
+            found |= {server.id: "its pool does not answer" for server in own}
+            continue
+        if (verbs := ring_verbs(link.hypervisor)) and not (await verbs.settings()).failover_after_s:
+            found |= {server.id: "failover is turned off" for server in own}
+        found |= obstacles(own, inventory, lost)
+    return found
+
+
+def _in_place(request: ServerRequest, avoided: Collection[str]) -> ServerRequest:
+    disks = tuple(replace(disk, movable=False) for disk in request.disks)
+    return replace(request, disks=disks, excluded_host_ids=request.excluded_host_ids.union(avoided))
