@@ -28,7 +28,7 @@ RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
     ("delete", kinds.DeleteData, {"pool": "", "vm": "uuid"}),
     ("power", kinds.PowerData, {"action": "SHUT_DOWN", "or_hard": False, "shelve": True}),
     ("restart", kinds.RestartData, {"order": 0}),
-    ("migrate evacuate", kinds.MoveData, {"to_hosts": [], "to_zone": "", "copy_disks": False, "any_zone": False, **MOVED}),
+    ("migrate evacuate failover", kinds.MoveData, {"to_hosts": [], "to_zone": "", "copy_disks": False, "any_zone": False, **MOVED}),
     ("resize", kinds.ResizeData, {"start": False, "or_hard": False, "wanted": {**SIZE, "resized_from": SIZE}, **MOVED}),
     ("resize", kinds.ResizeData, {"start": True, "wanted": {"disk_bytes": 1 << 30, "resized_from": {}}}),
     ("rebuild", kinds.RebuildData, {"start": False, "image": "i", "firmware": "", "drive": False}),

@@ -273,7 +273,9 @@ async def test_the_operators_commands(memory_path: Path, monkeypatch: pytest.Mon
         await cloud.new_volume("plain", storage="local")
         assert "an hour to a year" in await run("set --repair-rate 5MiB --scrub-every 1s")
         await run("set --repair-rate unlimited")
-        assert "repair rate    unlimited\nscrub every    30d\nreplace after  1h" in await run("set --replace-after 1h")
+        assert "repair rate     unlimited\nscrub every     30d\nreplace after   1h" in await run(
+            "set --replace-after 1h"
+        )
         assert "volume plain is not on the ring" in await run("scrub plain --project demo")
         assert (await run("scrub data --project demo")).startswith("0 scrubbing data")
         assert "has a majority" in await run("recover data --project demo --yes")

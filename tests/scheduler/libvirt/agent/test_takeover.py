@@ -13,7 +13,7 @@ from scheduler.libvirt.agent.copying import discard_leftover
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.calls.ring import RING_SR, RingConfig
-from scheduler.libvirt.calls.takeover import DiscardLeftover, TakeOver
+from scheduler.libvirt.calls.takeover import DiscardLeftover, TakeDisks, TakeOver
 from scheduler.libvirt.model import Move, Slot, Vm
 from scheduler.libvirt.pausing import DiskAccess
 from scheduler.libvirt.wire import Access
@@ -90,3 +90,21 @@ async def test_a_guest_that_waits_for_a_deleted_disk_is_cut(tmp_path, monkeypatc
         await host.vms.save(vm.without(["deleted"]))
         await takeover.cut_dispossessed(host, vm)
         assert destroyed == [vm]
+
+
+async def test_a_late_call_takes_no_disk_that_has_been_taken_over_since(tmp_path):
+    """Although the same host holds it again."""
+    async with agent_of_b(tmp_path) as (host, a, b):
+        await a.change(epoch=2)
+        for epoch, holder in ((0, "a"), (2, "b")):
+            await takeover.take_disks(host, TakeDisks("web", ("a",), ring_disks=(("disk", "a", epoch),)), None)
+            assert (await b.find()).holder == holder
+
+
+async def test_failover_takes_nothing_from_a_host_that_the_target_hears(tmp_path):
+    """Whatever the controller has concluded."""
+    async with agent_of_b(tmp_path) as (host, _, b):
+        call = TakeOver(VM, (), silent_hosts=("a",), ring_disks=(("disk", "a", 0),), is_unasked=True)
+        with pytest.raises(TryAgain, match="does not confirm"):
+            await takeover.take_over(host, call, None)
+        assert (await b.find()).holder == "a"
