@@ -43,6 +43,7 @@ async def may_stop(
     *,
     power_off: bool = False,
     allow_restarts: bool = False,
+    ignored: Collection[str] = (),
     census_s_max: float = THOROUGH_S_MAX,
 ) -> Permission:
     """`nodes` are names or addresses. `allow_restarts` accepts guests that would restart elsewhere. Raises UsageError."""
@@ -65,7 +66,7 @@ async def may_stop(
         maintenance.may_stop, addresses, cluster.rings, states, _replicators(machines), census
     )
     if power_off:
-        return without_power(objects, machines, addresses, allow_restarts=allow_restarts)
+        return without_power(objects, machines, addresses, allow_restarts=allow_restarts, ignored=ignored)
     return without_services(objects, machines, addresses)
 
 
@@ -93,31 +94,42 @@ def without_services(objects: Permission, machines: Machines, addresses: Sequenc
 
 
 def without_power(
-    objects: Permission, machines: Machines, addresses: Sequence[str], *, allow_restarts: bool = False
+    objects: Permission,
+    machines: Machines,
+    addresses: Sequence[str],
+    *,
+    allow_restarts: bool = False,
+    ignored: Collection[str] = (),
 ) -> Permission:
-    """The same for whole machines. The reason for a no is the first obstacle, and the details have every part."""
+    """The same for whole machines. The reason for a no is the first obstacle, and the details have every part.
+
+    The parts `ignored`, by their titles in the details, are no obstacle.
+    """
     loss, control = _loss_of(machines), controllers_without(machines.controllers, addresses)
     details = _details("objects", [objects.reason.replace("all data keeps", "every object keeps")])
-    obstacles = [] if objects.may_stop else [objects.reason]
+    obstacles = [] if objects.may_stop or "objects" in ignored else [objects.reason]
     has_ring = health_of(machines.ring_news) is not None
     if loss:
         for title, part in (("ring disks", loss.ring_disks), ("servers", loss.servers), ("routers", loss.routers)):
             details += _details(title, part.lines if part else ())
-            obstacles += part.lines[:1] if part and not part.harmless else ()
+            obstacles += part.lines[:1] if part and not part.harmless and title not in ignored else ()
         if has_ring and loss.ring_disks is None:
             obstacles.append("the state of the ring disks is unknown")
-        if loss.guests and not allow_restarts:
+        if loss.guests and not allow_restarts and "servers" not in ignored:
             count = "1 server runs" if loss.guests == 1 else f"{loss.guests:,} servers run"
             obstacles.append(f"{count} there; `ringstead node maintenance on` empties the node")
     elif has_ring or machines.hosts.ports:
         obstacles.append("no controller says which servers and disks are there; see `ringstead status`")
     has_nothing_to_manage = "answer" in machines.judgement and loss is None
-    if not control.may_stop and not has_nothing_to_manage:
+    if not control.may_stop and not has_nothing_to_manage and "controller" not in ignored:
         obstacles.append(control.reason)
     details += _details("controller", [control.reason])
     harm = "its servers would restart elsewhere" if loss and loss.guests else "no server runs there"
     return Permission(
-        not obstacles, next(map(printable, obstacles), f"clients are served without it, and {harm}"), details
+        not obstacles,
+        next(map(printable, obstacles), f"clients are served without it, and {harm}"),
+        details,
+        objects.is_catching_up,
     )
 
 

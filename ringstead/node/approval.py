@@ -49,6 +49,8 @@ class Survey:
     census: Census = NO_CENSUS
     states: dict[int, DeviceState] = field(default_factory=dict)
     """What `devices` means for requests."""
+    maintenance: Collection[int] = ()
+    """The numbers of the nodes in maintenance."""
 
     def missing(self, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
         """New disks that do not answer. A move to one would never end."""
@@ -199,11 +201,19 @@ async def take_survey(registry: Registry, cluster: Cluster, key_file: Path, *, r
     """Ask every node and device. `removing`: disks may leave the ring, so no body may be overlooked. Raises StoreError."""
     record = await registry.read()
     reports = await ask_reports(record.members, key_file, of_hosts=True)
-    hosts = (await registry.read_hosts()).ports.keys()
+    hosts = await registry.read_hosts()
     policies = await known_policies(ObjectStore(cluster))
     devices = await ask_statistics(cluster)
     taker, up = CensusTaker(ObjectStore(cluster)), [number for number, figures in devices.items() if figures]
     census = await (taker.take_for_loss(up, within_s=USUAL_S_MAX) if removing else taker.take(up))
     return Survey(
-        record, cluster.rings, devices, reports, frozenset(hosts), policies, census, states_of(cluster, devices)
+        record,
+        cluster.rings,
+        devices,
+        reports,
+        frozenset(hosts.ports),
+        policies,
+        census,
+        states_of(cluster, devices),
+        hosts.maintenance,
     )

@@ -40,6 +40,8 @@ class Permission:
     reason: str
     details: tuple[str, ...] = ()
     """What would become of each part of the cluster."""
+    is_catching_up: bool = False
+    """The no should end by itself: a replicator is at work."""
 
 
 def may_stop(
@@ -67,7 +69,9 @@ def may_stop(
             return Permission(False, f"without it, some objects of {layout} are known to have only {needed}")
     for node, figures in replicators.items():
         if node in running.values() and (reason := _behind(figures, running)):
-            return Permission(False, f"the replicator of {node} {reason}")
+            return Permission(
+                False, f"the replicator of {node} {reason}", is_catching_up=not figures.get("paused", True)
+            )
     left = int(Tables(rings).service(states, without=own).copies.min())
     kept = [f"{left} of {verdict.wanted} copies"]
     kept += [f"{count} of {layout.width} {unit_of(layout)} in {layout}" for layout, count in fewest]

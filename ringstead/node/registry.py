@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -66,6 +67,15 @@ class Registry:
     async def read_hosts(self) -> HostPorts:
         """The hosts, to be shown. They may be stale as in `read`."""
         return HostPorts.loads((await self._records.read_degraded(HOSTS)).data)
+
+    async def change_maintenance(self, change: Callable[[frozenset[int]], frozenset[int]]) -> None:
+        """Store what `change` makes of `HostPorts.maintenance`. It is called again if another node was quicker."""
+
+        def changed(data: bytes | None) -> bytes:
+            hosts = HostPorts.loads(data)
+            return replace(hosts, maintenance=change(hosts.maintenance)).dumps()
+
+        await self._records.change(HOSTS, changed)
 
     async def enter_host(self, member: Member, *, is_host: bool) -> HostPorts:
         """Record whether this node is a host, unless that is recorded already. Returns the hosts, read from a majority."""

@@ -10,13 +10,16 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import ClassVar
 
+from scheduler.drivers.replication import RING_SR, CopyState
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import maintenance_requests, servers_away, servers_on
 from scheduler.lifecycle.fencing import CLOUD_PROJECT
 from scheduler.lifecycle.maintenance.moves import RUNNING
 from scheduler.lifecycle.networking.fabric import fabric_status
 from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.returns import submit_return
+from scheduler.lifecycle.ring_upkeep.replacements import groups_of
 from scheduler.lifecycle.task_data import HostsData
 from scheduler.public_names import zone_label
 from scheduler.records import store
@@ -28,7 +31,8 @@ from scheduler.service.service import DEFAULT_PROJECT, Context, Request
 class HostMaintenance:
     """How far a host is emptied, or filled again."""
 
-    is_live: bool
+    problem: str
+    """Why servers should not return to it yet."""
     running: tuple[str, ...]
     """The names of the servers that run on it."""
     router_count: int
@@ -48,7 +52,7 @@ class ShowMaintenance(Request[HostMaintenance]):
         host, tools = await _host(context, self.name), context.controller.tools
         here = await context.controller.read(partial(servers_on, host.id))
         return HostMaintenance(
-            tools.pools.host(host.id).live,
+            _problem(tools.pools, host),
             tuple(sorted(server.name for server in here if server.state in RUNNING)),
             _router_count(context, host),
             tuple(sorted(server.name for server in await servers_away(tools, host.id))),
@@ -160,6 +164,18 @@ class EndMaintenance(Request[Returns]):
 
 async def _host(context: Context, name: str) -> HostRecord:
     return await context.controller.read(lambda connection: store.named(connection, HostRecord, name))
+
+
+def _problem(pools: Pools, host: HostRecord) -> str:
+    facts, pool = pools.host(host.id), pools.seen(host.pool_id)
+    if not facts.live:
+        return f"host {host.name} {'is fenced' if facts.fenced else 'does not answer'}"
+    own = {sr.uuid for sr in pool.srs if host.id in sr.hosts}
+    copies = [copy for group in groups_of(pool) for copy in group.replication.copies if copy.sr in own]
+    if copies and RING_SR not in own:
+        return f"host {host.name} does not reach the ring"
+    late = sum(copy.state is CopyState.AWAY or (copy.state is CopyState.BEHIND and not copy.problem) for copy in copies)
+    return f"copies of disks on host {host.name} are catching up ({late})" if late else ""
 
 
 def _router_count(context: Context, host: HostRecord) -> int:

@@ -39,6 +39,7 @@ CHANGING: Final = frozenset({
     "server suspend", "server unrescue", "storage-policy default", "task drop", "task run", "upgrade finish",
     "upgrade rollback", "user reset-second-factor", "volume adopt", "volume extend", "volume move", "volume snapshot",
     "volume ring recover", "volume ring scrub", "zone drain",
+    "node maintenance off", "node maintenance on",
     # These hand out keys or access.
     "backup cluster", "key backup", "node token", "server console",
 })  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from ringstead.commands.groups import Group
-from ringstead.commands.node import address, changes, compute, inspection, joining, running
+from ringstead.commands.node import address, changes, compute, inspection, joining, maintenance, running
 
 
 @click.group(
@@ -13,6 +13,7 @@ from ringstead.commands.node import address, changes, compute, inspection, joini
         *joining.COMMANDS,
         *running.COMMANDS,
         *inspection.COMMANDS,
+        *maintenance.COMMANDS,
         *changes.COMMANDS,
         *address.COMMANDS,
         *compute.COMMANDS,
@@ -20,7 +21,7 @@ from ringstead.commands.node import address, changes, compute, inspection, joini
     cls=Group,
     sections={
         "Build a cluster": "init token join plan apply list",
-        "Run this node": "start stop restart may-stop run",
+        "Run this node": "start stop restart maintenance may-stop run",
         "Disks": "add-disk replace-disk set-class",
         "Move, replace and remove nodes": "set-address replace drain leave",
         "Run servers": "add-compute remove-compute run-network",

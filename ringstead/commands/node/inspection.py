@@ -48,6 +48,7 @@ def list_(as_json: bool) -> None:
     rows = []
     for node in nodes:
         cells = [*(node[name] or "" for name in own), "yes" if node["controller"] else ""]
+        cells[own.index("state")] += ", maintenance" * node["maintenance"]
         cells += [node["host"]] * len(host)
         if not node["disks"]:
             rows.append([*cells, *[""] * (4 + len(classes))])
@@ -75,6 +76,7 @@ def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]
         "address": member.place.address,
         "zone": member.place.zone_name,
         "state": "up" if report else "down",
+        "maintenance": member.number in found.maintenance,
         "version": report and report.version,
         "controller": report and report.controller,
         "host": found.host_state(member),
