@@ -176,7 +176,9 @@ async def export_connections(agent: NetworkAgent, call: ExportConnections, chann
 async def import_connections(agent: NetworkAgent, call: ImportConnections, channel: Channel) -> None:
     """See `ImportConnections`."""
     for namespace, port in _filtered_ports(agent.switch, call.server_id):
-        await connections.import_connections(namespace, [each for each in call.connections if each.mac == port.mac])
+        await connections.import_connections(
+            namespace, port, [each for each in call.connections if each.mac == port.mac]
+        )
 
 
 def _filtered_ports(switch: Switch, server_id: str) -> list[tuple[Namespace, Port]]:

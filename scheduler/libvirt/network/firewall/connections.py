@@ -4,6 +4,9 @@ Problem: a host that does not know a connection takes its next packet for an ope
 
 Idea: the entries travel as options of the program `conntrack`. Of their marks only OPENED_HERE is kept, so the new host's
 rules judge each connection again.
+
+A host to which the router has moved may know a connection already, but backwards: it took the first packet that it saw for
+the opening one. The import removes such entries.
 """
 
 from __future__ import annotations
@@ -46,19 +49,28 @@ async def export_connections(namespace: Namespace, port: Port) -> list[Connectio
     ]
 
 
-async def import_connections(namespace: Namespace, connections: Sequence[Connection]) -> None:
+async def import_connections(namespace: Namespace, port: Port, connections: Sequence[Connection]) -> None:
     """Raises Refused and OSError."""
-    lines, outgoing = [], set()
+    lines, outgoing, backwards = [], set(), set()
     for connection in connections:
         if (entry := _ENTRY.fullmatch(connection.entry)) is None:
             raise Refused(f"{short(connection.entry)!r} is not a conntrack entry")
         lines.append(f"-A {entry[0]} -m {OPENED_HERE if connection.is_outgoing else 0}")
+        backwards.add((entry["destination"], entry["source"]))
         if connection.is_outgoing:
             outgoing.add(entry["key"])
-    await _run(namespace, lines)
+    known = await _entries(namespace, False)
+    wrong = {_filter_of(entry, port) for entry in known if (entry["source"], entry["destination"]) in backwards}
+    await _run(namespace, [*(f"-D {each} -m 0/{OPENED_HERE}" for each in wrong), *lines])
     # An entry was here already if the other end is. An update reads the whole table, so one covers two addresses.
     unmarked = {entry["ends"] for entry in await _entries(namespace, False) if entry["key"] in outgoing}
     await _run(namespace, [f"-U {ends} -m {OPENED_HERE}/{OPENED_HERE}" for ends in unmarked])
+
+
+def _filter_of(entry: re.Match[str], port: Port) -> str:
+    """Each deletion reads the whole table, so one covers a fixed address. The import restores that port's other entries."""
+    ends = (("-s", entry["source"]), ("-d", entry["destination"]))
+    return next((f"{option} {address}" for option, address in ends if address in port.addresses), entry["ends"])
 
 
 class DepartedAddresses:

@@ -59,6 +59,30 @@ def test_connections_survive_a_migration(hosts: NetworkHosts, moving: str, targe
             assert server.recv(6) == b"second"
 
 
+@pytest.mark.parametrize("group", ["in", "out"])
+def test_connections_survive_a_migration_to_the_routers_new_host(hosts: NetworkHosts, group: str):
+    """That host has first seen them in the middle, and has taken the server for the client. Port b stands for the router."""
+    lan = overlay("lan", port("a", "10.0.0.2", group_ids=(group,)), port("b", "10.0.0.3"), port("c", filtered=True))
+    hosts.apply(hosts.plan(lan, OUT, IN))
+    a, b, _ = hosts[0].guest(lan, "a"), hosts[0].guest(lan, "b"), hosts[1].guest(lan, "c")
+    opener, acceptor = (a, b) if group == "out" else (b, a)
+    listener = acceptor.socket(socket.AF_INET, socket.SOCK_STREAM)
+    listener.bind(("", 80))
+    listener.listen()
+    client = opener.connect("tcp", acceptor.port.addresses[0], 80)
+    with listener.accept()[0] as server:
+        server.settimeout(ANSWER_S)
+        for guest, other in ((b, a), (a, b)):
+            connections = hosts[0].call(ExportConnections("a"))
+            guest.move_to(hosts[1])
+            if guest is a:
+                hosts[1].call(ImportConnections("a", connections))
+            delivered(guest, other, {"RARP": ethernet(guest.port.mac, BROADCAST, b"\x80\x35" + bytes(46))})
+            for sender, receiver in ((server, client), (client, server)):
+                sender.send(b"here")
+                assert receiver.recv(4) == b"here"
+
+
 def test_an_import_takes_only_entries(hosts: NetworkHosts):
     """The network agent runs as root, so it passes no other option to `conntrack`."""
     lan = overlay("lan", port("a", "10.0.0.2", filtered=True))
