@@ -13,6 +13,7 @@ from typing import ClassVar
 from scheduler.drivers.replication import RING_SR, CopyState
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import maintenance_requests, servers_away, servers_on
+from scheduler.lifecycle.failover.rejoining import keep_closed
 from scheduler.lifecycle.fencing import CLOUD_PROJECT
 from scheduler.lifecycle.maintenance.moves import RUNNING
 from scheduler.lifecycle.networking.fabric import fabric_status
@@ -109,6 +110,7 @@ class BeginMaintenance(Request[int]):
     async def perform(self, context: Context) -> int:
         def work(transaction: TransactionContext) -> int:
             host = store.named(transaction.connection, HostRecord, self.name, lock=True)
+            keep_closed(transaction.connection, host.id)
             if not host.maintenance:
                 tasks.cancel_open(transaction.connection, host.id)
                 store.change(transaction.connection, HostRecord, host.id, maintenance=True, keeps_copies=True)

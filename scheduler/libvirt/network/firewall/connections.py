@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from functools import cache
+from functools import cache, partial
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -24,7 +24,7 @@ from scheduler.libvirt.calls.networks import Connection
 from scheduler.libvirt.network.daemons import replace_file
 from scheduler.libvirt.network.firewall.groups import OPENED_HERE
 from scheduler.libvirt.network.local import LocalNetwork
-from scheduler.libvirt.network.namespaces import Namespace
+from scheduler.libvirt.network.namespaces import Namespace, ProgramFailed
 from scheduler.libvirt.network.parts import Place
 
 CONNECTIONS_MAX: Final = 100_000
@@ -61,7 +61,8 @@ async def import_connections(namespace: Namespace, port: Port, connections: Sequ
             outgoing.add(entry["key"])
     known = await _entries(namespace, False)
     wrong = {_filter_of(entry, port) for entry in known if (entry["source"], entry["destination"]) in backwards}
-    await _run(namespace, [*(f"-D {each} -m 0/{OPENED_HERE}" for each in wrong), *lines])
+    await _run(namespace, [f"-D {each} -m 0/{OPENED_HERE}" for each in wrong])
+    await _run(namespace, lines)
     # An entry was here already if the other end is. An update reads the whole table, so one covers two addresses.
     unmarked = {entry["ends"] for entry in await _entries(namespace, False) if entry["key"] in outgoing}
     await _run(namespace, [f"-U {ends} -m {OPENED_HERE}/{OPENED_HERE}" for ends in unmarked])
@@ -101,4 +102,8 @@ async def _entries(namespace: Namespace, is_opened_here: bool) -> list[re.Match[
 
 async def _run(namespace: Namespace, lines: Sequence[str]) -> None:
     if lines:
-        await namespace.run("conntrack", "--load-file", "-", text="\n".join(lines) + "\n")
+        load = partial(namespace.run, "conntrack", "--load-file", "-", text="\n".join(lines) + "\n")
+        try:
+            await load()
+        except ProgramFailed:  # conntrack 1.4.7 sometimes reports a "Protocol error" on a busy machine
+            await load()
