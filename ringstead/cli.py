@@ -52,7 +52,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "task": ("ringstead.commands.cloud.tasks", "Background tasks on servers and volumes."),
     "usage": ("ringstead.commands.cloud.usage", "Server hours, storage, requests and traffic by project."),
     "volume": ("ringstead.commands.cloud.volumes", "Disks that outlive servers."),
-    "zone": ("ringstead.commands.cloud.zones", "Inspect and drain a zone, or preview its loss."),
+    "zone": ("ringstead.commands.cloud.zones", "Inspect and drain a zone, or preview and rehearse its loss."),
     "bucket": ("ringstead.commands.cluster.buckets", "Buckets, their quotas and replication."),
     "storage-policy": ("ringstead.commands.cluster.storage_policies", "Erasure coding, replicas and device classes."),
     "remote": ("ringstead.commands.cluster.remotes", "Other S3 servers, to replicate buckets and backups to."),

@@ -58,7 +58,16 @@ _OF_CONTROLLER: Final = (
     "host-down", "host-maintenance", "pool-down", "servers-down", "servers-paused", "single-copy", "routers-down",
     "balancers-down", "storage-full", "storage-low", "backup-failed", "failover", "no-room", "tasks-held", "ring-disks",
 )  # fmt: skip
-_OF_NODES: Final = ("node-down", "node-maintenance", "service", "pending", "controller-down", "no-controller")
+_OF_NODES: Final = (
+    "node-down",
+    "node-maintenance",
+    "service",
+    "pending",
+    "address-down",
+    "address-spare",
+    "controller-down",
+    "no-controller",
+)
 
 
 @dataclass(frozen=True)
@@ -147,6 +156,7 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
 
     shown = [found.of_copy()] if cluster.is_copy else found.link_findings(store.links) if store.links else []
     shown += _service_findings(machines, silent)
+    shown += _address_findings(machines)
     shown += [found.of_node_down(member) for address, member in down.items() if address not in holders]
     shown += [
         *ring_findings(ring),
@@ -208,6 +218,17 @@ def _service_findings(machines: Machines, silent: Sequence[tuple[str, SilentServ
     yield from found.crash_findings(machines.settings.node, crashed_services(machines.services))
     for member, report in machines.others:
         yield from found.crash_findings(member.place.address, report.crashed if report else ())
+
+
+def _address_findings(machines: Machines) -> Iterator[Finding]:
+    if not (address := machines.hosts.address):
+        return
+    states = list(filter(None, (machines.address, *(report.address for report in machines.reports.values()))))
+    remedy = "`ringstead node cluster-address show` says why"
+    if not any(state.get("held") for state in states):
+        yield Finding(Level.ATTENTION, f"no node has the cluster's address {address}", remedy, "address-down")
+    elif states[1:] and all(state.get("held") or state.get("problem") for state in states):
+        yield Finding(Level.ATTENTION, f"no other node could take {address} over", remedy, "address-spare")
 
 
 def _cloud_findings(ring: Ring, machines: Machines, cloud: CloudHealth | None) -> Iterator[Finding]:

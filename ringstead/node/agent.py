@@ -33,7 +33,8 @@ from proxy.store.store import ObjectStore
 from proxy.version import installed_version
 from ring.generations import TooManyMoves
 from ringstead.errors import ClusterDown, RingsteadError
-from ringstead.node import peers, protocol
+from ringstead.node import drill, peers, protocol
+from ringstead.node.cluster_address.keeper import AddressKeeper
 from ringstead.node.compute import host_report
 from ringstead.node.controllers.choice import WITH_HOSTS
 from ringstead.node.controllers.finder import Finder, pass_to_controller
@@ -99,9 +100,15 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
                 await registry.controllers.set_policy(WITH_HOSTS)
             node.first_record_file.unlink()
         nursery.start_soon(agent.follow)
+        nursery.start_soon(agent.address.run)
         serve = partial(agent.serve, server_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
-        operations = {"time": agreed_time, "names": agent.names, "reread_controller": agent.reread_controller}
+        operations = {
+            "time": agreed_time,
+            "names": agent.names,
+            "address": agent.address.state,
+            "reread_controller": agent.reread_controller,
+        }
         await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), operations)
         await nursery.start(serve_gateway, Finder(node.directory), node.directory.run_dir)
         with trio.move_on_after(FOLLOW_S):  # so that the first command after a join finds the controller
@@ -123,6 +130,8 @@ class Agent:
         self._has_hosts = node.settings.config.run_compute
         self._controllers = ControllerFollower(registry.controllers, node.settings, node.member.number)
         self.knows_controllers = trio.Event()
+        self.address = AddressKeeper(node)
+        self._drill_turn = trio.Lock()
         self._follower = follower
         self._proof = protocol.member_proof(node.directory.key_file)
         self._version = installed_version()
@@ -169,6 +178,7 @@ class Agent:
         elif not marker.exists():
             write_private(marker, "This node is in maintenance; `ringstead node maintenance off` ends that.\n")
         self._has_hosts = bool(hosts.ports)
+        self.address.follow(hosts.address, self._record.members)
 
     async def _follow_controllers(self) -> None:
         assert self._record is not None
@@ -239,10 +249,13 @@ class Agent:
             async with self._connections:
                 with trio.fail_after(protocol.CONNECT_TIMEOUT_S):
                     request = await protocol.receive(stream, protocol.REQUEST_BYTES_MAX)
-                if request.get("do") != "relay" or not self._is_member(request):
+                if request.get("do") not in ("relay", "drill") or not self._is_member(request):
                     with trio.fail_after(protocol.ANSWER_TIMEOUT_S):
                         await protocol.send(stream, await self._answer(request))
                     return
+            if request["do"] == "drill":
+                await drill.take_part(self._node, self._drill_turn, stream, request["zone"])
+                return
             await pass_to_controller(stream, self._node.directory.run_dir)  # the sending node limits these
 
     def _is_member(self, request: Mapping[str, Any]) -> bool:
@@ -260,13 +273,17 @@ class Agent:
             if request["do"] == "controller" and self._is_member(request):
                 folder, timeout_s = self._node.directory.run_dir, protocol.ANSWER_TIMEOUT_S
                 return await ask_local(folder, "controller", request["operation"], timeout_s, **request["arguments"])
+            if request["do"] == "address" and self._is_member(request):
+                return await self.address.state(request)
+            if request["do"] == "probe-address" and self._is_member(request):
+                return await self.address.probe(request["address"])
             if request["do"] == "report" and self._is_member(request):
                 silent = {one.name: one.pid for one in await silent_services(self._node.directory.run_dir)}
                 report = await trio.to_thread.run_sync(self._report, silent, request.get("cloud_without"))
                 if request.get("host") and self._node.settings.config.run_compute:
                     report = replace(report, host=await host_report(self._node.compute()))
-                return asdict(report)
-            return {"error": "this node does not answer that request"}
+                return asdict(replace(report, address=await self.address.state(request)))
+            return {"error": protocol.UNKNOWN_REQUEST}
         except RingsteadError as error:
             return {"error": str(error)}
         except StoreError as error:

@@ -7,8 +7,8 @@ That record is a second one beside the cluster record, and names nodes only by n
 in the cluster record, and never reads or writes this one. Addresses, and the end of a membership, come from the cluster
 record, so they are right even after a node of release 0.2 has changed them.
 
-The record also lists the nodes that are in maintenance, hosts or not, because every agent reads it anyway. Release 0.3
-ignores that list.
+The record also has the nodes that are in maintenance, hosts or not, and the cluster's address, because every agent reads it
+anyway. Release 0.3 ignores these.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ class HostPorts:
     ports: Mapping[int, int] = field(default_factory=dict)
     maintenance: frozenset[int] = frozenset()
     """The numbers of the nodes in maintenance. Some may have left the cluster since."""
+    address: str = ""
+    """The cluster's address, if it has one."""
 
     def with_node(self, member: Member, *, is_host: bool) -> HostPorts:
         """With this node entered or left out."""
@@ -56,7 +58,8 @@ class HostPorts:
 
     def dumps(self) -> bytes:
         """As it is stored."""
-        listed = {"maintenance": sorted(self.maintenance)} if self.maintenance else {}
+        more = {"maintenance": sorted(self.maintenance), "address": self.address}
+        listed = {name: value for name, value in more.items() if value}
         return bytes(msgpack.packb({"version": VERSION, "ports": sorted(self.ports.items()), **listed}))
 
     @classmethod
@@ -67,7 +70,7 @@ class HostPorts:
         plain = msgpack.unpackb(data)
         if plain["version"] != VERSION:
             raise RingsteadError("the list of hosts was written by a newer version of Ringstead; upgrade this node")
-        return cls(dict(plain["ports"]), frozenset(plain.get("maintenance", ())))
+        return cls(dict(plain["ports"]), frozenset(plain.get("maintenance", ())), plain.get("address", ""))
 
 
 @dataclass(frozen=True)

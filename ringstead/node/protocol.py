@@ -33,6 +33,7 @@ REQUEST_BYTES_MAX: Final = 64 * 1024
 ANSWER_BYTES_MAX: Final = 64 * 1024**2
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 60.0
+UNKNOWN_REQUEST: Final = "this node does not answer that request"
 BROKEN: Final = (OSError, ValueError, trio.BrokenResourceError, trio.TooSlowError)
 """What a peer or the network can cause."""
 
@@ -58,6 +59,13 @@ class Report:
     """Its controller's `cloud_news`, if that was asked for. Earlier versions report none."""
     crashed: Sequence[str] = ()
     """See `crashed_services`."""
+    address: Mapping[str, Any] = field(default_factory=dict)
+    """See `AddressKeeper.state`."""
+
+
+def refusal_text(error: str) -> str:
+    """An agent's refusal of a member's request, for the operator."""
+    return "it runs an earlier release; upgrade it" if error == UNKNOWN_REQUEST else error
 
 
 def member_proof(key_file: Path) -> bytes:
@@ -136,6 +144,7 @@ async def ask_reports(
                 said.get("ring_disks"),
                 said.get("cloud"),
                 said.get("crashed", ()),
+                said.get("address", {}),
             )
 
     async with trio.open_nursery() as nursery:

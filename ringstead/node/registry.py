@@ -77,6 +77,10 @@ class Registry:
 
         await self._records.change(HOSTS, changed)
 
+    async def set_cluster_address(self, address: str) -> None:
+        """Empty for none."""
+        await self._records.change(HOSTS, lambda data: replace(HostPorts.loads(data), address=address).dumps())
+
     async def enter_host(self, member: Member, *, is_host: bool) -> HostPorts:
         """Record whether this node is a host, unless that is recorded already. Returns the hosts, read from a majority."""
         hosts = HostPorts.loads((await self._records.read(HOSTS)).data)

@@ -189,6 +189,7 @@ class _Running:
         self._notify_socket = notify_socket
         self._say = say
         self._ready = False
+        self._cluster_address = node.cluster_address()
         self._changing = trio.Lock()
 
     async def run(self, stop: Stop) -> None:
@@ -215,9 +216,8 @@ class _Running:
             return
         if first_user_file(node).exists():
             await self._write_credentials()
-        elif node.directory.credentials_file.exists():
-            with suppress(RingsteadError, UnicodeError):  # the operator has rewritten it: the node does not need it
-                await self._write_credentials()
+        else:
+            await self._update_credentials()
         for name in ("api", "controller"):
             if service := self._supervisor.services.get(name):
                 await up.await_api(service, self._say)
@@ -228,13 +228,18 @@ class _Running:
         await stop.wait()
         self._notify("STOPPING=1")
 
+    async def _update_credentials(self) -> None:
+        if self._node.directory.credentials_file.exists():
+            with suppress(RingsteadError, UnicodeError):  # the operator has rewritten it: the node does not need it
+                await self._write_credentials()
+
     async def _write_credentials(self) -> None:
         """Those of `ringstead up`, with the addresses that other machines reach, and the CA."""
         node, config = self._node, self._node.settings.config
         values = await up.first_user(node.directory, self._shape)
         for local, port in ((up.endpoint_of(self._shape), config.port), (api_url(node.directory), config.api_port)):
             values |= {
-                name: node.url(port) + value.removeprefix(local)
+                name: node.url(port, shared=True) + value.removeprefix(local)
                 for name, value in values.items()
                 if local.startswith("http:") and f"{value}/".startswith(f"{local}/")
             }
@@ -251,6 +256,7 @@ class _Running:
         while not left_file.exists():
             await next_poll(LOOK_S)
             try:
+                await self._follow_cluster_address()
                 if (content := [file.read_bytes() for file in files if file.exists()]) == seen:
                     continue
                 async with self._changing:
@@ -272,6 +278,13 @@ class _Running:
             if service.state is not State.READY:
                 return {"error": f"the controller does not start: {service.last_words or 'see its log'}"}
         return {"runs": service is not None}
+
+    async def _follow_cluster_address(self) -> None:
+        if (address := self._node.cluster_address()) != self._cluster_address:
+            self._node.write_certificates()
+            self._reload()
+            await self._update_credentials()
+            self._cluster_address = address
 
     async def _adopt(self, node: Node, *, restart: bool = False) -> None:
         """Start and stop only the services that differ."""

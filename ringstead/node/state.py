@@ -7,6 +7,7 @@ What differs:
     node.left     there once the node was taken out of the cluster
     hosts.toml    the cluster's compute hosts, for the controller
     controllers.json  whether this node was chosen for a controller, and where the others are
+    cluster-address   the address that clients share, for the certificate
     tls/          certificates
     devices/NAME  symbolic links to the disks
     config/       written from node.toml at every start
@@ -117,10 +118,20 @@ class Node:
         """See the top of this file."""
         return self.directory.path / "hosts.toml"
 
-    def url(self, port: int) -> str:
-        """Where clients reach one of its ports."""
+    @property
+    def cluster_address_file(self) -> Path:
+        """See the top of this file."""
+        return self.directory.path / "cluster-address"
+
+    def cluster_address(self) -> str:
+        """As it was last seen; empty if there is none. Raises OSError."""
+        return self.cluster_address_file.read_text().strip() if self.cluster_address_file.exists() else ""
+
+    def url(self, port: int, *, shared: bool = False) -> str:
+        """Where clients reach one of its ports. `shared`: at the cluster's address, if it has one."""
         listen = self.settings.config.listen
         host = self.member.place.address if listen in ("0.0.0.0", "::") else listen
+        host = (shared and self.cluster_address()) or host
         return f"{'https' if self.proxy().tls_certificate_file else 'http'}://{tcp_address(host, port)}"
 
     def writer(self, service: str) -> int:
@@ -226,7 +237,7 @@ class Node:
         config, proxy = self.settings.config, self.proxy()
         domains = (*proxy.s3_domains, *proxy.website_domains, *proxy.swift_domains)
         names = [*config.hostnames, socket.gethostname(), "localhost", "127.0.0.1", "::1", config.listen]
-        names += [*domains, *(f"*.{domain}" for domain in domains)]
+        names += [self.cluster_address(), *domains, *(f"*.{domain}" for domain in domains)]
         usable = [name for name in names if name and name.isascii() and name not in ("0.0.0.0", "::")]
         further = [split_port(ring)[0]] if (ring := self.compute().ring_listen) else []
         dated = now or issue_date(self.tls) or datetime.now(UTC)

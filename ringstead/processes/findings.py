@@ -19,6 +19,7 @@ from proxy.monitoring.health.verdict import Level, Verdict
 from ringstead.processes.liveness import SUPERVISOR, SilentService
 
 _OUTAGES: Final = {
+    "address-down": "The cluster's address is down",
     "servers-down": "Some servers are down",
     "servers-paused": "Some servers are paused",
     "routers-down": "Some routers are down",

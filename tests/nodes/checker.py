@@ -88,6 +88,12 @@ class Checker:
 
         self.call(endpoint, check)
 
+    def delete_all(self) -> None:
+        """Every key and the bucket, so that another checker can begin."""
+        for key in self.acknowledged.keys() | self._unanswered.keys():
+            self.call(self.endpoints[0], lambda s3, key=key: s3.delete_object(Bucket=BUCKET, Key=key))
+        self.call(self.endpoints[0], lambda s3: s3.delete_bucket(Bucket=BUCKET))
+
     def _inside(self, work: Callable[[], Any]) -> Any:
         async def run() -> Any:
             return work()

@@ -121,7 +121,6 @@ class CloudSite:
         options = f"--compute --bridge {BRIDGE} {_SMALL} {_GUEST_SERVICES} {shlex.join(QUICK)}"
         said = one(f"node init --address {one.address} --zone z1 {options} {self.hosts.folder}/disk1")
         for node, line in zip(others, re.findall(r"ringstead (node join .*)", said), strict=True):
-            line += f" --compute --bridge {BRIDGE}" * ("--compute" not in line)
             disk = f"{_SMALL} {self.hosts.folder}/disk{node.number}"
             node(line.replace("ADDRESS", node.address).replace("DISK...", disk))
         one("node apply --yes --wait")

@@ -18,6 +18,7 @@ import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, say, table, wait_option
 from ringstead.commands.cloud.hosts import az_list, report_drain
+from ringstead.commands.cloud.rehearse import rehearse
 from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
 from ringstead.commands.output import count_text, zone_text
@@ -31,10 +32,11 @@ if TYPE_CHECKING:
 
 @click.group(cls=Group)
 def zone() -> None:
-    """Inspect and drain a zone, or preview its loss."""
+    """Inspect and drain a zone, or preview and rehearse its loss."""
 
 
 zone.add_command(az_list)
+zone.add_command(rehearse)
 
 
 @zone.command(name="show")

@@ -5,7 +5,16 @@ from __future__ import annotations
 import click
 
 from ringstead.commands.groups import Group
-from ringstead.commands.node import address, changes, compute, inspection, joining, maintenance, running
+from ringstead.commands.node import (
+    address,
+    changes,
+    cluster_address,
+    compute,
+    inspection,
+    joining,
+    maintenance,
+    running,
+)
 
 
 @click.group(
@@ -17,10 +26,11 @@ from ringstead.commands.node import address, changes, compute, inspection, joini
         *changes.COMMANDS,
         *address.COMMANDS,
         *compute.COMMANDS,
+        *cluster_address.COMMANDS,
     ],
     cls=Group,
     sections={
-        "Build a cluster": "init token join plan apply list",
+        "Build a cluster": "init token join plan apply list cluster-address",
         "Run this node": "start stop restart maintenance may-stop run",
         "Disks": "add-disk replace-disk set-class",
         "Move, replace and remove nodes": "set-address replace drain leave",

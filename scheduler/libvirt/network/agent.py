@@ -25,7 +25,8 @@ from scheduler.libvirt.calls.networks import (
     PlugPorts,
     TunnelFaults,
 )
-from scheduler.libvirt.network import machine, taps, tunnel_check
+from scheduler.libvirt.calls.node_network import CutOff, HoldAddress, ProbeAddress
+from scheduler.libvirt.network import cluster_address, drill, machine, taps, tunnel_check
 from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.converge import COMPARE_S, Switch
 from scheduler.libvirt.network.firewall import connections
@@ -193,4 +194,7 @@ HANDLERS: Final[Mapping[type[Call[Any]], Handler[NetworkAgent]]] = {
     CheckTunnels: check_tunnels,
     ExportConnections: export_connections,
     ImportConnections: import_connections,
+    HoldAddress: cluster_address.hold_address,
+    ProbeAddress: cluster_address.probe_address,
+    CutOff: drill.cut_off,
 }

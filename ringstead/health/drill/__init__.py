@@ -1,0 +1,1 @@
+"""`zone rehearse`: cut a zone off, and measure what follows."""

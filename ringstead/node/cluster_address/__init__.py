@@ -1,0 +1,1 @@
+"""One IP address for clients, which follows a healthy node."""

@@ -1,0 +1,190 @@
+"""Any one of three machines is lost, and nobody gives a command. The tests share a cluster, and each leaves it running."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from ringstead.one_machine.hosts.namespaces import kill_inside
+from tests.nodes.checker import Checker
+from tests.nodes.cloud_site import FLOATING, SERVER, CloudNode, CloudSite, open_cloud_site
+from tests.support.hosts import needs_hosts
+from tests.support.sizes import full_size_only
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, pytest.mark.timeout(1800)]
+
+ADDRESS = "10.231.0.100"
+"""The cluster's."""
+GUEST_S_MAX, API_S_MAX, AWAY_S = 45, 30, 120
+BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
+
+
+@pytest.fixture(scope="module")
+def shared_site() -> Iterator[CloudSite]:
+    with open_cloud_site() as site:
+        site.add_guest()
+        site.nodes[1](f"node cluster-address set {ADDRESS}")
+        yield site
+
+
+@pytest.fixture
+def site(shared_site: CloudSite) -> CloudSite:
+    """With all machines on, and nothing to repair."""
+    for node in shared_site.nodes:
+        if not node.host.local.is_on:
+            node.power_on()
+    await_repair(shared_site)
+    return shared_site
+
+
+def await_repair(site: CloudSite) -> None:
+    one = site.nodes[0]
+    until(lambda: (one.json(f"server show {SERVER}") or {}).get("safety", {}).get("state") == "safe", "safe", poll_s=3)
+    one("node may-stop --wait 240")
+
+
+def worst_node(site: CloudSite) -> CloudNode:
+    """That of the active controller, after the guest has moved there."""
+    node = next(node for node in site.nodes if node.json("controller status")["active"])
+    if not node.guests():
+        node(f"host enable {node.name}")  # these tests fail a host more often than the controller puts up with
+        node(f"server migrate {SERVER} --host {node.name} --wait")
+    return node
+
+
+def curl(site: CloudSite, url: str, *options: str) -> str:
+    """The answer with its headers; empty unless it is a success."""
+    trusted = ("--cacert", site.credentials()["OS_CACERT"], "--noproxy", "*")
+    done = site.hosts.run_in_switch("curl", "-sfi", "--max-time", "4", *trusted, *options, url, check=False)
+    return "" if done.returncode else done.stdout
+
+
+def sign_in(site: CloudSite, address: str) -> str:
+    user = f'{{"name": "admin", "domain": {{"id": "default"}}, "password": "{site.credentials()["OS_PASSWORD"]}"}}'
+    scope = '{"project": {"name": "admin", "domain": {"id": "default"}}}'
+    body = f'{{"auth": {{"identity": {{"methods": ["password"], "password": {{"user": {user}}}}}, "scope": {scope}}}}}'
+    answer = curl(site, f"https://{address}:8081/identity/v3/auth/tokens", "--max-time", "60", "--json", body)
+    return next(line.split()[1] for line in answer.splitlines() if line.lower().startswith("x-subject-token"))
+
+
+def write_in_guest(site: CloudSite) -> str:
+    """A synced file, and a writer that goes on; -> the file's checksum."""
+    with site.session() as guest:
+        checksum = guest("head -c 200000 /dev/urandom >/root/kept && sync && md5sum /root/kept")
+        guest(f"setsid sh -c 'while sleep 1; do {BOOT_ID} >/root/writer; sync; done' >/dev/null 2>&1 &")
+        return checksum
+
+
+@contextmanager
+def survived(site: CloudSite, lost: CloudNode) -> Iterator[None]:
+    """The block makes the node fail. Guest, API and objects must then hold without it."""
+    others = [node for node in site.nodes if node is not lost]
+    checksum, token = write_in_guest(site), sign_in(site, others[0].address)
+    checker = Checker(site, site.credentials(), [f"https://{node.address}:8080" for node in others])
+    checker.store_first()
+
+    def seconds_until(condition, what: str) -> float:
+        until(condition, what, poll_s=0.5)
+        return time.monotonic() - began_s
+
+    def lists_servers() -> bool:
+        return '"servers"' in curl(site, f"https://{ADDRESS}:8081/compute/v2.1/servers", "-H", f"X-Auth-Token: {token}")
+
+    with checker.load(), ThreadPoolExecutor(1) as pool:
+        checker.until_written(2)
+        yield
+        began_s = time.monotonic()
+        print(f"{time.strftime('%T')} {lost.name} has failed")
+        api = pool.submit(seconds_until, lists_servers, "the API answers")
+        guest_s = seconds_until(lambda: any(node.guests() for node in others), "the guest starts elsewhere")
+        print(f"the API answered after {api.result():.1f} s, and the guest started after {guest_s:.1f} s")
+        with site.session() as guest:
+            assert guest("md5sum /root/kept") == checksum
+    assert not checker.seen["refused"] + checker.seen["no answer"], checker.seen
+    checker.verify(f"https://{ADDRESS}:8080")
+    checker.delete_all()
+    assert (api.result() < API_S_MAX, guest_s < GUEST_S_MAX) == (True, True)
+
+
+def test_the_node_with_the_guest_and_the_controller_dies(site: CloudSite) -> None:
+    """The guest returns at its floating address with its synced data, and `status` names the dead node."""
+    lost = worst_node(site)
+    with survived(site, lost):
+        lost.power_cut()
+    assert lost.name in site.nodes[lost.number % 3]("status", None)
+
+
+@full_size_only
+def test_all_processes_die_and_the_kernel_answers(site: CloudSite) -> None:
+    """Refused connections are no sign of life."""
+    lost = worst_node(site)
+    with survived(site, lost):
+        lost.signal_all(signal.SIGKILL)
+    lost.power_cut()
+
+
+@full_size_only
+@pytest.mark.parametrize("fault", [CloudNode.unplugged, CloudNode.frozen])
+def test_a_node_returns_after_two_minutes(site: CloudSite, fault) -> None:
+    """Its old guest writes nothing, breaks no connection of the new one, and is destroyed."""
+    lost = worst_node(site)
+    with survived(site, lost):
+        (away := fault(lost)).__enter__()
+        back_s = time.monotonic() + AWAY_S
+    with site.session() as guest:
+        guest("echo new >/root/writer; sync")
+        until(lambda: time.monotonic() > back_s, "two minutes pass")
+        away.__exit__(None, None, None)
+        until(lambda: not guest("true") and not lost.guests(), "the old guest is destroyed", poll_s=0.3)
+        await_repair(site)
+        assert guest("echo 3 >/proc/sys/vm/drop_caches; cat /root/writer") == "new"
+
+
+@full_size_only
+@pytest.mark.parametrize("offset", [0, 1], ids=["the guest's host stays off", "another stays off"])
+def test_any_two_return_after_a_power_cut(site: CloudSite, offset: int) -> None:
+    """The guest answers through its router, and has its synced data."""
+    stays_off = site.nodes[(worst_node(site).number - 1 + offset) % 3]
+    checksum = write_in_guest(site)
+    for node in site.nodes:
+        node.power_cut()
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(CloudNode.power_on, set(site.nodes) - {stays_off}))
+    with site.session() as guest:
+        print(f"{time.strftime('%T')} the guest answers at {FLOATING}")
+        assert guest("md5sum /root/kept") == checksum
+    assert sign_in(site, ADDRESS)
+
+
+@full_size_only
+def test_a_drill_reports_the_failover(site: CloudSite) -> None:
+    """It does nothing without consent, or from inside the zone."""
+    lost = worst_node(site)
+    other, drill = site.nodes[lost.number % 3], f"zone rehearse z{lost.number}"
+    assert "this node is in that zone" in lost(drill, 2)
+    assert "nothing was cut off" in other(drill, 1)
+    assert f"{SERVER} restarted on n" in other(f"{drill} --yes")
+    assert [len(node.guests()) for node in site.nodes].count(1) == 1
+
+
+@full_size_only
+def test_a_cut_ends_with_its_command(site: CloudSite) -> None:
+    """A second drill is refused meanwhile."""
+    lost, other = [node for node in site.nodes if not node.guests()]
+    words = ["zone", "rehearse", f"z{lost.number}", "--yes", "--for", "5m"]
+
+    def is_cut() -> bool:
+        return "ringstead_drill" in lost.host.run("nft", "list", "tables").stdout
+
+    command = other.host.local.namespaces.start([sys.executable, "-m", "ringstead", *words], other.host.agent_log)
+    until(is_cut, other.host.agent_log.read_text, poll_s=1)
+    assert "will be cut off" not in other(" ".join(words), 1)
+    kill_inside(command)
+    until(lambda: not is_cut(), "the cut ends", timeout_s=30)
