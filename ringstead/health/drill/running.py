@@ -104,7 +104,8 @@ class ZoneDrill:
         names = [member.name for member in inside]
         for name in names:
             with suppress(ClusterDown):  # it is no host
-                if 0 < (await self._ask("ShowHost", name=name))["answer"]["fence_after_s"] <= duration_s:
+                bmc = (await self._ask("ShowHostFencing", name=name))["answer"]["bmc"]
+                if bmc and 0 < bmc["fence_after_s"] <= duration_s:
                     remedy = f"use a shorter --for, or `ringstead host set {name} --fence-after`"
                     return Permission(False, f"automatic fencing would cut the power of {name}; {remedy}")
         return await may_stop(self._settings, self._store, names, power_off=True, allow_restarts=True)
