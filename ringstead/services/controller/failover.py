@@ -206,6 +206,7 @@ class Failover:
         while not (replication.journaling and self._problem and replication.lag_s > STALL_S_MAX):
             try:
                 await replication.renew()
+                self._arm_watchdog()
             except Replaced as error:
                 self._end(str(error))
             except _FAILURES as error:
@@ -215,6 +216,10 @@ class Failover:
                 await next_poll(self._config.lease_s / HEARTBEATS_PER_LEASE)
         self._give_way()
         self._end(f"the database could not be stored for {STALL_S_MAX:g} s ({self._problem}); the controller stops")
+
+    def _arm_watchdog(self) -> None:
+        if self._watchdog is not None:
+            self._watchdog.arm(self._replication.deadline_s + KILL_SHARE * self._config.lease_s - trio.current_time())
 
     def _give_way(self) -> None:
         with suppress(OSError):
@@ -228,8 +233,7 @@ class Failover:
     async def _watch_lease(self, task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
         while (left_s := self._replication.deadline_s - trio.current_time()) > 0:
-            if self._watchdog is not None:
-                self._watchdog.arm(left_s + KILL_SHARE * self._config.lease_s)
+            self._arm_watchdog()
             await next_poll(min(left_s, self._interval_s))
         self._end(
             f"the controller's lease was not renewed in time ({self._problem or 'no answer from the store'}); "

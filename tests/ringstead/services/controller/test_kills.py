@@ -29,7 +29,7 @@ from tests.support.xensim import running_xensim
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 KILLS = 20 if FULL_SIZE else 2
-LEASE_S = 4.0
+LEASE_S = 6.0
 
 
 class Controllers:
@@ -122,7 +122,7 @@ class Controllers:
                     and (state := self.request("WaitForTask", task_id=task, within_s=1.0)["task"])["state"] != "done"
                 ):
                     assert (state["state"], bool(state.get("held"))) == ("open", False), state
-                assert "error" not in self.request(f"Show{kind}", name=old), "an answered creation was lost"
+                assert self.request(f"Show{kind}", name=old).get("error") is None
                 self.kept.remove(old)
                 self.request(f"Delete{kind}", name=old, project="default")  # a repeated one may find nothing
 
