@@ -164,6 +164,61 @@ groups:
         annotations:
           summary: "Host {{ $labels.host }} of pool {{ $labels.pool }} does not answer"
           description: Its servers may still run. `ringstead host list` says what is wrong.
+      - alert: RingsteadServersDown
+        expr: max(ringstead_cloud_servers{state="down"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Servers that should run are down
+          description: "`ringstead status` names them, and says why."
+      - alert: RingsteadServersPaused
+        expr: max(ringstead_cloud_servers{state="paused"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Guests are paused, because they cannot write to their disks
+          description: "`ringstead status` names them, and says why."
+      - alert: RingsteadRoutersDown
+        expr: max(ringstead_cloud_routers_down) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No host runs some routers
+          description: "Their floating addresses do not answer. `ringstead status` names them."
+      - alert: RingsteadLoadBalancersDown
+        expr: max(ringstead_cloud_load_balancers_down) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No host runs some load balancers
+          description: "`ringstead status` names them."
+      - alert: RingsteadServersFailedOver
+        expr: max(ringstead_cloud_recent_failovers) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Servers were restarted on another host in the last hour
+          description: "`ringstead status` names the host that failed."
+      - alert: RingsteadBackupsFail
+        expr: max(ringstead_cloud_failing_backups) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Backups of servers or volumes fail, or are late
+          description: "`ringstead backup status` says why."
+      - alert: RingsteadNoRoomForFailover
+        expr: max(ringstead_cloud_servers_without_room) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Some servers would find no other host after a failure
+          description: "`ringstead zone lose` says which. Add a host, or delete servers."
+      - alert: RingsteadServersUnprotected
+        expr: max(ringstead_cloud_unprotected_servers) > 0
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: Some servers have a single copy and no backup
+          description: "Move their disks to the ring, or back them up. `ringstead status` names them."
       - alert: RingsteadStorageFull
         expr: max by (pool, host, storage, storage_id) (ringstead_storage_used_bytes / ringstead_storage_size_bytes) > 0.9
         for: 5m

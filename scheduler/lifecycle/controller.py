@@ -47,6 +47,7 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.returns import keep_returning
 from scheduler.lifecycle.ring_upkeep.keeper import keep_ring
+from scheduler.lifecycle.safety.room import RoomCheck
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.storage_choice import ring_problem
 from scheduler.lifecycle.summaries import Summaries
@@ -129,6 +130,7 @@ class Controller:
         self.summaries = Summaries(servers)
         self.monitor = Monitor(tools.pools)
         """Measures only while somebody runs it."""
+        self.room = RoomCheck(tools)
         self._scopes: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
 

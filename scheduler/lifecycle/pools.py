@@ -45,6 +45,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle.requests import SERVER_OVERHEAD_MIB, memory_claim_mib
 from scheduler.lifecycle.safety.pool import PoolDisks
+from scheduler.lifecycle.safety.ring import JudgedRing
 from scheduler.lifecycle.zones import ZonesById, zone_of_host, zones_of_pool
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, Zone
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
@@ -89,6 +90,7 @@ class PoolLink:
     """The groups among those whose only obstacle is that no store can take the copy."""
     stalls: Mapping[str, Stall] = field(default_factory=dict)
     """By server id: why an active server is paused, or waits to start again."""
+    judged_ring: JudgedRing | None = field(default=None, init=False, repr=False, compare=False)
     _disks: PoolDisks | None = field(default=None, init=False, repr=False, compare=False)
 
     def disks(self) -> PoolDisks | None:

@@ -9,10 +9,9 @@ from typing import ClassVar
 from sqlalchemy import Connection, select
 
 from scheduler.lifecycle.safety.disks import NOT_REPORTED, DiskSafety, Safety
-from scheduler.lifecycle.safety.pool import PoolDisks
 from scheduler.lifecycle.safety.ring import (
+    JudgedRing,
     Loss,
-    RingDisk,
     RingHealth,
     Trouble,
     loss_of,
@@ -59,7 +58,7 @@ class ShowRingHealth(Request[RingHealth | None]):
         found = await _ring(context)
         if found is None:
             return None
-        health, links = ring_health(*found), context.controller.tools.pools.links.values()
+        health, links = found.health, context.controller.tools.pools.links.values()
         remedy = "the controller keeps trying; see `ringstead volume ring show`"
         failed = (
             Trouble(Safety.SAFE, each, remedy, each.partition(":")[0])
@@ -72,13 +71,18 @@ class ShowRingHealth(Request[RingHealth | None]):
 async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:
     """Without the hosts of these names. None without a ring, and for callers who may not see all projects' disks."""
     found = await _ring(context) if context.is_operator else None
-    return found and loss_of(*found, hosts)
+    return loss_of(found.pool, found.disks, hosts) if found else None
 
 
-async def _ring(context: Context) -> tuple[PoolDisks, list[RingDisk]] | None:
+async def _ring(context: Context) -> JudgedRing | None:
+    """Judged again only when the inventory or a name has changed: metrics and every node's alerts keep asking."""
     for link in list(context.controller.tools.pools.links.values()):
         if (pool := link.disks()) and pool.ring:
-            return pool, ring_disks(pool, await context.controller.tools.database.read_cached(_names))
+            names, known = await context.controller.tools.database.read_cached(_names), link.judged_ring
+            if known is None or known.pool is not pool or known.names != names:
+                disks = ring_disks(pool, names)
+                known = link.judged_ring = JudgedRing(pool, names, disks, ring_health(pool, disks))
+            return known
     return None
 
 

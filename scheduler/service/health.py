@@ -7,11 +7,13 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from scheduler.drivers.table import is_own_nodes
+from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.networking.fabric import cluster_fabric
 from scheduler.lifecycle.safety.cloud import cloud_health
 from scheduler.lifecycle.safety.facts import backup_problems, read_facts
 from scheduler.lifecycle.safety.loss import routers_without, servers_without
 from scheduler.lifecycle.safety.report import CloudHealth, CloudLoss
+from scheduler.lifecycle.safety.room import with_room
 from scheduler.service.disk_safety import ring_without
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, Request
@@ -29,7 +31,8 @@ class ShowCloudHealth(Request[CloudHealth | None]):
         if not tools.pools.links:
             return None
         facts = await read_facts(tools, controller.servers)
-        return cloud_health(facts, await backup_problems(tools, facts), {})
+        health = cloud_health(facts, await backup_problems(tools, facts), controller.failover.stranded)
+        return with_room(health, await controller.room.shortfalls(facts, controller.chooser.hosts()))
 
 
 @dataclass(frozen=True)
@@ -55,11 +58,11 @@ async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:
     tools = context.controller.tools
     facts, fabric = await read_facts(tools, context.controller.servers), cluster_fabric(tools.pools)
     voters = {key for key, host in facts.hosts.items() if fabric and key in fabric.network.hosts and not host.fenced}
+    plan, guests = await forecast(tools, host_ids), {server.id for server in facts.awake if server.host_id in host_ids}
     return CloudLoss(
-        sum(server.host_id in host_ids for server in facts.awake),
-        servers_without(
-            facts, host_ids, {}, {server.id: "it needs `ringstead host evacuate`" for server in facts.awake}
-        ),
+        len(guests),
+        servers_without(facts, host_ids, plan.targets, plan.stranded),
         routers_without(facts, host_ids, voters),
         await ring_without(context, set(map(facts.host_name, host_ids))),
+        len(guests & plan.without_room),
     )

@@ -22,6 +22,7 @@ from scheduler.lifecycle.failover.rejoining import keep_closed
 from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.safety.report import CloudLoss
 from scheduler.lifecycle.safety.ring import Loss
 from scheduler.lifecycle.task_data import HostsData
 from scheduler.lifecycle.zones import RecordedZones
@@ -31,7 +32,7 @@ from scheduler.records import store
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
-from scheduler.service.disk_safety import ring_without
+from scheduler.service.health import cloud_without
 from scheduler.service.pools import all_pools
 from scheduler.service.server_details import ServerDetails, details_of_servers, down_state
 from scheduler.service.service import Context, Request
@@ -473,6 +474,8 @@ class ZoneDetails:
     groups: tuple[GroupWithoutZone, ...]
     room: RoomWithoutZone
     ring_disks: Loss | None = None
+    loss: CloudLoss | None = None
+    """Both only for operators."""
 
 
 @dataclass(frozen=True)
@@ -485,7 +488,8 @@ class ShowZone(Request[ZoneDetails]):
     async def perform(self, context: Context) -> ZoneDetails:
         zone, _ = await context.controller.read(lambda c: _zone(c, self.name))
         hosts = await _all_hosts(context)
-        ring_disks = await ring_without(context, {host.name for host in hosts if host.zone == zone})
+        lost = {host.id for host in hosts if host.zone == zone}
+        loss = await cloud_without(context, lost) if context.is_operator else None
 
         def read(connection: Connection) -> ZoneDetails:
             servers = details_of_servers(connection, store.all_of(connection, ServerRecord))
@@ -502,8 +506,9 @@ class ShowZone(Request[ZoneDetails]):
                 tuple(each for each in inside if context.sees("server", each.record.name, each.record.project)),
                 tuple(each for each in volumes if context.sees("volume", each.record.name, each.record.project)),
                 _groups_without(context.visible("group", store.all_of(connection, GroupRecord)), servers, zone),
-                _room_without(hosts, len(inside), zone),
-                ring_disks,
+                _room_without(hosts, len(inside), zone, loss),
+                loss.ring_disks if loss else None,
+                loss,
             )
 
         return await context.controller.read(read)
@@ -548,11 +553,13 @@ def _groups_without(
     return tuple(found)
 
 
-def _room_without(hosts: list[HostDetails], servers: int, zone: str) -> RoomWithoutZone:
+def _room_without(hosts: list[HostDetails], servers: int, zone: str, loss: CloudLoss | None) -> RoomWithoutZone:
     others = [host for host in hosts if host.zone != zone and host.state == "up"]
     here = [host for host in hosts if host.zone == zone]
     needed_mib, needed_vcpus = sum(host.memory_mib for host in here), sum(host.vcpus for host in here)
     free_mib = sum(max(0, host.memory_limit_mib - host.memory_mib) for host in others)
     free_vcpus = sum(max(0, host.vcpu_limit - host.vcpus) for host in others)
     enough = free_mib >= needed_mib and free_vcpus >= needed_vcpus
+    if loss and loss.guests:  # the plan knows better than the sums
+        enough = loss.servers.harmless or (enough and not loss.without_room)
     return RoomWithoutZone(servers, needed_mib, needed_vcpus, free_mib, free_vcpus, enough)

@@ -16,6 +16,8 @@ import pytest
 import requests
 import trustme
 
+from ringstead.services.controller.figures import health_families
+from scheduler.lifecycle.safety.report import CloudHealth
 from tests.faults.test_full_disk import small_disk  # noqa: F401
 from tests.support.cluster import TestCluster, free_port
 from tests.support.sizes import full_size_only
@@ -31,6 +33,8 @@ OF_SEVERAL_MACHINES = {"ClockWrong", "DeletionWaitsForClocks"}
 
 OF_POLICIES = {"ObjectsUnreadable", "NoFragmentToSpare", "PolicyDiverted"}
 OF_RING_DISKS = {"DisksStalled", "DisksDamaged", "DisksDegraded", "DiskCopiesFailed", "DisksUnknown"}
+OF_OUTAGES = {"ServersDown", "ServersPaused", "RoutersDown", "LoadBalancersDown"}
+OF_SERVERS = {*OF_OUTAGES, "ServersFailedOver", "BackupsFail", "NoRoomForFailover", "ServersUnprotected"}
 OF_POOLS = {"HostSilent", "StorageFull"}
 """Tried on given series too."""
 
@@ -94,6 +98,28 @@ def test_the_alerts_on_ring_disks_fire_for_each_state_and_when_the_controller_st
     check_alerts(tmp_path, OF_RING_DISKS, series | {"ringstead_ring_disks_known": "1x3"}, expected)
     safe = {'ringstead_ring_disks{state="safe"}': "5x20", "ringstead_ring_disks_known": "1x20"}
     check_alerts(tmp_path, OF_RING_DISKS, safe, [])
+
+
+@pytest.mark.parametrize("count", [0, 1])
+def test_the_alerts_on_servers_fire_for_the_controllers_series(tmp_path: Path, count: int) -> None:
+    """Running servers and those with a backup fire nothing."""
+    counts = {"running": 5, "single_copy": 2, **dict.fromkeys(("down", "paused", "unknown", "no_backup"), count)}
+    totals = dict.fromkeys(("routers_down", "balancers_down", "backups_failing", "recent_failovers"), count)
+    series = {
+        f'{family.name}{{state="{labels.get("state")}"}}': f"{value}x20"
+        for family in health_families(CloudHealth(counts=counts, totals=totals, without_room={"zone": count}), "c")
+        for labels, value in family.samples
+    }
+    alert = 'ALERTS{{alertname="Ringstead{}", alertstate="{}", severity="{}"}}'.format
+    expected = [
+        alert(
+            name,
+            "pending" if name == "ServersUnprotected" else "firing",
+            "critical" if name in OF_OUTAGES else "warning",
+        )
+        for name in OF_SERVERS
+    ]
+    check_alerts(tmp_path, OF_SERVERS, series, expected * count)
 
 
 def test_the_alerts_on_policies_fire_for_missing_fragments(tmp_path: Path) -> None:
@@ -219,7 +245,7 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
                     assert prometheus.query(expression), panel["title"]
             (small_disk / "filler").unlink()
             faults_of_processes(cluster, prometheus, ask)
-        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS | OF_RING_DISKS | OF_POLICIES == set(
+        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS | OF_SERVERS | OF_RING_DISKS | OF_POLICIES == set(
             re.findall(r"alert: Ringstead(\w+)", RULES.read_text())
         )
     finally:

@@ -1,8 +1,8 @@
 """`ringstead zone`: what a zone holds, of data and of servers, and what would be lost with it.
 
 One ring places both, so one question has one answer: which partitions would fall under a majority (from the ring alone, with
-the same code as `ringstead ring lose`), which servers would stop, which groups would lose their majority, and whether the
-other zones have room for what has to run again.
+the same code as `ringstead ring lose`), which servers would restart and which would not, which groups would lose their
+majority, and what would become of routers and the controller.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
 from ringstead.commands.output import count_text, zone_text
 from ringstead.errors import RingsteadError, UsageError
+from ringstead.one_machine.layout import DataDirectory
 from ringstead.settings.sizes import short_size_text
 
 if TYPE_CHECKING:
@@ -84,9 +85,11 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
 def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Show the effect of losing a zone.
 
-    It lists the servers that would stop and the data that would lose its majority. Nothing is changed.
+    It covers objects, servers, disks, routers and controllers, and says which servers would restart where. Nothing is
+    changed.
     """
     answer = _gather(name, data, config)
+    answer["controllers"] = _controllers_without(answer["zone"], data, config)
     if as_json:
         click.echo(json.dumps(answer))
         return
@@ -113,13 +116,28 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
         click.echo(f"  some lost replicas could not be rebuilt: {lost['obstacle']}")
     for line in lost["storage_policies"]:
         click.echo(f"  {line}")
-    compute = answer["compute"]
-    if compute is None:
-        click.echo(f"servers\n  unknown: {answer['compute_problem']}")
-        return
-    running = [each for each in compute["servers"] if each["state"] in ("active", "paused")]
-    click.echo("servers")
-    click.echo(f"  {len(running)} would stop" + (f": {', '.join(each['name'] for each in running)}" if running else ""))
+    if answer["compute"] is None:
+        _print_part("servers", [f"unknown: {answer['compute_problem']}"])
+    else:
+        _print_compute(answer["compute"])
+    _print_part("controllers", answer["controllers"]["lines"])
+
+
+def _print_part(title: str, lines: Collection[str]) -> None:
+    from ringstead.processes.findings import printable
+
+    if lines:
+        click.echo("\n  ".join((title, *map(printable, lines))))
+
+
+def _print_compute(compute: dict[str, Any]) -> None:
+    """Controllers of earlier releases give no `loss`."""
+    from scheduler.lifecycle.safety.words import listed
+
+    loss = compute.get("loss")
+    running = [each["name"] for each in compute["servers"] if each["state"] in ("active", "paused")]
+    stopped = f"{len(running):,} would stop" + (f": {listed(running)}" if running else "")
+    _print_part("servers", [stopped, *(loss["servers"]["lines"] if loss else ())])
     for group in compute["groups"]:
         fate = "keeps a majority" if group["majority"] else "LOSES ITS MAJORITY"
         click.echo(f"  group {group['name']} {fate}: {group['left']} of {group['members']} members left")
@@ -136,9 +154,8 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
         f"  {len(compute['volumes'])} would be unreachable" + (f", {short_size_text(size_bytes)}" if size_bytes else "")
     )
     if ring:
-        click.echo("ring disks")
-        for line in ring["lines"] or ["none has a copy there"]:
-            click.echo(f"  {line}")
+        _print_part("ring disks", ring["lines"] or ["none has a copy there"])
+    _print_part("routers and load balancers", loss["routers"]["lines"] if loss else ())
 
 
 @zone.command()
@@ -191,6 +208,23 @@ def _gather(name: str, data: Path, config: Path | None) -> dict[str, Any]:
     except RingsteadError as error:
         problem = str(error)
     return {"zone": zone_name(wanted), "data": stored, "compute": compute, "compute_problem": problem}
+
+
+def _controllers_without(name: str, data: Path, config: Path | None) -> dict[str, Any]:
+    """No lines in a cluster without nodes, whose controller is in no zone."""
+    from proxy.store.store import ObjectStore
+    from ringstead.commands.access import cluster_settings, open_cluster, run_command
+    from ringstead.health.loss import controllers_without_zone
+
+    settings = cluster_settings(data, config)
+
+    async def ask() -> dict[str, Any]:
+        async with open_cluster(settings) as cluster:
+            answer = await controllers_without_zone(settings, ObjectStore(cluster), name)
+        return {"harmless": answer.may_stop, "lines": [answer.reason] if answer.reason else []}
+
+    is_node = DataDirectory(settings.ring_file.parent).member_file.exists()
+    return run_command(ask) if is_node else {"harmless": True, "lines": []}
 
 
 def _data_of(wanted: tuple[int, int], data: Path, config: Path | None) -> dict[str, Any]:

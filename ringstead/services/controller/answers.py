@@ -289,6 +289,7 @@ def zone(details: ZoneDetails) -> Answer:
         "groups": [asdict(each) for each in details.groups],
         "room": asdict(details.room),
         "ring_disks": details.ring_disks and asdict(details.ring_disks),
+        "loss": details.loss and asdict(details.loss),
     }
 
 

@@ -22,9 +22,11 @@ from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family
 from ringstead.services.controller.control_api import OPERATOR
 from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.metrics.history import Totals
+from scheduler.lifecycle.safety.report import CloudHealth
 from scheduler.lifecycle.safety.ring import RingHealth
 from scheduler.service.disk_safety import ShowRingHealth
 from scheduler.service.errors import ServiceError
+from scheduler.service.health import ShowCloudHealth
 from scheduler.service.service import CloudService
 from scheduler.service.stats import (
     HostStats,
@@ -40,6 +42,14 @@ log = structlog.get_logger("ringstead.figures")
 WRITE_S: Final = 10.0
 SERVERS_PER_FILE: Final = 500
 """Keeps a file below the size that proxies read, also with the longest names."""
+_TOTALS: Final = {
+    "single_copy": ("single_copy_servers", "Servers with a disk on one host's own storage."),
+    "no_backup": ("unprotected_servers", "Servers with a single copy and no backup."),
+    "routers_down": ("routers_down", "Routers that no host runs."),
+    "balancers_down": ("load_balancers_down", "Load balancers that no host runs."),
+    "backups_failing": ("failing_backups", "Servers and volumes whose backups fail or are late."),
+    "recent_failovers": ("recent_failovers", "Failovers of servers in the last hour."),
+}
 _COUNTERS: Final = (
     ("cpu_s", "cpu_seconds", "Processor time used."),
     ("read_bytes", "disk_read_bytes", "Bytes read from disks."),
@@ -59,7 +69,8 @@ async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str
                 storage = await cloud.ask(OPERATOR, ListStorageUsage())
                 servers = await cloud.ask(OPERATOR, ListServerStats())
                 ring = await cloud.ask(OPERATOR, ShowRingHealth())
-                await trio.to_thread.run_sync(files.write, hosts, storage, servers, ring)
+                health = await cloud.ask(OPERATOR, ShowCloudHealth())
+                await trio.to_thread.run_sync(files.write, hosts, storage, servers, ring, health)
                 failing = False
             except (OSError, DBAPIError, ServiceError) as error:
                 if not failing:
@@ -82,9 +93,11 @@ class _Files:
         storage: Sequence[StorageUsage],
         servers: Sequence[ServerStats],
         ring: RingHealth | None = None,
+        health: CloudHealth | None = None,
     ) -> None:
         shared = [*host_families(hosts, self._controller), *storage_families(storage, hosts, self._controller)]
         shared += ring_families(ring, self._controller) if ring else []
+        shared += health_families(health, self._controller) if health else []
         leave(self._folder, self._name, shared, time.time())
         measured, written = [each for each in servers if each.load], set()
         for first in range(0, len(measured), SERVERS_PER_FILE):
@@ -140,6 +153,22 @@ def _load_families(noun: str, loads: Iterable[tuple[Mapping[str, str], Load | No
             if (total := getattr(totals, field)) is not None:
                 family.add(round(total, 3), **labels)
     return [memory, *counters.values()]
+
+
+def health_families(health: CloudHealth, controller: str) -> list[Family]:
+    """The counts behind the findings of `status`. They name no server."""
+    servers = Family("ringstead_cloud_servers", "Servers that should run, by state.", GAUGE)
+    short = Family(
+        "ringstead_cloud_servers_without_room", "Servers that would find no host after the worst loss.", GAUGE
+    )
+    for state in ("running", "down", "paused", "unknown"):
+        servers.add(health.counts[state], state=state, controller=controller)
+    for loss, count in health.without_room.items():
+        short.add(count, loss=loss, controller=controller)
+    totals = {key: Family(f"ringstead_cloud_{name}", text, GAUGE) for key, (name, text) in _TOTALS.items()}
+    for key, family in totals.items():
+        family.add({**health.counts, **health.totals}[key], controller=controller)
+    return [servers, short, *totals.values()]
 
 
 def ring_families(ring: RingHealth, controller: str) -> list[Family]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES
@@ -62,6 +63,7 @@ def cloud_health(
             *_of_hosts(facts),
             *_of_network(facts, "routers-down", "router", routers),
             *_of_network(facts, "balancers-down", "load balancer", balancers),
+            *_of_failovers(facts),
             *_of_storages(storages),
             *_of_backups(backups),
             *_of_single_copies(facts, single),
@@ -74,7 +76,12 @@ def cloud_health(
         tuple(concerns),
         tuple(unknown),
         counts,
-        {"routers_down": len(routers), "balancers_down": len(balancers), "backups_failing": len(backups)},
+        {
+            "routers_down": len(routers),
+            "balancers_down": len(balancers),
+            "backups_failing": len(backups),
+            "recent_failovers": len(facts.failovers),
+        },
         storages=storages,
         maintenance=tuple(host.address for host in closed if host and not host.fenced),
         held_tasks=facts.other.held_tasks,
@@ -133,12 +140,25 @@ def _of_hosts(facts: CloudFacts) -> Iterator[Concern]:
         host, link, name = facts.hosts.get(record.id), facts.links.get(record.pool_id), record.name
         if host is None or link is None:
             continue
-        if record.maintenance and not host.fenced:
-            text = f"host {name} is in maintenance{'' if host.live else ', and does not answer'}"
-            yield Concern("host-maintenance", name, text, f"`ringstead host enable {name}` ends that")
-        elif not host.live and not link.problem:
+        if record.in_node_maintenance:
+            continue  # its node has a finding, which needs no controller
+        enable = f"`ringstead host enable {name}` ends that"
+        if not host.live and not link.problem:
             what = "has a certificate that is refused" if host.unverified else "is down"
             yield Concern("host-down", name, f"host {name} {what}", "check it, and see `ringstead host list`")
+        elif record.id in facts.other.kept_out and not record.enabled:
+            yield Concern("host-down", name, f"host {name} is disabled, because it failed repeatedly", enable)
+        elif record.maintenance:
+            yield Concern("host-maintenance", name, f"host {name} is in maintenance", enable)
+
+
+def _of_failovers(facts: CloudFacts) -> Iterator[Concern]:
+    for host in sorted({each.from_host for each in facts.failovers}):
+        moved = {each.server_id: each for each in facts.failovers if each.from_host == host}.values()
+        who, targets = named("server", [each.server for each in moved]), sorted({each.to_host for each in moved})
+        when = datetime.fromtimestamp(max(each.began_s for each in moved), UTC)
+        text = f"{who} failed over from {host} to {listed(targets)} at {when:%H:%M} UTC"
+        yield Concern("failover", host, text, f"find out why {host} failed (this is shown for an hour)")
 
 
 def _has_no_host(facts: CloudFacts, record: RouterRecord | BalancerRecord) -> bool:

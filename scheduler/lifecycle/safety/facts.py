@@ -17,6 +17,7 @@ from scheduler.backups import policy
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.failover.history import Failover, failovers
 from scheduler.lifecycle.held_operations import held_count
 from scheduler.lifecycle.networking.fabric import fabric_status
 from scheduler.lifecycle.observed.recorded import Records, read_records
@@ -25,11 +26,13 @@ from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS, BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.balancers import BalancerRecord
+from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
 from scheduler.records.tables import TASKS
 from scheduler.records.types import ServerRecord, ServerState, TaskState, VolumeRecord
 
+FAILOVER_SHOWN_S: Final = 3600.0
 SUBJECTS_MAX: Final = 8
 """Concerns of one kind that are listed. The others are counted."""
 
@@ -53,6 +56,8 @@ class OtherRecords:
     restarts: Mapping[str, str]
     """By server id, if its last task is an automatic start that has not succeeded: the error so far."""
     held_tasks: int
+    kept_out: frozenset[str]
+    """The ids of the hosts that were disabled because they failed repeatedly."""
 
 
 @dataclass(frozen=True)
@@ -63,6 +68,8 @@ class CloudFacts:
     other: OtherRecords
     links: Mapping[str, PoolLink]
     fabric: FabricStatus
+    failovers: Sequence[Failover]
+    """The recent ones that have succeeded."""
     now_s: float
 
     @cached_property
@@ -104,7 +111,9 @@ async def read_facts(tools: Tools, servers: ServerCache) -> CloudFacts:
     """No pool is asked."""
     records = await tools.database.read_cached(read_records, servers)
     other = await tools.database.read_cached(_read_other)
-    return CloudFacts(records, other, dict(tools.pools.links), fabric_status(tools.pools), tools.now_s())
+    since_s = (tools.now_s() - FAILOVER_SHOWN_S) // 60 * 60  # in whole minutes, so that the read is cached
+    recent = [each for each in await tools.database.read_cached(failovers, since_s) if each.state is TaskState.DONE]
+    return CloudFacts(records, other, dict(tools.pools.links), fabric_status(tools.pools), recent, tools.now_s())
 
 
 async def backup_problems(tools: Tools, facts: CloudFacts) -> list[tuple[ServerRecord | VolumeRecord, str]]:
@@ -152,6 +161,7 @@ def _read_other(connection: Connection) -> OtherRecords:
         store.all_of(connection, ScheduleRecord, paused=False),
         {row.subject: row.error for row in connection.execute(restarts)},
         held_count(connection),
+        frozenset(each.id for each in store.all_of(connection, HostFailuresRecord, is_kept_out=True)),
     )
 
 

@@ -32,9 +32,9 @@ def servers_without(
         if server.id not in targets and server.id not in facts.single_copy:
             by_reason[stranded.get(server.id, "it is being changed")].append(server)
     reasons = list(by_reason.items())
-    lines += [f"{named('server', facts.names(alike))} would stay down: {why}" for why, alike in reasons[:NAMES_MAX]]
+    lines += [f"{named('server', facts.names(alike))} would not restart: {why}" for why, alike in reasons[:NAMES_MAX]]
     if rest := [server for _, alike in reasons[NAMES_MAX:] for server in alike]:
-        lines.append(f"{named('server', facts.names(rest))} would stay down too")
+        lines.append(f"{named('server', facts.names(rest))} would not restart either")
     if moved := [server for server in running if server.id in targets]:
         hosts = sorted({facts.host_name(targets[server.id]) for server in moved})
         lines.append(f"{named('server', facts.names(moved))} would restart on {listed(hosts)}")

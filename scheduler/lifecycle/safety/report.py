@@ -53,7 +53,7 @@ class CloudHealth:
 
     @property
     def text(self) -> str:
-        """Such as `9 running, 1 down; there is room to lose any one zone`. Empty if no server should run."""
+        """Such as `9 running, 1 down; no room to lose a zone`. Empty if no server should run."""
         states = ("running", "down", "paused", "unknown")
         counts = ", ".join(f"{count:,} {state}" for state in states if (count := self.counts.get(state)))
         return "; ".join(filter(None, (counts, self.room)))
@@ -69,4 +69,5 @@ class CloudLoss:
     routers: Loss
     """With the load balancers."""
     ring_disks: Loss | None
-    without_room: int = 0
+    without_room: int
+    """How many of the guests only lack a host."""

@@ -88,6 +88,16 @@ class RingHealth:
         return (counts or ("none" if self.known else "unknown")) + repair
 
 
+@dataclass(frozen=True, slots=True)
+class JudgedRing:
+    """The results of `ring_disks` and `ring_health` for this pool and these names."""
+
+    pool: PoolDisks
+    names: Mapping[str, str]
+    disks: Sequence[RingDisk]
+    health: RingHealth
+
+
 def ring_disks(pool: PoolDisks, names: Mapping[str, str]) -> list[RingDisk]:
     """`names` has those of servers and volumes by id; a pool keeps the name that a disk was made with."""
     found = []

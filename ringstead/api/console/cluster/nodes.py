@@ -9,13 +9,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-import trio
-
-from proxy.monitoring.health.asking import up_in
-from proxy.monitoring.health.census import CensusTaker
 from ringstead.api.console.cluster.ring_changes import approval_form, approve
 from ringstead.api.console.cluster.ring_plans import NODES, Plan, plan_for, survey_of_nodes
-from ringstead.api.console.cluster.survey import sentence, survey
+from ringstead.api.console.cluster.survey import sentence
 from ringstead.api.console.frame.routes import Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -36,13 +32,13 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.health.loss import may_stop
+from ringstead.health.machines import ASK_S_MAX
 from ringstead.node.approval import Survey
 from ringstead.node.creation import token_for
-from ringstead.node.maintenance import may_stop, with_ring_disks
 from ringstead.node.planning import holders
 from ringstead.node.record import Disk, Member
 from ringstead.node.registry import Registry
-from ringstead.processes.ring_disks import health_of
 
 routes = Routes()
 
@@ -138,18 +134,11 @@ async def show(visit: Visit) -> Page:
 async def _stopping(visit: Visit, found: Survey, member: Member) -> list[Block]:
     if member.number not in found.reports:
         return []
-    replicators = {
-        one.place.address: found.reports[one.number].replicator if one.number in found.reports else {}
-        for one in found.record.members
-    }
-    devices = await survey(visit)
-    census = await CensusTaker(visit.backend.store).take(up_in(devices.states), thorough=True)
-    answer = await trio.to_thread.run_sync(
-        may_stop, member.place.address, devices.rings, devices.states, replicators, census
-    )
-    answer = with_ring_disks(answer, member.place.address, health_of(one.ring_disks for one in found.reports.values()))
+    backend = visit.backend
+    answer = await may_stop(backend.proxy, backend.store, [member.name], census_s_max=ASK_S_MAX)
     text = "It can be stopped for maintenance" if answer.may_stop else "Do not stop it now"
-    return [Notice(text, "good" if answer.may_stop else "warn", [sentence(answer.reason)])]
+    details = [sentence(answer.reason), *(f"{line[0].upper()}{line[1:]}." for line in answer.details)]
+    return [Notice(text, "good" if answer.may_stop else "warn", details)]
 
 
 @routes.action("/nodes/add", "Add node", NODES)

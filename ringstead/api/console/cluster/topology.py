@@ -158,6 +158,8 @@ def _servers_without(zone: ZoneDetails) -> Notice:
     running, room = sum(one.record.state.value in ("active", "paused") for one in zone.servers), zone.room
     broken = [group for group in zone.groups if not group.majority]
     details = [f"Group {one.name} would lose its majority: {one.left} of {one.members} left." for one in broken]
+    parts = (zone.loss.servers, zone.loss.routers) if zone.loss else ()
+    details += [sentence(line) for part in parts for line in part.lines]
     if running:
         details.append(
             f"The other zones have {'room' if room.enough else 'no room'}: {size_text(room.needed_memory_mib << 20)} and "
@@ -166,7 +168,8 @@ def _servers_without(zone: ZoneDetails) -> Notice:
     if zone.volumes:
         details.append(f"Volumes out of reach: {len(zone.volumes):,}.")
     text = f"{running:,} servers would stop" if running > 1 else f"{running or 'No'} server would stop"
-    return Notice(text, "bad" if broken or not room.enough else "warn" if details else "good", details)
+    is_bad = broken or not room.enough or not all(part.harmless for part in parts)
+    return Notice(text, "bad" if is_bad else "warn" if details else "good", details)
 
 
 def _ring_without(zone: ZoneDetails) -> Iterator[Notice]:

@@ -78,7 +78,7 @@ def firing(cluster: TestCluster) -> set[str]:
     fire = set()
     for alert, expression in alerts().items():
         assert (
-            set(re.findall(r"ringstead_\w+", expression))
+            set(re.findall(r"ringstead_(?!cloud_)\w+", expression))
             <= names | WITH_A_CERTIFICATE | WITH_A_CONTROLLER | WITH_A_POLICY | WITH_A_LINK
         ), alert
         for name, sign, limit in COMPARISON.findall(expression):
@@ -101,7 +101,9 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
         for name in explained
         if f"\n# TYPE {name}" not in shown
         and name not in WITH_A_CERTIFICATE | WITH_A_CONTROLLER | WITH_A_POLICY
-        and not name.startswith(("ringstead_server_", "ringstead_storage_"))  # these need a controller, too
+        and not name.startswith(
+            ("ringstead_server_", "ringstead_storage_", "ringstead_cloud_")
+        )  # these need a controller
         and not name.startswith(("ringstead_link_", "ringstead_remote_"))  # and these a replicated bucket
     ] == []
     lost = cluster.ringstead("zone", "lose", "z1").stdout
