@@ -45,7 +45,7 @@ async def claim_failover(job: Job) -> Outcome:
     def guard(connection: Connection | None) -> None:
         assert connection is not None
         job.fenced(connection)
-        claiming = store.all_of(connection, TaskRecord, state=TaskState.OPEN, kind=FAILOVER)
+        claiming = (task for task in open_tasks(connection) if task.kind == FAILOVER)
         if not {task.subject for task in claiming if task.stage != "back"}.issuperset(data.together):
             raise WrongState("the failover of another member of its affinity group has ended")
 

@@ -29,6 +29,7 @@ from tests.scheduler.served import ServedCloud
 from tests.support.guest import idle_disk
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
 from tests.support.model_hosts import model_cloud
+from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts]
 
@@ -146,6 +147,31 @@ async def test_servers_on_the_ring_leave_a_host_that_runs_on(machines, memory_pa
         assert (view.vms.keys(), view.vms[web].report.power) == ({web, db}, PowerState.RUNNING)
         snapshot = await site.pool.snapshot_disk(data, "look", "look")
         assert (await site.read(snapshot.disk_id))[: MIB + 1] == b"\7" * MIB + b"\0"
+
+
+@full_size_only
+async def test_a_server_fails_over_when_its_host_dies(machines, memory_path) -> None:
+    """While only the agent is silent, the others still hear the host. It returns without the server."""
+    async with running(machines, memory_path) as site:
+        cloud, old = site.cloud, machines[0]
+        await cloud.add_image("debian", idle_disk())
+        await cloud.ask(images.CreateFlavor("small", 64, 1, 4 * MIB))
+        await cloud.create("web", storage="ring", zone="", host=old.name)
+        web = (await cloud.server("web")).record
+        await trio.to_thread.run_sync(write_through_qemu, old, web.id, 0, MIB, MIB, 7)
+        await site.cut_off(old)
+        await site.until(lambda: any("still hears" in each.obstacle for each in site.pool.failover.losses().values()))
+
+        await trio.to_thread.run_sync(old.power_cut)
+        await site.until(lambda: site.pool.hosts.view.vms[web.id].host != web.host_id)
+        await cloud.idle()
+        await booted(machines.named((await cloud.server("web")).failover.to_host), web.id)
+        snapshot = await site.pool.snapshot_disk(web.disk_id, "look", "look")
+        assert (await site.read(snapshot.disk_id))[MIB : 2 * MIB] == b"\7" * MIB
+
+        await trio.to_thread.run_sync(old.power_on)
+        site.reconnect()
+        await site.until(lambda: not site.pool.hosts.links[old.name].report.vms)
 
 
 async def test_copies_follow_tags_and_drains_and_survive_two_losses(machines, memory_path) -> None:

@@ -58,7 +58,7 @@ async def shown(cloud: Cloud, name: str):
 async def test_a_server_leaves_its_zone_only_if_it_may(cloud, host):
     """The forecast, the server and the host all say why it stays, and then where it went."""
     await cloud.create("web", host, zone="z3")
-    await cloud.until_running(10, "web")
+    await trio.sleep(10)
     assert (await forecast(cloud.controller.tools, [host.uuid])).without_room == {cloud.database.server("web").id}
     await lose(cloud, host)
     assert "--leave-zone" in (await shown(cloud, "web")).not_restarted

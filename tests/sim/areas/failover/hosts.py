@@ -319,7 +319,7 @@ class Host:
             case ring.ConfigureRing():
                 self.ring.config, self.digest = call.config, call.config.digest
             case Probe():
-                is_there = self.reaches(self.site.host(call.address))
+                is_there = self.reaches(self.site.host(call.address.rpartition("/")[2]))
                 await trio.sleep(0 if is_there else PROBE_S)
                 return is_there
             case MakeDisk():
