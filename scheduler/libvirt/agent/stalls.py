@@ -103,7 +103,8 @@ async def access_of(host: Host, vms: Sequence[Vm], *, fresh: bool) -> dict[str, 
     found = dict.fromkeys(disks, DiskAccess.NO_SERVICE)
     if disks and (ring := ring_of(host)) is not None:
         with suppress(HypervisorError), trio.move_on_after(ANSWER_S_MAX):
-            found = dict(zip(disks, await ring.call(CheckRingDisks(disks, fresh)), strict=True))
+            answers = await ring.call(CheckRingDisks(disks, fresh))
+            found = dict(zip(disks, answers, strict=True))
     return {vm.server_id: worst([found[slot.disk_id, vm.server_id] for slot in ring_slots(vm)]) for vm in vms}
 
 
