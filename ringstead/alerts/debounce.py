@@ -15,12 +15,13 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from proxy.monitoring.health.forecast import DAY_S, HOUR_S
 from ringstead.alerts.ledger import Alert, Ledger
+from ringstead.alerts.settings import AlertSettings
 
 OF_A_KIND_MAX: Final = 100
 """Unfinished alerts. Further ones wait, so that a thousand failed backups can't crowd out a dead disk."""
@@ -62,16 +63,10 @@ class Debouncer:
         """By the id of an open alert."""
 
     def raised(
-        self,
-        ledger: Ledger,
-        seen: Observation,
-        destinations: Collection[str],
-        *,
-        delay_s: float,
-        elapsed_s: float,
-        now_s: float,
+        self, ledger: Ledger, seen: Observation, settings: AlertSettings, elapsed_s: float, now_s: float
     ) -> list[Alert]:
         """The alerts that open or are updated now."""
+        destinations, delay_s = settings.destinations, settings.delay_s
         history: dict[str, list[Alert]] = defaultdict(list)
         for alert in ledger.alerts.values():
             history[alert.key].append(alert)
@@ -96,25 +91,18 @@ class Debouncer:
         return changed
 
     def ended(
-        self,
-        ledger: Ledger,
-        seen: Observation,
-        destinations: Collection[str],
-        *,
-        delay_s: float,
-        elapsed_s: float,
-        now_s: float,
+        self, ledger: Ledger, seen: Observation, settings: AlertSettings, elapsed_s: float, now_s: float
     ) -> list[Alert]:
         """The alerts that end now."""
         present = {one.key for one in seen.conditions}
         gone = [one for one in ledger.alerts.values() if one.is_open and one.key not in present and seen.knows(one.key)]
         self._quiet_s = {one.id: self._quiet_s.get(one.id, 0) + elapsed_s for one in gone}
         returns = Counter(one.key for one in ledger.alerts.values() if not one.is_open)
-        owed = dict.fromkeys(destinations, 0)
+        owed = dict.fromkeys(settings.destinations, 0)
         return [
             replace(one, ended_s=now_s, revision=one.revision + 1, confirmed={**owed, **one.confirmed})
             for one in gone
-            if self._quiet_s[one.id] > min(QUIET_S_MAX, _doubled(delay_s, returns[one.key]))
+            if self._quiet_s[one.id] > min(QUIET_S_MAX, _doubled(settings.delay_s, returns[one.key]))
         ]
 
 

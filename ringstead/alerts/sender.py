@@ -154,11 +154,10 @@ class AlertSender:
         elapsed_s, self._observed_s = trio.current_time() - self._observed_s, trio.current_time()
         if elapsed_s > TIMERS_KEPT_S:
             self._debouncer, elapsed_s = Debouncer(), 0.0
-        facts = self.known.ledger, seen, settings.destinations
-        times = {"delay_s": settings.delay_s, "elapsed_s": min(elapsed_s, 2 * settings.round_s), "now_s": now_s}
-        changed = self._debouncer.ended(*facts, **times)
+        facts = self.known.ledger, seen, settings, min(elapsed_s, 2 * settings.round_s), now_s
+        changed = self._debouncer.ended(*facts)
         if now_s >= settings.muted_until_s:
-            changed += self._debouncer.raised(*facts, **times)
+            changed += self._debouncer.raised(*facts)
         self.known = replace(self.known, own=self.known.own.with_alerts(changed))
 
     async def _record(self) -> None:

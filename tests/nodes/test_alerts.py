@@ -1,4 +1,4 @@
-"""Alerts of three joined nodes without a controller, at loopback addresses."""
+"""Alerts of three joined nodes, at loopback addresses."""
 
 from contextlib import ExitStack
 from pathlib import Path
