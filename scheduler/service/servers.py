@@ -69,11 +69,11 @@ def _observed(
 ) -> ServerDetails:
     """The server with what its pool last said of it."""
     tools, key = context.controller.tools, server.record.id
-    silence = silence_of(server.record, tools.pools.links)
+    silence, stall = silence_of(server.record, tools.pools.links), stall_of(server.record, tools.pools.links)
     return replace(
         server,
         silence=silence,
-        stall=stall_of(server.record, tools.pools.links),
+        stall=stall and replace(stall, text=context.readable(stall.text)),
         recovery=recovery_of(connection, tools.pools, server.record),
         status=status_of(layout, key, guests.get(key), None if silence else tools.now_s()),
         disk_safety=safety.of_server(server.record),

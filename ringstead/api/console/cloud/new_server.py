@@ -16,7 +16,7 @@ from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import NewServer
 from scheduler.networks.ports import NewCard
-from scheduler.records.types import Firmware
+from scheduler.records.types import LEAVE_ZONE, Firmware
 from scheduler.service.images import ListFlavors
 from scheduler.service.key_pairs import ListKeyPairs
 from scheduler.service.pools import ListPools
@@ -53,6 +53,17 @@ def first_boot(visit: Visit) -> FirstBoot:
     return FirstBoot(key_pairs=tuple(visit.all("keys")), user_data=f"{text}\n".encode() if text else b"")
 
 
+def leave_zone_field(*, value: bool = False, advanced: bool = False) -> Field:
+    """What `leave_zone` reads."""
+    label, note = "May leave its zone", "During a failure or maintenance, if its zone has no room. It returns later."
+    return Field("leave_zone", label, "checkbox", value=value, help=note, advanced=advanced)
+
+
+def leave_zone(visit: Visit) -> dict[str, str]:
+    """The option as metadata."""
+    return {LEAVE_ZONE: "true"} if visit.flag("leave_zone") else {}
+
+
 def _unnamed_network(visit: Visit, networks: things.Choices) -> things.Choices:
     """What a server gets that names no network, where that is not one of `networks`."""
     if visit.admin:
@@ -84,6 +95,7 @@ async def _form(visit: Visit) -> Form:
         select("network", "Network", networks | _unnamed_network(visit, networks), next(iter(networks), "")),
         *await first_boot_fields(visit, preselect=True),
         select("zone", "Zone", await things.zone_choices(visit), advanced=True),
+        leave_zone_field(advanced=True),
         Field("disk", "Root disk", help="Such as 40 GiB. Empty means the flavor's size.", advanced=True),
         select("storage", "Storage", STORAGES, advanced=True),
         select("boot_volume", "Boot from a volume instead", {"": "No"} | volumes, advanced=True),
@@ -120,7 +132,7 @@ def _wanted(visit: Visit) -> NewServer:
         id=visit.text("id", ""),
         first_boot=first_boot(visit),
         firmware=things.member_of(visit, "firmware", Firmware),
-        labels=Labels(words(visit, "tags")),
+        labels=Labels(words(visit, "tags"), leave_zone(visit)),
         cards=(NewCard(network, addresses),) if network else (),
         security_groups=tuple(visit.all("security_groups")),
         any_name=True,

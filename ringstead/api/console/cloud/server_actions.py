@@ -7,7 +7,13 @@ from functools import partial
 from typing import Final
 
 from ringstead.api.console.cloud import things
-from ringstead.api.console.cloud.new_server import CONVERSIONS, first_boot, first_boot_fields
+from ringstead.api.console.cloud.new_server import (
+    CONVERSIONS,
+    first_boot,
+    first_boot_fields,
+    leave_zone,
+    leave_zone_field,
+)
 from ringstead.api.console.cloud.things import select, target
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Done, Field, Form, url
@@ -19,7 +25,7 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.server_operations import POWER_STATES
 from scheduler.networks.ports import NewCard
 from scheduler.public_names import zone_label
-from scheduler.records.types import ServerRecord, ServerState
+from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
 from scheduler.service import adoption, changes, networks, security_groups, servers
 from scheduler.service.hosts import ListHosts
 from scheduler.service.images import CaptureImage
@@ -184,9 +190,10 @@ async def _edit_form(visit: Visit) -> Form:
     fields = [
         Field("description", "Description", value=server.description),
         Field("tags", "Tags", value=", ".join(server.tags), help="Separated by commas."),
-        pairs_field("metadata", "Metadata", server.metadata),
+        pairs_field("metadata", "Metadata", {key: text for key, text in server.metadata.items() if key != LEAVE_ZONE}),
         select("restart", "Start it automatically", RESTARTS, server.restart.value),
         Field("start_order", "Start order", "number", value=str(server.start_order), help="Lower numbers start first."),
+        leave_zone_field(value=server.may_leave_zone),
     ]
     return Form(fields, submit="Save")
 
@@ -197,7 +204,12 @@ async def edit(visit: Visit) -> Done:
         *target(visit),
         restart=visit.text("restart", ""),
         start_order=visit.integer("start_order", 0, least=-(2**31)),
-        labels=Labels(words(visit, "tags"), pairs(visit, "metadata"), clear_tags=True, clear_metadata=True),
+        labels=Labels(
+            words(visit, "tags"),
+            {**pairs(visit, "metadata"), **leave_zone(visit)},
+            clear_tags=True,
+            clear_metadata=True,
+        ),
         description=visit.text("description", ""),
     )
     return Done(f"Saved {displayed((await visit.ask(operation)).record)}")

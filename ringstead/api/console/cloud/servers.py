@@ -46,7 +46,7 @@ from scheduler.lifecycle.task_names import work_text
 from scheduler.networks.protection import policy_of
 from scheduler.public_names import zone_label
 from scheduler.records.networks import Direction, Protection
-from scheduler.records.types import ServerRecord
+from scheduler.records.types import LEAVE_ZONE, ServerRecord
 from scheduler.service.ports import ListPorts
 from scheduler.service.qos_policies import ListQosPolicies, QosPolicyDetails
 from scheduler.service.server_details import ServerDetails, silence_of, stall_of
@@ -104,7 +104,7 @@ async def servers(visit: Visit) -> Page:
     def state(one: ServerSummary) -> Cell:
         if one.work:
             return Meter(one.progress, work_text(one.work), progress=True)
-        marks = {"locked": one.record.locked_by, "rescue": one.record.rescue_image}
+        marks = {"locked": one.record.locked_by, "rescue": one.record.rescue_image, "out of zone": one.record.left_zone}
         return (
             server_state(one.record, silence_of(one.record, pools), stall_of(one.record, pools)),
             *(Badge(mark) for mark, on in marks.items() if on),
@@ -180,6 +180,10 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
         yield Notice("Something went wrong", "bad", [record.fault])
     if server.status and server.status.filter_problem:
         yield Notice("Its security groups may not be in effect", "bad", [server.status.filter_problem])
+    if record.left_zone:
+        yield Notice(f"It has left zone {zone_label(record.zone)}, and returns when a host there can take it.")
+    elif record.home_host:
+        yield Notice("It was moved for the maintenance of its host, and returns afterwards.")
     if record.rescue_image:
         yield Notice(f"It runs the rescue system {record.rescue_image}", "warn")
     if record.locked_by:
@@ -289,10 +293,11 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
     }
     settings: dict[str, Cell] = {
         "Starts automatically": RESTARTS[record.restart.value],
+        "May leave its zone": "Yes" if record.may_leave_zone or not record.zone else "No",
         "Key pairs": ", ".join(server.key_pairs),
         "Server group": server.group,
         "Tags": ", ".join(record.tags),
-        "Metadata": ", ".join(f"{name} = {value}" for name, value in record.metadata.items()),
+        "Metadata": ", ".join(f"{name} = {value}" for name, value in record.metadata.items() if name != LEAVE_ZONE),
         "Project": record.project,
         "Created": Time(record.created_s),
         "ID": Code(record.id),

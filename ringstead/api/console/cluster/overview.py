@@ -76,6 +76,7 @@ _DRAWN_APART: Final = (
     "objects:", "clocks:", "device-", "disks-filling:", "ring-disks:", "replication:", "tasks-held:", "backup-failed:",
 )  # fmt: skip
 """The keys of findings for which this page asks by itself, so that it shows them however long other machines take."""
+_NO_CONTROLLER: Final = Finding(Level.ATTENTION, "servers can't be shown or managed", "try again soon", "no-controller")
 HEADLINES: Final = {
     Level.WELL: "All data is safe",
     Level.ATTENTION: "No copy is missing, but the cluster needs attention",
@@ -319,6 +320,9 @@ async def _health(visit: Visit, parts: _Parts) -> None:
         parts.findings += [one for one in health.findings if not one.key.startswith((*_DRAWN_APART, here))]
     elif health and any(one.is_outage or one.kind.endswith("-down") for one in health.findings):
         parts.concerns.append("A part of the cluster is down. Administrators see which.")
+    is_told = any(one.kind == _NO_CONTROLLER.kind for one in parts.findings)
+    if visit.backend.cloud is None and visit.backend.has_cloud() and not is_told:
+        parts.findings.append(_NO_CONTROLLER)
 
 
 async def _server_health(visit: Visit, parts: _Parts) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -59,10 +60,22 @@ async def test_a_paused_server_says_why(api: ServedApi) -> None:
     """In the list, on its page and on the overview."""
     member, web = await new_visitor(api), (await api.cloud.server("web")).record
     stall = Stall(StallReason.STORAGE_FULL, "storage ring is full")
-    api.cloud.controller.tools.pools.links[web.pool_id].stalls = {web.id: stall}
+    api.cloud.pool.vms[web.vm_uuid] = replace(api.cloud.pool.vms[web.vm_uuid], stall=stall)
+    await api.cloud.look()
+    await api.cloud.controller.watcher.look()
     assert "web paused (storage full)" in await member.read("/servers")
     assert "Storage ring is full." in await member.read("/servers/show?name=web")
     assert "Some servers are paused Server web is paused." in await member.read("/")
+
+
+@pytest.mark.slow
+async def test_leaving_the_zone_is_a_checkbox(api: ServedApi) -> None:
+    """Other edits keep it."""
+    member = await new_visitor(api)
+    for changes, is_allowed in (({"leave_zone": "on"}, True), ({}, False)):
+        await member.do("/servers/edit", name="web", **changes)
+        await member.press("/servers/show?name=web", "Edit", description="the shop")
+        assert (await api.cloud.server("web")).record.may_leave_zone == is_allowed
 
 
 async def test_a_slow_survey_is_admitted_and_delays_one_page(nursery, autojump_clock, monkeypatch) -> None:
