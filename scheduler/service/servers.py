@@ -330,7 +330,7 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
             details = replace(
                 details,
                 failover=next(reversed(failovers(connection, server_id=server.id)), None),
-                not_restarted=context.controller.failover.stranded.get(server.id, ""),
+                not_restarted=context.readable(context.controller.failover.stranded.get(server.id, "")),
             )
             return _observed(context, connection, details, layout, guests, safety), tuple(snapshots)
 

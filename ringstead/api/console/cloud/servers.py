@@ -170,7 +170,8 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
     if server.task:
         yield Notice("A task is running", "busy", [things.state_cell(record.state, server.task), server.task.error])
     if server.silence:
-        yield Notice(_SILENCES[server.silence], "bad", [f"When it was last seen, it was {record.state.value}."])
+        stays = server.not_restarted and f"It is not restarted elsewhere: {server.not_restarted}."
+        yield Notice(_SILENCES[server.silence], "bad", [f"When it was last seen, it was {record.state.value}.", stays])
     elif server.stall:
         yield Notice(f"It is {server.stall.label}", "bad", [f"{server.stall.text[:1].upper()}{server.stall.text[1:]}."])
     if server.recovery:
@@ -291,6 +292,9 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
         "Guest tools": status.guest_tools,
         "Uptime": "" if status.uptime_s is None else age_text(status.uptime_s),
     }
+    if last := server.failover:
+        way = f"from {last.from_host} to {last.to_host}" if visit.admin else ""
+        machine["Last failover"] = state_badge(last.state), Time(last.began_s), way
     settings: dict[str, Cell] = {
         "Starts automatically": RESTARTS[record.restart.value],
         "May leave its zone": "Yes" if record.may_leave_zone or not record.zone else "No",

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from ringstead.api.console.cloud.recovery import recovery_notice
 from ringstead.api.console.cluster.host_certificates import CONFIRM, chosen_trust, trust_fields
+from ringstead.api.console.cluster.survey import sentence
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Routes
 from ringstead.api.console.frame.view import Button, Done, Field, Form, Notice, Refused
 from ringstead.api.console.frame.visit import Visit
@@ -19,10 +20,10 @@ FENCEABLE = ("silent", "dead")
 
 
 async def failure_notices(visit: Visit, hosts: Iterable[HostDetails]) -> list[Notice]:
-    """What the operator can do about those of these hosts that are down."""
+    """What the operator can do about those of these hosts that are down, or were too often."""
     notices = []
     for host in hosts:
-        if host.state not in (*FENCEABLE, "fenced"):
+        if host.state not in (*FENCEABLE, "fenced", "disabled"):
             continue
         found = await visit.ask(ShowHostFencing(host.id))
         if host.state == "silent":
@@ -32,6 +33,8 @@ async def failure_notices(visit: Visit, hosts: Iterable[HostDetails]) -> list[No
             details += [f"Failover: {note}." for note in found.failover_notes]
             text = f"Host {host.name} does not answer." + " Its servers may still run." * bool(host.servers)
             notices.append(Notice(text, "bad", [*filter(None, details)], [Button("/hosts/fence", {"name": host.id})]))
+        elif host.state == "disabled" and found.failover_notes:
+            notices.append(Notice(f"Host {host.name} takes no servers", "warn", [*map(sentence, found.failover_notes)]))
         for server in found.stranded:
             title = f"Server {server.name} of host {host.name} cannot restart elsewhere"
             notices.append(recovery_notice(title, server.project, server.recovery))

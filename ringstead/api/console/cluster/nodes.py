@@ -54,6 +54,8 @@ _TONES: Final[Mapping[str, Tone]] = {
 
 
 def _state(found: Survey, member: Member) -> Badge:
+    if member.number in found.maintenance:
+        return Badge("maintenance" if member.number in found.reports else "down for maintenance", "warn")
     return Badge("up", "good") if member.number in found.reports else Badge("down", "bad")
 
 
@@ -98,7 +100,7 @@ async def nodes(visit: Visit) -> Page:
         offers=lambda one, path: _offers(found, one, one.disks, path),
     )
     buttons = [Button("/nodes/add", primary=True)]
-    return Page("Nodes", [*_newcomers(found), table], subtitle="The machines of the object store.", buttons=buttons)
+    return Page("Nodes", [*_newcomers(found), table], subtitle="The machines of the cluster.", buttons=buttons)
 
 
 @routes.page("/nodes/show", "Node", NODES)
@@ -118,7 +120,11 @@ async def show(visit: Visit) -> Page:
         actions=_CHANGES,
         offers=lambda disk, path: _offers(found, member, [disk], path),
     )
+    is_closed = member.number in found.maintenance
     commands = {
+        "End maintenance" if is_closed else "Empty it for maintenance": Code(
+            f"ringstead node maintenance {'off' if is_closed else 'on'}", copy=True
+        ),
         "Add a disk": Code("ringstead node add-disk PATH", copy=True),
         "Replace a failed disk": Code("ringstead node replace-disk NAME PATH", copy=True),
     }

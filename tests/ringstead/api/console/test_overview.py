@@ -60,7 +60,7 @@ async def test_a_paused_server_says_why(api: ServedApi) -> None:
     """In the list, on its page and on the overview."""
     member, web = await new_visitor(api), (await api.cloud.server("web")).record
     stall = Stall(StallReason.STORAGE_FULL, "storage ring is full")
-    api.cloud.pool.vms[web.vm_uuid] = replace(api.cloud.pool.vms[web.vm_uuid], stall=stall)
+    api.cloud.pool.vms[web.vm_uuid] = replace(api.cloud.pool.vms[web.vm_uuid], stall=stall, home=web.host_id)
     await api.cloud.look()
     await api.cloud.controller.watcher.look()
     assert "web paused (storage full)" in await member.read("/servers")
