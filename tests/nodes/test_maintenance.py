@@ -45,7 +45,7 @@ def test_an_ssh_session_outlasts_the_maintenance_of_each_node() -> None:
         site.add_guest()
         with site.session() as guest, site.session() as talker, site.session() as idle:
             # On this connection the guest is the first to send after each move.
-            talk = pool.submit(talker, "until [ -e /tmp/end ]; do date | tee /root/date; sync; sleep 1; done")
+            talk = pool.submit(talker, "until [ -e /root/end ]; do date; date >/root/date; sync; sleep 1; done")
             assert idle("echo before") == "before"
             home = site.nodes[0].json(f"server show {SERVER}")["host"]
             for node in site.nodes:
@@ -53,7 +53,7 @@ def test_an_ssh_session_outlasts_the_maintenance_of_each_node() -> None:
                 node("node maintenance on")
                 assert not node.guests()
                 assert not node.json("controller status")["active"]
-                assert other.json("router show gateway")["host"] not in ("", node.name)
+                assert other.json("router show gateway")["router"]["host"] not in ("", node.name)
                 assert [each["name"] for each in other.json("host list") if each["state"] == "maintenance"] == [
                     node.name
                 ]
@@ -64,5 +64,5 @@ def test_an_ssh_session_outlasts_the_maintenance_of_each_node() -> None:
                 node.power_on()
                 assert "note:" not in ending.result()
                 assert [each.name for each in site.nodes if each.guests()] == [home]
-            assert idle("touch /tmp/end; cat /root/seen").split() == ["n1", "n2", "n3"]
+            assert idle("echo >/root/end; cat /root/seen").split() == ["n1", "n2", "n3"]
             assert talk.result()
