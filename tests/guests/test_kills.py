@@ -86,7 +86,7 @@ def run_task(ringstead: Operator, line: str, trap: Trap) -> bool:
         earlier = max(task["id"] for task in ringstead.json("task list --all"))
         answer = ringstead.attempt(line)  # it is lost if the controller dies first
         # Placement learns of the last kill and of the agent's return a moment late.
-        if "not-live" not in answer.error or Trap.of(cluster.data) != trap:
+        if "out of service" not in answer.error or Trap.of(cluster.data) != trap:
             break
     until(lambda: not Trap.of(cluster.data).point, f"{trap} springs")
     if trap.victim not in ("", CONTROLLER):
@@ -102,7 +102,7 @@ def run_task(ringstead: Operator, line: str, trap: Trap) -> bool:
 
     until(ended, lambda: ringstead("task list"), poll_s=0.5)
     [task] = ended()
-    had_no_host = trap.victim not in ("", CONTROLLER) and re.search("does not answer|not-live", task["error"])
+    had_no_host = trap.victim not in ("", CONTROLLER) and re.search("does not answer|out of service", task["error"])
     assert task["state"] == ("failed" if trap.fails or had_no_host else "done"), task
     Trap().set(cluster.data)
     until(lambda: {host["state"] for host in ringstead.json("host list")} == {"up"}, "all hosts answer")

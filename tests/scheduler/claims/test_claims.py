@@ -428,7 +428,7 @@ def test_claims_follow_copies_even_into_a_full_store(claims):
         assert claims.of("v")[0].disks[0].copies == copies
         assert figures(claims) == EMPTY | dict.fromkeys(copies, (10,))
         assert claims.quota("p")[1].disk_bytes == 10 * GIB
-    with pytest.raises(Conflict, match="SR full lacks"):
+    with pytest.raises(Conflict, match="its storage lacks", check=lambda error: error.resource == "full"):
         claims.grow("v", "v", 11 * GIB)
     claims.release(["v"])
     assert figures(claims) == EMPTY | {"sr2": (0,), "full": (0,)}

@@ -41,7 +41,7 @@ async def test_overhead_takes_room_and_changes_no_claim(
         await cloud.create(f"web{number}", flavor="tiny", zone="z3")
         if looks:
             await cloud.look()
-    with pytest.raises(ServiceError, match="memory 1"):
+    with pytest.raises(ServiceError, match="lack free memory"):
         await cloud.create("fifth", flavor="tiny", zone="z3")
     assert (await cloud.ask(hosts.ListHosts("z3")))[0].memory_mib == 4 * memory_claim_mib(128, 1)
 
@@ -52,7 +52,7 @@ async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.a
     await cloud.look()
     with pytest.raises(ServiceError, match="no SR can take"):
         await cloud.ask(volumes.CreateVolume("large", "demo", 3 * GIB))
-    with pytest.raises(ServiceError, match="disk-count 1"):
+    with pytest.raises(ServiceError, match="more disks than hosts allow"):
         await cloud.create("many", block_devices=[BlockDevice(size_bytes=GIB)] * 2)
     await cloud.create("web", block_devices=[BlockDevice(size_bytes=GIB)])
     await cloud.new_volume("data", zone="z1")

@@ -81,7 +81,7 @@ async def test_a_pool_that_cannot_limit_gets_no_such_volume(
     await cloud.do(volumes.DetachVolume("data", "demo"))
     with pytest.raises(ServiceError, match="cannot enforce the limits of type slow"):
         await cloud.ask(volumes.MoveVolume("data", "demo", pool="p1"))
-    with pytest.raises(ServiceError, match="cannot-enforce-limits 1"):
+    with pytest.raises(ServiceError, match="cannot enforce the limits"):
         await cloud.ask(volumes.CreateVolume("large", "demo", 40 * GIB, type="slow"))
 
 

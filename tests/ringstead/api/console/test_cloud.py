@@ -156,7 +156,7 @@ def test_previews_name_hosts_to_administrators_only(admin, member):
         assert re.search("It fits on .* in zone z2", admin.do(path, {}, **wanted, zone="z2")["html"])
         assert "It fits in zone z2" in member.do(path, {}, **wanted, zone="z2")["html"]
     admin.press("/servers/flavors", "Create flavor", new_name="vast", memory="1 TiB")
-    assert "Hosts lack memory" in member.do("/servers/preview", {}, **server | {"flavor": "vast"})["html"]
+    assert "Hosts lack free memory" in member.do("/servers/preview", {}, **server | {"flavor": "vast"})["html"]
 
 
 def test_no_route_reaches_into_another_project(admin, member):

@@ -102,7 +102,7 @@ def test_templates_and_networks_are_where_they_are() -> None:
     assert [answer.get("code") for answer in answers] == [None] * 6 + [2, 2, 1, None, None]
     assert "no pool has template 'Slackware'" in answers[6]["error"]
     assert "no pool has network 'wan'" in answers[7]["error"]
-    assert "asked-for 2" in answers[8]["error"]
+    assert "choose another" in answers[8]["error"]
     assert {each["verdict"] for each in answers[9]["hosts"] if each["host"].startswith("p1")} == {"asked-for"}
     assert len(world.records(ServerRecord)) == 7
 
