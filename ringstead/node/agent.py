@@ -153,7 +153,7 @@ class Agent:
             nursery.start_soon(self._repeat, self._follow_record)
             await self._has_record.wait()
             nursery.start_soon(self._repeat, self._follow_hosts)
-            nursery.start_soon(self._repeat, self._follow_controllers)
+            nursery.start_soon(self._repeat, self._follow_controllers, 2 * FOLLOW_S)
 
     async def _follow_record(self) -> None:
         record = await self._registry.read()
@@ -188,7 +188,7 @@ class Agent:
             self._node = replace(self._node, assignment=assignment)
         self.knows_controllers.set()
 
-    async def _repeat(self, follow: Callable[[], Awaitable[None]]) -> None:
+    async def _repeat(self, follow: Callable[[], Awaitable[None]], interval_s: float = FOLLOW_S) -> None:
         logged = ""
         while True:
             try:
@@ -198,7 +198,7 @@ class Agent:
                 if repr(error) != logged:
                     logged = repr(error)
                     log.warning("the cluster record is not followed", reason=logged)
-            await next_poll(FOLLOW_S)
+            await next_poll(interval_s)
 
     async def _find_moved(self, record: Record) -> None:
         """Fetch a missed ring from nodes that have new addresses. The ring follower would dial the old ones."""

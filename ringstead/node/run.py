@@ -156,14 +156,14 @@ def _specs(node: Node, shape: Shape) -> list[ServiceSpec]:
     """Simulated pools run only where the node has inherited them from `ringstead up`."""
     simulated = bool(shape.xen_port and node.settings.tables.get("controller", {}).get("simulator"))
     specs = up.service_specs(node.directory, replace(shape, xen=False))
-    cloud = ("xensim", "controller") if simulated else ("controller",)
-    specs += [spec for spec in up.service_specs(node.directory, shape) if spec.kind in cloud]
     if node.settings.config.run_compute:
         specs.append(_host_spec(node, COMPUTE))
         if node.compute().ring_address:  # first to start and last to stop, because guests wait while it is down
             specs.insert(0, _host_spec(node, RING_DISKS))
     command = (sys.executable, "-m", "ringstead", "node", "agent", str(node.settings.file))
-    return [*specs, ServiceSpec(AGENT, AGENT, command, node.directory.logs_dir / f"{AGENT}.err")]
+    specs.append(ServiceSpec(AGENT, AGENT, command, node.directory.logs_dir / f"{AGENT}.err"))
+    cloud = ("xensim", "controller") if simulated else ("controller",)  # first to stop: its answers pass the agent
+    return specs + [spec for spec in up.service_specs(node.directory, shape) if spec.kind in cloud]
 
 
 def _host_spec(node: Node, service: str) -> ServiceSpec:

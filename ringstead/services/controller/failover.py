@@ -120,8 +120,11 @@ class Failover:
             if with_api:
                 await nursery.start(serve_api, load(ApiConfig, self._config.api_file), self._cluster, None, stop)
             ready()
+            heartbeat = self._replication.heartbeat
             while not stop.asked and not await self._try_to_activate():
-                with trio.move_on_at(next_poll_s(self._interval_s)):
+                # These polls are most of an idle standby's cost, so they are rarer while heartbeats arrive.
+                is_alive, heartbeat = self._replication.heartbeat > heartbeat, self._replication.heartbeat
+                with trio.move_on_at(next_poll_s(self._interval_s * (2 if is_alive else 1))):
                     await stop.wait()
             nursery.cancel_scope.cancel()
         return not stop.asked
@@ -185,7 +188,7 @@ class Failover:
                     lag.add(self._replication.lag_s, controller=name)
                 with suppress(OSError):
                     await trio.to_thread.run_sync(leave, folder, name, (active, lag), time.time())
-                await trio.sleep(FIGURES_INTERVAL_S)
+                await next_poll(FIGURES_INTERVAL_S)
         finally:
             with suppress(OSError):
                 take_away(folder, name)
