@@ -9,6 +9,7 @@ starts it again. One that steps down stops in order, and stands by in the same p
 
 from __future__ import annotations
 
+import importlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -47,6 +48,8 @@ LOCK_WAIT_S: Final = LEASE_MS / 1000 + STORE_WAIT_S
 """The same while the lease is locked. A controller that is killed while it renews the lease leaves its lock behind."""
 LOCKED: Final = f"the lease is locked by a write that has not ended; such a lock runs out after {LEASE_MS / 1000:g} s"
 STORE_RETRY_S: Final = 0.2
+PRELOAD_POLLS: Final = 3
+"""After so many polls without a heartbeat, a node's standby loads the APIs while the lease runs out."""
 FIGURES_INTERVAL_S: Final = 5.0
 HEARTBEATS_PER_LEASE: Final = 6
 KILL_SHARE: Final = 0.1
@@ -120,10 +123,13 @@ class Failover:
             if with_api:
                 await nursery.start(serve_api, load(ApiConfig, self._config.api_file), self._cluster, None, stop)
             ready()
-            heartbeat = self._replication.heartbeat
+            heartbeat, silent_polls = self._replication.heartbeat, 0
             while not stop.asked and not await self._try_to_activate():
                 # These polls are most of an idle standby's cost, so they are rarer while heartbeats arrive.
                 is_alive, heartbeat = self._replication.heartbeat > heartbeat, self._replication.heartbeat
+                silent_polls = silent_polls + 1 if heartbeat and not is_alive else 0
+                if silent_polls == PRELOAD_POLLS and self._config.api_file.exists():
+                    nursery.start_soon(_preload_api)
                 with trio.move_on_at(next_poll_s(self._interval_s * (2 if is_alive else 1))):
                     await stop.wait()
             nursery.cancel_scope.cancel()
@@ -327,6 +333,10 @@ class Failover:
                     if not is_locked(error) or trio.current_time() >= until_s:
                         raise Refused(f"this controller cannot take over: {_reason(error)}") from error
                 await trio.sleep(STORE_RETRY_S)
+
+
+async def _preload_api() -> None:
+    await trio.to_thread.run_sync(importlib.import_module, "ringstead.api.app", abandon_on_cancel=True)
 
 
 def _reason(error: Exception) -> str:
