@@ -33,14 +33,14 @@ def _trust_the_stop(evidence: losses.Evidence, after_s: float):
 
 STOP, SECOND = "services are stopped in order", "the target is lost too"
 CANARIES = (
-    _bug("silence counts while the witness is cut off", 1, "all hosts are cut off", Witness, "update", _count_on),
+    _bug("silence counts while the witness is cut off", 2, "all hosts are cut off", Witness, "update", _count_on),
     _bug("an orderly stop counts as a failure", 1, STOP, losses.Evidence, "was_stopped", False),
-    _bug("a stop that nobody could hear counts as a failure", 1, STOP, Witness, "stop", lambda *_: None),
+    _bug("a stop that nobody could hear counts as a failure", 4, STOP, Witness, "stop", lambda *_: None),
     _bug("an orderly stop excuses a dead machine", 1, STOP, losses, "judge", _trust_the_stop),
     _bug(
         "a late takeover is obeyed", 1, "a takeover is served late", agent, "_require_silence", lambda *_: trio.sleep(0)
     ),
-    _bug("a lost target keeps the disks", 1, SECOND, takeover, "lost_holders", lambda *_: set()),
+    _bug("a lost target keeps the disks", 3, SECOND, takeover, "lost_holders", lambda *_: set()),
     _bug("room ignores the start order", 1, "room is short", plan, "rank", lambda _: (False, 0)),
-    _bug("starts ignore the start order", 1, "a host is lost", actions, "TURN_S_MAX", 0.0),
+    _bug("starts ignore the start order", 4, "a host is lost", actions, "TURN_S_MAX", 0.0),
 )

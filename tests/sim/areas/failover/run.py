@@ -228,7 +228,8 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
     """See `Area.main`. An episode takes as long as it needs."""
     random = world.stream("shape")
     name = random.choice(kinds or list(EPISODES))
-    zones = (1, 2, 3, *(() if name == SHORT else world.choice("more zones", random.choice(((), (), (), (3,), (4, 5))))))
+    more = world.choice("more zones", random.choice(((), (), (), (3,), (4, 5))))
+    zones = (1, 2, 3) if name == SHORT else (1, 2, 3, *more)
     world.note(f"seed {world.seed}: zones {zones}, {name}")
     async with model_cloud(world, zones, 2 if name == SHORT else 4) as cloud:
         episodes = Episodes(cloud)
