@@ -6,7 +6,7 @@ work on one server must never overtake other work on it.
 Idea: a task is taken by an UPDATE that only succeeds if it is open, due, nobody's (or its lease has run out) and the oldest
 open one of its subject; the same UPDATE raises `fence`. Every later change names the fence it was taken with and changes
 nothing if that has moved on. A lease is renewed while the work goes on, and given back at its end. Only a failover
-need not be the oldest: see `scheduler.lifecycle.failover.actions`.
+need not be the oldest: see `scheduler.lifecycle.actions.failover`.
 
 The clock by which leases run out is the database's where controllers share one over a network (PostgreSQL), so that skewed
 clocks cannot make two believe that they hold a lease; with SQLite it is the machine's.

@@ -30,6 +30,7 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.drivers.replication import RING_SR
+from scheduler.drivers.stalls import Ending
 from scheduler.errors import NoValidHost
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import enforce_after_move, match_cards, unfit_for
@@ -182,7 +183,9 @@ async def move_server(job: Job) -> Outcome:
     pool_id, inventory, vm = place
     moving = await disks_to_move(job, server, volumes, inventory, vm)
     if pool_id == data.pool and not moving and (vm.host or vm.home) in ("", data.host):
-        return Outcome(data=MoveData(power=vm.power))
+        return Outcome(data=MoveData(power=None if _has_failed(server, vm) else vm.power))
+    if (job.task.round or job.task.attempt) and _has_failed(server, vm):
+        raise WrongState(f"server {server.name} has failed during its move")
     ticket = None
     networks: dict[str, str] = {}
     if moving or pool_id != data.pool:
@@ -194,6 +197,11 @@ async def move_server(job: Job) -> Outcome:
     notices = await _leave_iso(job, server, pool_id) if ejects else ()
     notices += await job.tools.pools.hypervisor(pool_id).migrate(server.id, migration, job.progress)
     return Outcome(data=replace(MoveData(power=vm.power), notices=notices))
+
+
+def _has_failed(server: ServerRecord, vm: VmFacts) -> bool:
+    """Then its record must stay active, so that it is started again after the move."""
+    return server.state is ServerState.ACTIVE and not vm.host and vm.ending is Ending.FAILURE
 
 
 async def _copies_of(
@@ -303,7 +311,7 @@ async def abort_move(job: Job) -> Outcome:
         data = job.task.data
         there = pool_id == data.pool and (pool_id != data.from_pool or (vm.host or vm.home) == data.host)
         if there and not await disks_to_move(job, server, volumes, inventory, vm):
-            arrived = MoveData(power=vm.power)
+            arrived = MoveData(power=None if _has_failed(server, vm) else vm.power)
             if job.task.kind == "evacuate" and server.state is ServerState.ACTIVE and not vm.host:
                 arrived = replace(
                     arrived, notices=(f"server {server.name} has a new host, but did not start: {data.reason}",)

@@ -14,6 +14,7 @@ from scheduler.lifecycle.actions import (
     backups,
     changes,
     drain,
+    failover,
     level,
     move,
     networks,
@@ -27,7 +28,6 @@ from scheduler.lifecycle.actions import (
     volumes,
 )
 from scheduler.lifecycle.backups import recovery
-from scheduler.lifecycle.failover import actions as failover
 from scheduler.lifecycle.task_data import CaptureData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store

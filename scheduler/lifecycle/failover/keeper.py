@@ -18,9 +18,9 @@ from scheduler.drivers.fencing import HostLoss, failover_verbs
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle import holds, tasks
+from scheduler.lifecycle.actions.failover import open_tasks
 from scheduler.lifecycle.executor import Executor
 from scheduler.lifecycle.failover import plan, rejoining
-from scheduler.lifecycle.failover.actions import open_tasks
 from scheduler.lifecycle.failover.forecast import plan_for
 from scheduler.lifecycle.failover.history import failover_tasks
 from scheduler.lifecycle.machine import verb_of

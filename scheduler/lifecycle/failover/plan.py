@@ -23,7 +23,6 @@ from scheduler.records.types import Restart, ServerRecord, ServerState, TaskReco
 RETRY_S_FIRST: Final = 10.0
 RETRY_S_MAX: Final = 600.0
 _RESIZE_MOVES: Final = ("claim", "target", "move", "settle", "back")
-_NEED_IT_OFF: Final = ("power", "resize", "rebuild", "rescue", "unrescue", "revert", "restore", "restore-new")
 
 
 @dataclass(frozen=True)
@@ -94,11 +93,6 @@ def must_end_first(task: TaskRecord) -> bool:
     """Whether an open task changes where its server is, or whether it runs. A failover goes on beside any other."""
     is_moving = task.kind == "resize" and task.stage in _RESIZE_MOVES
     return is_moving or task.kind in (FAILOVER, "migrate", "evacuate", "build", "delete", "disown", "restart")
-
-
-def delays_start(task: TaskRecord) -> bool:
-    """Whether an earlier task decides if the server runs, or may have left its disks half changed."""
-    return task.kind in _NEED_IT_OFF and not holds.is_held(task)
 
 
 def due(servers: Sequence[ServerRecord], plan: FailoverPlan, busy: Mapping[str, TaskRecord]) -> list[ServerRecord]:

@@ -11,7 +11,8 @@ import trio
 from scheduler.libvirt import losses, takeover
 from scheduler.libvirt.agent import takeover as agent
 from scheduler.libvirt.ring_disks.witness import Witness
-from scheduler.lifecycle.failover import actions, plan
+from scheduler.lifecycle.actions import failover as actions
+from scheduler.lifecycle.failover import plan
 from tests.sim.area import Canary
 
 _update, _judge = Witness.update, losses.judge

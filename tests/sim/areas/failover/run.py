@@ -175,10 +175,9 @@ class Episodes:
             await trio.sleep(self.random.uniform(0, 30))
 
     async def migration(self) -> None:
-        target = self.random.choice(self.others)
-        await self.cloud.ask(MigrateServer("early", "demo", target.name))
+        await self.cloud.ask(MigrateServer("early", "demo"))
         await trio.sleep(self.random.uniform(0, 3.5))
-        self._lose(self.random.choice((self.victim, target)))
+        self._lose(self.random.choice([host for host in self.site.hosts if host.vms]))
         await trio.sleep(5)
         await self.cloud.until_running(90, *self.wanted)
 

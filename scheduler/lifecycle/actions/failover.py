@@ -17,11 +17,10 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.fencing import FailoverVerbs, failover_verbs
 from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.drain import requests_on
 from scheduler.lifecycle.actions.move import abort_move, claim_target, settle_move
 from scheduler.lifecycle.actions.servers import read_server, start_again
-from scheduler.lifecycle.failover.plan import delays_start
 from scheduler.lifecycle.task_data import FAILOVER, FailoverData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
@@ -30,6 +29,12 @@ from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
 TURN_POLL_S: Final = 0.5
 TURN_S_MAX: Final = 60.0
 """How long a server waits for those of an earlier start order. One that cannot start must not keep the others down."""
+_NEED_IT_OFF: Final = ("power", "resize", "rebuild", "rescue", "unrescue", "revert", "restore", "restore-new")
+
+
+def delays_start(task: TaskRecord) -> bool:
+    """Whether an earlier task decides if the server runs, or may have left its disks half changed."""
+    return task.kind in _NEED_IT_OFF and not holds.is_held(task)
 
 
 def _verbs(job: Job) -> FailoverVerbs:
