@@ -17,7 +17,10 @@ def cpu_cell(load: Load | None, cpu_count: int) -> Cell:
 
 def memory_cell(load: Load | None, memory_bytes: int) -> Cell:
     """Empty if it was not measured."""
-    return "" if load is None or load.memory_bytes is None else size_meter(load.memory_bytes, memory_bytes)
+    if load is None or load.memory_bytes is None:
+        return ""
+    share = load.memory_bytes / (memory_bytes or 1)
+    return Meter(share, f"{share:.0%} of {size_text(memory_bytes).replace('.0 ', ' ')}")
 
 
 def size_meter(used_bytes: float, size_bytes: int) -> Meter:

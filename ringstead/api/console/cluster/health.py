@@ -88,8 +88,10 @@ def health_facts(health: Health, objects: Verdict) -> Facts:
     """One line for each part of a cluster with servers."""
 
     def state(*kinds: str) -> Badge:
+        """Of the part with these findings. It is unknown if the first kind is."""
         found = [one for one in health.findings if one.kind in kinds]
-        return _badge(found) if found else _FINE if health.unknown.isdisjoint(kinds) else _UNKNOWN
+        is_unknown = any(key.partition(":")[0] == kinds[0] for key in health.unknown)
+        return _badge(found) if found else _UNKNOWN if is_unknown else _FINE
 
     cloud, ring = health.cloud, health.ring
     trouble = [Finding(objects.level, "", "")] if objects.level or objects.caveat else []
@@ -104,9 +106,9 @@ def health_facts(health: Health, objects: Verdict) -> Facts:
     facts["Servers"] = state("servers-down", "servers-paused", "single-copy"), ", ".join(counts)
     facts["Routers"] = state("routers-down", "balancers-down")
     roles = ", ".join(map(str, health.controllers))
-    facts["Controllers"] = state("no-controller", "controller-down", "one-controller"), roles
+    facts["Controllers"] = state("controller-down", "no-controller", "one-controller"), roles
     if cloud and cloud.room:
-        facts["Room for a failure"] = state("no-room"), cloud.room
+        facts["Spare capacity"] = state("no-room"), cloud.room
     return Facts("Health", facts)
 
 

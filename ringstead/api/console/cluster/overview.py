@@ -171,7 +171,7 @@ def _ring_headline(ring: RingHealth | None, findings: Sequence[Finding], verdict
     return Notice(text, TONES[level]) if text and level > verdict.level else None
 
 
-def _with_cloud(first: Notice, findings: Sequence[Finding], level: Level) -> Notice:
+def worst_headline(first: Notice, findings: Sequence[Finding], level: Level) -> Notice:
     """The headline on the data, whose `level` is given, unless the findings are worse. They come worst first."""
     if first.tone == "bad":
         return first
@@ -188,7 +188,7 @@ def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
     said = [str(verdict), verdict.detail] if visit.admin else []
     said.insert(0 if verdict.level == Level.WELL else len(said), verdict.caveat)  # first the reason for the headline
     first = _ring_headline(parts.ring, of_ring, verdict) or headline(verdict, has_concerns=bool(parts.concerns))
-    first = _with_cloud(first, findings, max([verdict.level, *(one.level for one in of_ring)]))
+    first = worst_headline(first, findings, max([verdict.level, *(one.level for one in of_ring)]))
     reasons = [one for one in findings if one.is_outage or one.headline == first.text][:CONCERNS_SHOWN]
     grave = [str(one) for one in of_ring if visit.admin and one.level >= Level.FEWER_COPIES]
     yield replace(first, details=[*map(finding_cell, reasons), *map(sentence, (*grave, *said))])

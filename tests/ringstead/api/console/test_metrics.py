@@ -46,7 +46,7 @@ async def test_each_role_sees_its_own_graphs(tmp_path: Path) -> None:
         await api.cloud.do(CreateVolume("data", "demo", 1 << 20))
         key, host = {"name": server.record.id}, {"name": server.record.host_id}
         member, stranger = await new_visitor(api), await new_visitor(api, "other", "bob")
-        assert re.search(r"web active .*\d+% of 1 [\d.]+ \w+ of [\d.]+ \w+", await member.read("/servers"))
+        assert re.search(r"web active .*\d+% of 1 \d+% of 256 MiB", await member.read("/servers"))
         for period in ("hour", "day"):
             page = (await member.get("/servers/metrics", **key, period=period)).text
             assert re.search(r"CPU since 1 [hd] ago\. Used: average \d+%", page)

@@ -10,8 +10,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from proxy.monitoring.health.verdict import Level
 from ringstead.api.console.cluster import health
+from ringstead.api.console.cluster.overview import worst_headline
+from ringstead.api.console.frame.view import Notice
 from ringstead.processes.control import control_path, serve_control
+from ringstead.processes.findings import Finding
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.stalls import Stall, StallReason
 from tests.ringstead.api.console.visitor import new_visitor
@@ -76,6 +80,16 @@ async def test_leaving_the_zone_is_a_checkbox(api: ServedApi) -> None:
         await member.do("/servers/edit", name="web", **changes)
         await member.press("/servers/show?name=web", "Edit", description="the shop")
         assert (await api.cloud.server("web")).record.may_leave_zone == is_allowed
+
+
+def test_no_finding_leaves_the_headline_green() -> None:
+    """A single copy is yellow and an outage red, and neither hides lost objects."""
+    single, down = Finding(Level.WELL, "", "", "single-copy"), Finding(Level.ATTENTION, "", "", "routers-down")
+    safe, lost = Notice("All data is safe", "good"), Notice("Some objects are lost", "bad")
+    assert worst_headline(safe, [], Level.WELL) == safe
+    assert worst_headline(safe, [single], Level.WELL) == Notice("Some servers have a single copy", "warn")
+    assert worst_headline(safe, [down, single], Level.WELL) == Notice("Some routers are down", "bad")
+    assert worst_headline(lost, [down], Level.FEWER_COPIES) == lost
 
 
 async def test_a_slow_survey_is_admitted_and_delays_one_page(nursery, autojump_clock, monkeypatch) -> None:
