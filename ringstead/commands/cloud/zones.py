@@ -142,9 +142,11 @@ def _print_compute(compute: dict[str, Any]) -> None:
         fate = "keeps a majority" if group["majority"] else "LOSES ITS MAJORITY"
         click.echo(f"  group {group['name']} {fate}: {group['left']} of {group['members']} members left")
     room = compute["room"]
-    enough = "have room" if room["enough"] else "DO NOT HAVE ROOM"
+    enough = "have room for" if room["enough"] else "DO NOT HAVE ROOM for"
+    if not room["enough"] and all(room[f"free_{unit}"] >= room[f"needed_{unit}"] for unit in ("memory_mib", "vcpus")):
+        enough = "have room in total, but CANNOT TAKE all of"
     click.echo(
-        f"  the other zones {enough} for them: {room['needed_memory_mib']}M and "
+        f"  the other zones {enough} them: {room['needed_memory_mib']}M and "
         f"{count_text(room['needed_vcpus'], 'vCPU')} needed, {room['free_memory_mib']}M and {room['free_vcpus']} free"
     )
     ring = compute.get("ring_disks")

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES
 from scheduler.drivers.replication import RING
 from scheduler.lifecycle.display_names import displayed
@@ -162,6 +163,8 @@ def _of_failovers(facts: CloudFacts) -> Iterator[Concern]:
 
 
 def _has_no_host(facts: CloudFacts, record: RouterRecord | BalancerRecord) -> bool:
+    if any(link.problem and fabric_of(link.hypervisor) for link in facts.links.values()):
+        return False
     return record.id not in facts.fabric.active and abs(facts.now_s - record.created_s) > START_S
 
 

@@ -4,18 +4,21 @@ Problem: `status` and the metrics ask every few seconds, and the failover's plan
 server twice.
 
 Idea: always pack memory and vCPUs, as the reserve does. A small cloud also gets the real plans, which know groups, zones and
-networks. Those are kept until a server or host changes.
+networks, while all its hosts are up. Those are kept until a server or host changes.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 import trio
 
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.errors import SchedulerError
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.safety.facts import CloudFacts
@@ -27,6 +30,7 @@ from scheduler.placement.resources import Host
 from scheduler.records.types import Restart, ServerRecord, ServerState
 
 PLANNED_SERVERS_MAX: Final = 100
+PLAN_S_MAX: Final = 3.0
 PLAN_KEPT_S: Final = 300.0
 """Plans also depend on networks and aggregates, whose changes are not watched."""
 
@@ -56,8 +60,10 @@ class RoomCheck:
             for pool_id, kind in {(server.pool_id, kind) for server in servers for kind in ("host", "zone")}:
                 domains = domains_of((host for host in hosts if host.pool_id == pool_id), kind)
                 short = Counter(without_room(domains, usage, shares))
-                if len(facts.records.servers) <= PLANNED_SERVERS_MAX:
-                    short |= await self._plan(domains, servers)
+                if len(facts.records.servers) <= PLANNED_SERVERS_MAX and domains.keys() <= live:
+                    # A plan may ask hosts about networks. One that has just died must not hide the other findings.
+                    with suppress(HypervisorError, SchedulerError), trio.move_on_after(PLAN_S_MAX):
+                        short |= await self._plan(domains, servers)
                 found |= {name: max(short[name], found.get(name, 0)) for name in domains.values()}
         return found
 
@@ -72,7 +78,7 @@ class RoomCheck:
 
 
 def with_room(health: CloudHealth, shortfalls: Mapping[str, int]) -> CloudHealth:
-    """A host that can't be lost is named before a zone."""
+    """A host that can't be lost is named before a zone. Nothing is promised while a part of the cloud is unknown."""
     worst: dict[str, tuple[int, str]] = {}
     for name, count in sorted(shortfalls.items()):
         kind = name.partition(" ")[0]
@@ -83,7 +89,11 @@ def with_room(health: CloudHealth, shortfalls: Mapping[str, int]) -> CloudHealth
             text = f"without {name}, {'1 server' if count == 1 else f'{count:,} servers'} would find no other host"
             concern = Concern("no-room", "", text, "`ringstead zone lose` says which, and why", is_advice=True)
             return replace(health, room=f"no room to lose a {kind}", concerns=(*health.concerns, concern))
-    return replace(health, room=f"the other hosts have room if a {max(worst)} fails") if worst else health
+    return (
+        replace(health, room=f"the other hosts have room if a {max(worst)} fails")
+        if worst and not health.unknown
+        else health
+    )
 
 
 def _needs_room(facts: CloudFacts, server: ServerRecord) -> bool:
