@@ -62,6 +62,11 @@ class Debouncer:
         self._quiet_s: dict[str, float] = {}
         """By the id of an open alert."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no timer runs."""
+        return not self._progress and not self._quiet_s
+
     def raised(
         self, ledger: Ledger, seen: Observation, settings: AlertSettings, elapsed_s: float, now_s: float
     ) -> list[Alert]:

@@ -100,6 +100,8 @@ class AlertSender:
         self._debouncer = Debouncer()
         self._heard_s = trio.current_time()
         self._observed_s = -math.inf
+        self._skips_round = False
+        """While all is well, every other round does not look at the cluster. That is most of an idle node's cost."""
         self._retries: dict[Destination, tuple[int, float]] = {}
         """After a failure: the length of the pause in rounds, and its end."""
 
@@ -149,16 +151,20 @@ class AlertSender:
         return self.known.shared.sender == self._name
 
     async def _observe(self) -> None:
+        if self._skips_round:
+            self._skips_round, self._observed_s = False, self._observed_s + self.known.settings.round_s
+            return
         settings = self.known.settings
         seen, now_s = await self._surroundings.observe(settings), self._surroundings.now_s()
         elapsed_s, self._observed_s = trio.current_time() - self._observed_s, trio.current_time()
         if elapsed_s > TIMERS_KEPT_S:
             self._debouncer, elapsed_s = Debouncer(), 0.0
-        facts = self.known.ledger, seen, settings, min(elapsed_s, 2 * settings.round_s), now_s
+        facts = self.known.ledger, seen, settings, min(max(0, elapsed_s), 2 * settings.round_s), now_s
         changed = self._debouncer.ended(*facts)
         if now_s >= settings.muted_until_s:
             changed += self._debouncer.raised(*facts)
         self.known = replace(self.known, own=self.known.own.with_alerts(changed))
+        self._skips_round = self._debouncer.is_idle and not seen.conditions
 
     async def _record(self) -> None:
         own = self.known.own

@@ -90,5 +90,5 @@ class AlertSettings:
 
     @property
     def round_s(self) -> float:
-        """How often the cluster is looked at."""
+        """How often each node reads the ledger, and the sender renews its heartbeat."""
         return min(ROUND_S_MAX, self.delay_s / 4)

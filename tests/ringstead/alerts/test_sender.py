@@ -135,7 +135,7 @@ async def test_short_restarts_send_nothing(autojump_clock):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("minutes", "count"), [(0.5, 1), (3, 3), (10, 7)])
+@pytest.mark.parametrize(("minutes", "count"), [(1, 1), (3, 3), (10, 7)])
 async def test_flapping_becomes_one_open_alert(minutes, count, autojump_clock):
     """Two hours of it cause a few messages."""
     world = World(1)
@@ -244,7 +244,7 @@ async def test_the_ledger_stays_small(autojump_clock):
     assert (len(world.told()), len(world.received["hook"])) == (OF_A_KIND_MAX + 1, 5)
     await world.run(6)
     await trio.sleep(2 * 86400)
-    await world.run(3, DISK)
+    await world.run(4, DISK)
     assert list(world.ledger.alerts) == ["device-down:a#2"]
 
 
