@@ -22,7 +22,7 @@ from ringstead.alerts.records import in_time
 from ringstead.processes.findings import Finding
 
 if TYPE_CHECKING:  # clusters without pools never load the scheduler
-    from scheduler.lifecycle.safety.report import StorageSpace
+    from scheduler.lifecycle.health.report import StorageSpace
 
 STORAGE_FILLING: Final = "storage-filling"
 SOON_S: Final = 14 * DAY_S

@@ -20,7 +20,7 @@ from storage_node.cluster_time import ClockReport
 from storage_node.wire.operations import Statistics
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.safety.report import Concern
+    from scheduler.lifecycle.health.report import Concern
 
 
 def store_findings(verdict: Verdict, clocks: ClockReport, forecast: Forecast | None) -> Iterator[Finding]:

@@ -31,7 +31,7 @@ from ringstead.processes.ring_disks import health_of, is_host
 from ringstead.settings.config import ServiceConfig
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.safety.report import CloudLoss
+    from scheduler.lifecycle.health.report import CloudLoss
 
 _NO_RECORD = Permission(False, "too few disks answer; see `ringstead status`")
 
@@ -148,6 +148,6 @@ def _loss_of(machines: Machines) -> CloudLoss | None:
         return None
     from cattrs import structure
 
-    from scheduler.lifecycle.safety.report import CloudLoss
+    from scheduler.lifecycle.health.report import CloudLoss
 
     return structure(answer, CloudLoss)

@@ -51,7 +51,7 @@ from ringstead.settings.config import ProxyConfig, ServiceConfig
 from storage_node.wire.operations import GetRings, Statistics
 
 if TYPE_CHECKING:  # clusters without pools never load the scheduler
-    from scheduler.lifecycle.safety.report import CloudHealth
+    from scheduler.lifecycle.health.report import CloudHealth
     from scheduler.lifecycle.safety.ring import RingHealth
 
 _OF_CONTROLLER: Final = (
@@ -198,7 +198,7 @@ def _cloud_of(machines: Machines) -> CloudHealth | None:
         return None
     from cattrs import structure
 
-    from scheduler.lifecycle.safety.report import CloudHealth
+    from scheduler.lifecycle.health.report import CloudHealth
 
     return structure(answer, CloudHealth)
 

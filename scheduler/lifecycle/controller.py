@@ -35,6 +35,7 @@ from scheduler.lifecycle.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.failover.keeper import FailoverKeeper
 from scheduler.lifecycle.fencing import Fencer
+from scheduler.lifecycle.health.room import RoomCheck
 from scheduler.lifecycle.image_transfers import ImageTransfers
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.metrics.monitor import Monitor
@@ -47,7 +48,6 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.returns import keep_returning
 from scheduler.lifecycle.ring_upkeep.keeper import keep_ring
-from scheduler.lifecycle.safety.room import RoomCheck
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.storage_choice import ring_problem
 from scheduler.lifecycle.summaries import Summaries

@@ -1,4 +1,4 @@
-"""The health of the whole cloud, and what the loss of hosts would cost. `scheduler.lifecycle.safety` judges both."""
+"""The health of the whole cloud, and what the loss of hosts would cost. `scheduler.lifecycle.health` judges both."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import ClassVar
 
 from scheduler.drivers.table import is_own_nodes
 from scheduler.lifecycle.failover.forecast import forecast
+from scheduler.lifecycle.health.cloud import cloud_health
+from scheduler.lifecycle.health.facts import backup_problems, read_facts
+from scheduler.lifecycle.health.loss import routers_without, servers_without
+from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
+from scheduler.lifecycle.health.room import with_room
 from scheduler.lifecycle.networking.fabric import cluster_fabric
-from scheduler.lifecycle.safety.cloud import cloud_health
-from scheduler.lifecycle.safety.facts import backup_problems, read_facts
-from scheduler.lifecycle.safety.loss import routers_without, servers_without
-from scheduler.lifecycle.safety.report import CloudHealth, CloudLoss
-from scheduler.lifecycle.safety.room import with_room
 from scheduler.service.disk_safety import ring_without
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, Request

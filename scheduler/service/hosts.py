@@ -20,9 +20,9 @@ from scheduler.lifecycle.actions.drain import servers_on
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
 from scheduler.lifecycle.failover.rejoining import keep_closed
 from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
+from scheduler.lifecycle.health.report import CloudLoss
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.safety.report import CloudLoss
 from scheduler.lifecycle.safety.ring import Loss
 from scheduler.lifecycle.task_data import HostsData
 from scheduler.lifecycle.zones import RecordedZones

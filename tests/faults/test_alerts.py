@@ -17,7 +17,7 @@ import requests
 import trustme
 
 from ringstead.services.controller.figures import health_families
-from scheduler.lifecycle.safety.report import CloudHealth
+from scheduler.lifecycle.health.report import CloudHealth
 from tests.faults.test_full_disk import small_disk  # noqa: F401
 from tests.support.cluster import TestCluster, free_port
 from tests.support.sizes import full_size_only

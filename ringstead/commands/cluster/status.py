@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from ringstead.node.pending import Pending
     from ringstead.processes.findings import Finding
     from ringstead.rings.change import Progress
-    from scheduler.lifecycle.safety.report import CloudHealth
+    from scheduler.lifecycle.health.report import CloudHealth
     from scheduler.lifecycle.safety.ring import RingHealth
 
 EXIT_CODES: Final = (0, 0, 3, 4)

@@ -21,8 +21,8 @@ from sqlalchemy.exc import DBAPIError
 from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family, leave, take_away, take_away_restricted
 from ringstead.services.controller.control_api import OPERATOR
 from scheduler.drivers.metrics import Load
+from scheduler.lifecycle.health.report import CloudHealth
 from scheduler.lifecycle.metrics.history import Totals
-from scheduler.lifecycle.safety.report import CloudHealth
 from scheduler.lifecycle.safety.ring import RingHealth
 from scheduler.service.disk_safety import ShowRingHealth
 from scheduler.service.errors import ServiceError

@@ -1,1 +1,1 @@
-"""How safe disks, servers and routers are, and what the loss of hosts would do to them."""
+"""How safe the disks of servers and volumes are: each one, and all disks on the ring together."""

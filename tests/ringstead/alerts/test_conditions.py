@@ -6,7 +6,7 @@ from proxy.monitoring.health.verdict import Level
 from ringstead.alerts.conditions import observation_of, of_controller_failover
 from ringstead.alerts.storage_trend import StorageTrend
 from ringstead.processes.findings import Finding
-from scheduler.lifecycle.safety.report import StorageSpace
+from scheduler.lifecycle.health.report import StorageSpace
 from tests.support.small_cluster import small_cluster
 
 

@@ -13,7 +13,7 @@ from ringstead.node.hosts import HostPorts
 from ringstead.node.maintenance import Permission
 from ringstead.node.protocol import Report
 from ringstead.settings.config import ProxyConfig
-from scheduler.lifecycle.safety.report import CloudLoss
+from scheduler.lifecycle.health.report import CloudLoss
 from scheduler.lifecycle.safety.ring import Loss
 from tests.ringstead.commands.cluster.test_status_findings import nodes
 

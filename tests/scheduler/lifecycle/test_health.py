@@ -10,10 +10,10 @@ from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.stalls import Stall, StallReason
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.health.cloud import cloud_health
+from scheduler.lifecycle.health.facts import FAILOVER_SHOWN_S, SUBJECTS_MAX, read_facts
+from scheduler.lifecycle.health.loss import routers_without
 from scheduler.lifecycle.operations import NewServer
-from scheduler.lifecycle.safety.cloud import cloud_health
-from scheduler.lifecycle.safety.facts import FAILOVER_SHOWN_S, SUBJECTS_MAX, read_facts
-from scheduler.lifecycle.safety.loss import routers_without
 from scheduler.lifecycle.task_data import FAILOVER, FailoverData
 from scheduler.placement.settings import PlacementSettings
 from scheduler.records import store

@@ -20,9 +20,9 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.failover.forecast import forecast
+from scheduler.lifecycle.health.facts import CloudFacts
+from scheduler.lifecycle.health.report import CloudHealth, Concern
 from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.safety.facts import CloudFacts
-from scheduler.lifecycle.safety.report import CloudHealth, Concern
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.claim import HostShare
 from scheduler.placement.reserve import Domains, domains_of, without_room

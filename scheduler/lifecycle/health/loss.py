@@ -10,8 +10,8 @@ from collections import defaultdict
 from collections.abc import Mapping, Set
 
 from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.safety.cloud import backup_words
-from scheduler.lifecycle.safety.facts import CloudFacts
+from scheduler.lifecycle.health.cloud import backup_words
+from scheduler.lifecycle.health.facts import CloudFacts
 from scheduler.lifecycle.safety.ring import Loss
 from scheduler.lifecycle.safety.words import NAMES_MAX, listed, named
 from scheduler.records.types import ServerRecord
