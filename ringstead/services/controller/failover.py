@@ -1,6 +1,6 @@
 """Runs a controller with SQLite as the active one or as a standby (`ringstead.control_data.replication`).
 
-A standby opens no database and no pool, and serves the HTTP APIs as a node without a controller does.
+A standby opens no database and no pool. Unless it is on a node, it serves the HTTP APIs for users and buckets.
 At its control socket it says who is active, and takes `promote`.
 
 A controller that loses its lease ends with an error, so that no thread or session outlives it; its supervisor
