@@ -177,6 +177,12 @@ class Replication:
         return self._now_s() - self._copied_s
 
     @property
+    def holder_overdue(self) -> bool:
+        """Whether an automatic holder was silent for so long that it must have ended itself."""
+        head = self.seen
+        return head is not None and head.automatic and 0 < STOP_SHARE * head.lease_s <= self._now_s() - self._seen_s
+
+    @property
     def expired(self) -> bool:
         """Whether the holder has stopped, or was silent for a whole lease."""
         return self.seen is not None and self._now_s() - self._seen_s >= self.seen.lease_s

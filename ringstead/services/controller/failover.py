@@ -48,8 +48,6 @@ LOCK_WAIT_S: Final = LEASE_MS / 1000 + STORE_WAIT_S
 """The same while the lease is locked. A controller that is killed while it renews the lease leaves its lock behind."""
 LOCKED: Final = f"the lease is locked by a write that has not ended; such a lock runs out after {LEASE_MS / 1000:g} s"
 STORE_RETRY_S: Final = 0.2
-PRELOAD_POLLS: Final = 3
-"""After so many polls without a heartbeat, a node's standby loads the APIs while the lease runs out."""
 FIGURES_INTERVAL_S: Final = 5.0
 HEARTBEATS_PER_LEASE: Final = 6
 KILL_SHARE: Final = 0.1
@@ -123,12 +121,12 @@ class Failover:
             if with_api:
                 await nursery.start(serve_api, load(ApiConfig, self._config.api_file), self._cluster, None, stop)
             ready()
-            heartbeat, silent_polls = self._replication.heartbeat, 0
+            heartbeat, lacks_api = self._replication.heartbeat, self._config.api_file.exists() and not with_api
             while not stop.asked and not await self._try_to_activate():
                 # These polls are most of an idle standby's cost, so they are rarer while heartbeats arrive.
                 is_alive, heartbeat = self._replication.heartbeat > heartbeat, self._replication.heartbeat
-                silent_polls = silent_polls + 1 if heartbeat and not is_alive else 0
-                if silent_polls == PRELOAD_POLLS and self._config.api_file.exists():
+                if lacks_api and self._replication.holder_overdue and not self._problem:
+                    lacks_api = False
                     nursery.start_soon(_preload_api)
                 with trio.move_on_at(next_poll_s(self._interval_s * (2 if is_alive else 1))):
                     await stop.wait()
@@ -336,6 +334,7 @@ class Failover:
 
 
 async def _preload_api() -> None:
+    """Uses the rest of a dead holder's lease. Doing it at the start would cost every standby 16 MB."""
     await trio.to_thread.run_sync(importlib.import_module, "ringstead.api.app", abandon_on_cancel=True)
 
 
