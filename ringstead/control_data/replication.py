@@ -18,7 +18,8 @@ Invariants:
   the same slots, can then no longer come into force.
 - With automatic failover `deadline_s` passes before any standby takes over.
 - A controller starts only after a majority has shown it the head, or on an operator's word.
-- A database that was never replicated, or was restored, is replaced only on an operator's word.
+- A database that was never replicated, or was restored, is set aside only on an operator's word, or after the crash of
+  a holder with a journal that this controller has seen at work.
 - Where the store has no copy, a standby continues with its own database, or with none, only on an operator's word.
 """
 
@@ -268,7 +269,8 @@ class Replication:
             return True
         if promoted:
             return silent_s >= head.lease_s
-        unasked = self.automatic and head.automatic and bool(head.blocks) and not self.has_own_records
+        has_crashed = head.complete and self._seen_changing and head.lease_s > 0
+        unasked = self.automatic and head.automatic and bool(head.blocks) and (has_crashed or not self.has_own_records)
         return unasked and silent_s >= head.lease_s + marker.stepped_down * YIELD_SHARE * self.lease_s
 
     async def copy(self, *, release: bool = False) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing
+from functools import cache
 from pathlib import Path
 
 from sqlalchemy import Connection, Engine, inspect, text
@@ -64,16 +65,22 @@ def open_database(url: str, *, one_connection: bool = False) -> Engine:
     return engine
 
 
-def _copy_if_outdated(path: Path) -> None:
-    """Migrations go one way only, so an earlier release needs the file as it was. Raises OSError, sqlite3.Error."""
+@cache
+def outdated_revisions() -> frozenset[object]:
+    """The revisions that a migration starts from. The first call imports Alembic and the migrations."""
     from alembic.script import ScriptDirectory
 
+    return frozenset(script.down_revision for script in ScriptDirectory(_MIGRATIONS).walk_revisions())
+
+
+def _copy_if_outdated(path: Path) -> None:
+    """Migrations go one way only, so an earlier release needs the file as it was. Raises OSError, sqlite3.Error."""
     with closing(sqlite3.connect(path)) as database:
         try:
             ((revision,),) = database.execute("SELECT version_num FROM alembic_version").fetchall()
         except (sqlite3.Error, ValueError):
             return  # new, or unusable for a reason that the migration reports
-        if revision not in {script.down_revision for script in ScriptDirectory(_MIGRATIONS).walk_revisions()}:
+        if revision not in outdated_revisions():
             return
         copy = path.with_name(f"{path.name}.schema-{revision}")
         copy.touch(0o600)

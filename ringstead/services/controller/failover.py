@@ -13,7 +13,7 @@ import importlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -32,10 +32,12 @@ from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused, control_path, serve_control
-from ringstead.processes.life import Stop
+from ringstead.processes.life import Stop, settle
 from ringstead.services.controller.watchdog import Watchdog
 from ringstead.settings.config import ApiConfig, ControllerConfig
 from ringstead.settings.config_file import load
+from scheduler.drivers.table import DRIVERS
+from scheduler.records.schema import outdated_revisions
 from storage_node.polling import next_poll, next_poll_s
 
 log = structlog.get_logger("ringstead.controller")
@@ -106,6 +108,8 @@ class Failover:
         if with_api := self._config.serves_api_port:
             import ringstead.api.app  # noqa: F401 (takes seconds, so before a lease has to be renewed)
             from ringstead.api.service import serve_api
+        if self._replication.file.exists and not read_marker(self._replication.file.path).standby:
+            await self._preload()
         started_s = trio.current_time()
         while not await self._try_to_activate() and self._problem and not stop.asked:
             if trio.current_time() - started_s >= (LOCK_WAIT_S if self._problem == LOCKED else STORE_WAIT_S):
@@ -121,13 +125,12 @@ class Failover:
             if with_api:
                 await nursery.start(serve_api, load(ApiConfig, self._config.api_file), self._cluster, None, stop)
             ready()
-            heartbeat, lacks_api = self._replication.heartbeat, self._config.api_file.exists() and not with_api
+            heartbeat = self._replication.heartbeat
             while not stop.asked and not await self._try_to_activate():
                 # These polls are most of an idle standby's cost, so they are rarer while heartbeats arrive.
                 is_alive, heartbeat = self._replication.heartbeat > heartbeat, self._replication.heartbeat
-                if lacks_api and self._replication.holder_overdue and not self._problem:
-                    lacks_api = False
-                    nursery.start_soon(_preload_api)
+                if self._replication.holder_overdue and not self._problem:
+                    await self._preload()
                 with trio.move_on_at(next_poll_s(self._interval_s * (2 if is_alive else 1))):
                     await stop.wait()
             nursery.cancel_scope.cancel()
@@ -196,6 +199,11 @@ class Failover:
         finally:
             with suppress(OSError):
                 take_away(folder, name)
+
+    async def _preload(self) -> None:
+        """Import an active controller's code before it has a lease to renew. A mere standby saves that memory."""
+        if self._watchdog is not None:
+            await trio.to_thread.run_sync(_load_code, self._config.api_file.exists())
 
     async def _attempt(self, step: Callable[[], Awaitable[None]]) -> bool:
         try:
@@ -333,9 +341,12 @@ class Failover:
                 await trio.sleep(STORE_RETRY_S)
 
 
-async def _preload_api() -> None:
-    """Uses the rest of a dead holder's lease. Doing it at the start would cost every standby 16 MB."""
-    await trio.to_thread.run_sync(importlib.import_module, "ringstead.api.app", abandon_on_cancel=True)
+@cache
+def _load_code(with_api: bool) -> None:
+    outdated_revisions()
+    for name in [driver.module for driver in DRIVERS] + ["ringstead.api.app"] * with_api:
+        importlib.import_module(name)
+    settle()
 
 
 def _reason(error: Exception) -> str:

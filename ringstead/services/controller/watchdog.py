@@ -12,11 +12,14 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from typing import NoReturn
+from typing import Final, NoReturn
 
 import structlog
 
 log = structlog.get_logger("ringstead.controller")
+
+SWITCH_S: Final = 0.001
+"""A renewal needs the GIL dozens of times, and waits this long for a busy thread each time. Python's default is 5 ms."""
 
 
 class Watchdog:
@@ -24,6 +27,7 @@ class Watchdog:
 
     def arm(self, within_s: float) -> None:
         """Have the kernel kill the process after this time, unless this is called again."""
+        sys.setswitchinterval(SWITCH_S)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.setitimer(signal.ITIMER_REAL, max(within_s, 1e-3))  # 0 would stop the timer
 

@@ -83,7 +83,7 @@ class Cloud:
     async def first(self, *reaches: int, **how) -> Process:
         one = await self.start("a", *reaches, **how)
         assert await one.lease.activate()
-        await one.database.transact(lambda c: (TASKS.create(c), c.exec_driver_sql("CREATE TABLE t (n, data)")))
+        await one.database.transact(lambda c: c.exec_driver_sql("CREATE TABLE t (n, data)"))
         await one.add(1)
         return one
 
@@ -175,6 +175,7 @@ async def test_tasks_go_on_at_once_only_if_nothing_can_be_missing(cloud: Cloud, 
     """The dead controller's task lease does not delay them."""
     cloud.is_upgraded = holder != "before upgrade finish"
     a, b = await cloud.first(), await cloud.start("b")
+    await a.database.transact(TASKS.metadata.create_all)
     await a.database.transact(lambda c: (tasks.submit(c, "revert", "x", "demo", {}, 0.0), tasks.take(c, "a", 1, 3600)))
     await a.lease.copy()
     if holder == "changed to manual":
@@ -257,6 +258,19 @@ async def test_a_restored_standby_waits_for_the_operator(cloud: Cloud) -> None:
     assert await a.take_over(promoted=True, keep_local=True) == [1]
     assert not a.lease.has_own_records
     assert await (await cloud.start("c")).take_over() == [1]
+
+
+async def test_a_restored_machine_is_a_standby_for_a_running_cluster(cloud: Cloud) -> None:
+    """It takes over when the holder crashes, and keeps the restored database in a folder of its own."""
+    a, b = await cloud.first(), await cloud.start("b")
+    b.lease.file.install(a.lease.file.image())
+    assert not await b.lease.activate()
+    cloud.site.elapsed_s += 1
+    await a.add(2)
+    await a.lease.renew()
+    assert await b.take_over() == [1, 2]
+    (kept,) = cloud.folder.glob("b/replaced-*")
+    assert kept.name != "replaced-last"
 
 
 async def test_controllers_that_share_a_file_count_as_one(cloud: Cloud) -> None:

@@ -172,7 +172,7 @@ async def test_a_takeover_after_a_crash_holds_destructive_tasks(site: Site, orde
     a, b = await site.first(), site.start("b")
     engine = open_engine(sqlite_url(a.file.path))
     with engine.begin() as connection:
-        TASKS.create(connection)
+        TASKS.metadata.create_all(connection)
         for kind in ("revert", "snapshot"):
             tasks.submit(connection, kind, kind, "demo", {}, 0.0)
     engine.dispose()

@@ -143,6 +143,8 @@ def test_answered_changes_survive_kills_and_no_task_is_held(controllers: Control
     draw = random.Random(0)
     with controllers.clients():
         for count in range(KILLS):
+            controllers.busy(1)
+            until(lambda: sum("active" in controllers.ask(one, "controller.role") for one in "abc") > 1, "no standby")
             name = controllers.busy(draw.randint(8, 40))
             controllers.processes[name].kill()
             controllers.processes[name].wait()
