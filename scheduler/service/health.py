@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Set
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, Final
 
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.table import is_own_nodes
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.health.cloud import cloud_health
@@ -17,6 +21,8 @@ from scheduler.lifecycle.networking.fabric import cluster_fabric
 from scheduler.service.disk_safety import ring_without
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, Request
+
+LOOK_S_MAX: Final = 2.0
 
 
 @dataclass(frozen=True)
@@ -56,6 +62,9 @@ class ShowCloudLoss(Request[CloudLoss | None]):
 async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:
     """For operators only: it names the servers of all projects."""
     tools = context.controller.tools
+    for pool_id in {host.pool_id for host in context.controller.chooser.hosts() if host.host_id in host_ids}:
+        with suppress(HypervisorError), trio.move_on_after(LOOK_S_MAX):
+            await tools.pools.look(pool_id)  # the last inventory may lack a server that was just built
     facts, fabric = await read_facts(tools, context.controller.servers), cluster_fabric(tools.pools)
     voters = {key for key, host in facts.hosts.items() if fabric and key in fabric.network.hosts and not host.fenced}
     plan, guests = await forecast(tools, host_ids), {server.id for server in facts.awake if server.host_id in host_ids}

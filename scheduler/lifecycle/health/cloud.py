@@ -19,7 +19,7 @@ from scheduler.drivers.replication import RING
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.health.facts import SUBJECTS_MAX, CloudFacts
 from scheduler.lifecycle.health.report import CloudHealth, Concern, StorageSpace
-from scheduler.lifecycle.observed.repair import LOST
+from scheduler.lifecycle.observed.reconcile import LOST
 from scheduler.lifecycle.safety.words import listed, named
 from scheduler.placement.resources import is_full
 from scheduler.records.balancers import BalancerRecord

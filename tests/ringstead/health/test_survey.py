@@ -24,6 +24,7 @@ def test_a_single_copy_is_named_and_is_unknown_without_a_controller(tmp_path: Pa
     try:
         (tmp_path / "disk.raw").write_bytes(bytes(1 << 20))
         cluster.start().ringstead("image", "create", "os", str(tmp_path / "disk.raw"))
+        until(lambda: cluster.ringstead("host", "list").stdout.count(" up ") >= 9, "the hosts of all pools are up")
         cluster.ringstead(
             "server", "create", "db", "--flavor=tiny", "--image=os", "--zone=z1", "--storage=local", "--wait"
         )

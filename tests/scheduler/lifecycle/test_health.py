@@ -124,7 +124,6 @@ async def test_a_loss_names_what_restarts_and_what_does_not(autojump_clock):
         await cloud.create("once", storage="ring")
         await cloud.ask(SetServer("once", "demo", restart="never"))
         await cloud.create("free", storage="ring", zone="")
-        await cloud.look()
         zone = await cloud.ask(ShowZone("z1"))
         local, never, pinned, *_ = zone.loss.servers.lines
         assert local == "server db could not start elsewhere: it has a disk on local storage, and no backup"
