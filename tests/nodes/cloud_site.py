@@ -93,15 +93,19 @@ class CloudNode:
     def frozen(self) -> Iterator[None]:
         """No process runs."""
         self.signal_all(signal.SIGSTOP)
-        yield
-        self.signal_all(signal.SIGCONT)
+        try:
+            yield
+        finally:
+            self.signal_all(signal.SIGCONT)
 
     @contextmanager
     def unplugged(self) -> Iterator[None]:
         """Its packets vanish."""
         self.host.run("ip", "link", "set", "eth0", "nomaster")
-        yield
-        self.host.run("ip", "link", "set", "eth0", "master", BRIDGE)
+        try:
+            yield
+        finally:
+            self.host.run("ip", "link", "set", "eth0", "master", BRIDGE)
 
 
 class CloudSite:

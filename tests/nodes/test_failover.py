@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -125,9 +125,11 @@ def test_the_node_with_the_guest_and_the_controller_dies(site: CloudSite) -> Non
 def test_all_processes_die_and_the_kernel_answers(site: CloudSite) -> None:
     """Refused connections are no sign of life."""
     lost = worst_node(site)
-    with survived(site, lost):
-        lost.signal_all(signal.SIGKILL)
-    lost.power_cut()
+    try:
+        with survived(site, lost):
+            lost.signal_all(signal.SIGKILL)
+    finally:
+        lost.power_cut()
 
 
 @full_size_only
@@ -135,16 +137,17 @@ def test_all_processes_die_and_the_kernel_answers(site: CloudSite) -> None:
 def test_a_node_returns_after_two_minutes(site: CloudSite, fault) -> None:
     """Its old guest writes nothing, breaks no connection of the new one, and is destroyed."""
     lost = worst_node(site)
-    with survived(site, lost):
-        (away := fault(lost)).__enter__()
-        back_s = time.monotonic() + AWAY_S
-    with site.session() as guest:
-        guest("echo new >/root/writer; sync")
-        until(lambda: time.monotonic() > back_s, "two minutes pass")
-        away.__exit__(None, None, None)
-        until(lambda: not guest("true") and not lost.guests(), "the old guest is destroyed", poll_s=0.3)
-        await_repair(site)
-        assert guest("echo 3 >/proc/sys/vm/drop_caches; cat /root/writer") == "new"
+    with ExitStack() as away:
+        with survived(site, lost):
+            away.enter_context(fault(lost))
+            back_s = time.monotonic() + AWAY_S
+        with site.session() as guest:
+            guest("echo new >/root/writer; sync")
+            until(lambda: time.monotonic() > back_s, "two minutes pass")
+            away.close()
+            until(lambda: not guest("true") and not lost.guests(), "the old guest is destroyed", poll_s=0.3)
+            await_repair(site)
+            assert guest("echo 3 >/proc/sys/vm/drop_caches; cat /root/writer") == "new"
 
 
 @full_size_only
