@@ -22,7 +22,9 @@ GIB = 1 << 30
 
 def sr_with(*disks: DiskFacts, kind: str = "nfs", ratio: float = 1.0, used_bytes: int = 10 * GIB) -> Sr:
     """An SR of 1000 GiB with these disks, as placement sees it."""
-    facts = SrFacts("sr", "storage", kind, True, 1000 * GIB, used_bytes, 0, frozenset({"h"}), thin=kind == "dir" or None)
+    facts = SrFacts(
+        "sr", "storage", kind, True, 1000 * GIB, used_bytes, 0, frozenset({"h"}), thin=kind == "dir" or None
+    )
     inventory = PoolInventory("p", "p", "", (), (facts,), (), disks, ())
     record = PoolRecord("p", "p", "", "", "off", 1, 1, 0.0)
     link = PoolLink(record, MemoryHypervisor(MemoryPool("p")), inventory, "")
