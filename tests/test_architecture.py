@@ -72,6 +72,7 @@ INSIDE: dict[str, frozenset[str]] = {
             "services",
             "services/storage",
             "commands",
+            "commands/cloud",
             "commands/cluster",
         }
     ),

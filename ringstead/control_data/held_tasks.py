@@ -31,9 +31,15 @@ def with_tasks_held(image: bytes, cause: str) -> bytes:
 
 
 def with_leases_ended(image: bytes) -> bytes:
-    """The image without the task leases of a controller that has stopped. Blocks. Raises RingsteadError."""
-    statement = "UPDATE tasks SET lease_until_s = 0 WHERE state = 'open' AND lease_until_s > 0"
-    return _changed(image, lambda database: database.execute(statement).rowcount > 0)
+    """The image without the task leases of a controller that has stopped. Blocks. Raises RingsteadError.
+
+    Pauses between attempts end too, because that controller's clock may have been ahead. Holds stay.
+    """
+    statement = (
+        "UPDATE tasks SET lease_until_s = 0, not_before_s = CASE WHEN not_before_s < ? THEN 0 ELSE not_before_s END"
+        " WHERE state = 'open'"
+    )
+    return _changed(image, lambda database: database.execute(statement, (NEVER_S,)).rowcount > 0)
 
 
 def _changed(image: bytes, change: Callable[[sqlite3.Connection], bool]) -> bytes:

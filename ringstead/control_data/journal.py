@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import zlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgpack
@@ -33,6 +33,7 @@ from storage_node.wire.operations import SMALL_BYTES_MAX, Found, GetObject, PutO
 
 ENTRIES_MAX: Final = 512
 """A controller that takes over reads them one after the other."""
+ENTRIES_PER_RENEWAL: Final = 32
 PAGES_MAX: Final = 512
 """More would hardly fit into an entry, and compressing them would hold up the event loop."""
 
@@ -57,13 +58,18 @@ class Journal:
         entry = PutObject(placement.hash, key, journal_id, meta, data)
         return (await write(self._cluster, placement, entry, use_handoffs=False)).applied >= placement.need
 
-    async def replay(self, journal_id: int, image: bytes) -> bytes:
-        """The image with the journal's changes. Some may be missing if a later journal has begun. Raises StoreError."""
+    async def replay(self, journal_id: int, image: bytes, renew: Callable[[], Awaitable[None]] | None = None) -> bytes:
+        """The image with the journal's changes. Some may be missing if a later journal has begun. Raises StoreError.
+
+        `renew` keeps the reader's lease meanwhile. Slow readers would otherwise take it from each other for ever.
+        """
         draft = bytearray(image)
         for index in range(ENTRIES_MAX if journal_id else 0):
             if (changes := await self._entry(journal_id, index)) is None:
                 break
             changes.apply(draft)
+            if renew and (index + 1) % ENTRIES_PER_RENEWAL == 0:
+                await renew()
         return bytes(draft)
 
     async def _entry(self, journal_id: int, index: int) -> Changes | None:

@@ -129,6 +129,7 @@ class Replication:
         name: str,
         lease_s: float,
         automatic: bool,
+        shares_file: bool = True,
         now_s: Callable[[], float] = trio.current_time,
         random_bytes: Callable[[int], bytes] = os.urandom,
         may_journal: Callable[[], bool] = lambda: False,
@@ -137,6 +138,8 @@ class Replication:
         self.name = name
         self.lease_s = lease_s
         self.automatic = automatic
+        self.shares_file = shares_file
+        """Whether another controller may have the file open."""
         self.seen: Head | None = None
         """The head as it was last read or written."""
         self.heartbeat = 0
@@ -249,7 +252,9 @@ class Replication:
                     self._require_copy()
                 return False  # the store has lost the copy, and another machine has newer records
             else:
-                if head is not None and not self.file.exists:
+                if head is not None and (
+                    not self.file.exists or (self._may_be_behind(head, marker) and not keep_local)
+                ):
                     head = await self._install(head)
                 try:
                     await self._write(self._with_new_term(head) if head and self.journaling else head)
@@ -263,6 +268,11 @@ class Replication:
                         raise
             self._copied_s = self._now_s()
             return True
+
+    def _may_be_behind(self, head: Head, marker: Marker) -> bool:
+        """After a crash, SQLite silently drops the commits behind a damaged part of its log. The store has them all."""
+        has_crashed = self.automatic and head.complete and head.lease_s > 0
+        return has_crashed and not marker.restored and not self.shares_file
 
     def _may_take_over(self, head: Head, marker: Marker, silent_s: float, promoted: bool) -> bool:
         if head == self._claim:
@@ -360,7 +370,9 @@ class Replication:
         image = await self._stored.read_blocks(head)
         if head.journal_id:
             head = await self._fence(head)
-            image = await self._stored.journal.replay(head.journal_id, image)
+            image = await self._stored.journal.replay(
+                head.journal_id, image, partial(self._stored.write_heartbeat, head)
+            )
         if may_lack_changes:
             image = await trio.to_thread.run_sync(with_tasks_held, image, TAKEN_OVER)
         if has_stopped:

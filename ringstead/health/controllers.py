@@ -68,7 +68,8 @@ def controllers_without(controllers: Sequence[Controller], addresses: Collection
     left = [one for one in controllers if one.answers and one.address not in addresses]
     if active := [one.node for one in left if one.active]:
         return Permission(True, f"the controller of {active[0]} stays active")
-    if ready := [one.node for one in left if one.takes_over]:
+    is_manual = any(one.active and one.failover == "manual" for one in lost)
+    if ready := [one.node for one in left if one.takes_over and not is_manual]:
         return Permission(True, f"the controller of {listed(ready, 'or')} would take over")
     if old := [one.node for one in left if one.active is None]:
         return Permission(not lost, f"the controller of {listed(old, 'and')} is too old to report its role")

@@ -142,9 +142,10 @@ def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, 
     member = found.record.member(name)
     members = found.without(member, disk, dead=dead)
     controllers = [number for number, report in found.reports.items() if report.controller]
+    stays_automatic = node.assignment.failover == AUTOMATIC and sum(bool(one.disks) for one in members) >= 3
     if not disk and controllers == [member.number]:
         click.echo(f"Warning: {member} runs the only controller; set run_controller = true on another node.")
-    elif not disk and node.assignment.failover != AUTOMATIC and has_active_controller(node, member):
+    elif not disk and not stays_automatic and has_active_controller(node, member):
         click.echo(
             f"Warning: {member} has the active controller; afterwards, run `ringstead controller promote` on a standby."
         )

@@ -79,6 +79,7 @@ class Failover:
             name=f"{config.title} on {config.node}",
             lease_s=config.lease_s,
             automatic=config.failover == "automatic",
+            shares_file=config.hosts_file is None,  # a node has one controller
             may_journal=partial(has_format_4, store.cluster),
         )
         self._commits = GroupCommit(self._replication, self._attempt)
@@ -218,7 +219,8 @@ class Failover:
 
     async def _renew_lease(self) -> None:
         replication = self._replication
-        while not (replication.journaling and self._problem and replication.lag_s > STALL_S_MAX):
+        # A disk that hangs reports no problem. Neither does a long copy, which gets more time.
+        while not (replication.journaling and replication.lag_s > STALL_S_MAX * (1 if self._problem else 3)):
             try:
                 await replication.renew()
                 self._arm_watchdog()
@@ -230,7 +232,8 @@ class Failover:
             else:
                 await next_poll(self._config.lease_s / HEARTBEATS_PER_LEASE)
         self._give_way()
-        self._end(f"the database could not be stored for {STALL_S_MAX:g} s ({self._problem}); the controller stops")
+        problem = self._problem or "the copy does not end"
+        self._end(f"the database could not be stored for {STALL_S_MAX:g} s ({problem}); the controller stops")
 
     def _arm_watchdog(self) -> None:
         if self._watchdog is not None:

@@ -42,7 +42,7 @@ from scheduler.lifecycle import from_image, server_volumes, tasks
 from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.networks import match_cards, put_cards, read_ports_to_build, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import MACHINES, Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
 from scheduler.lifecycle.observed.adoption import identified
 from scheduler.lifecycle.observed.changes import STATES
@@ -80,6 +80,8 @@ from scheduler.records.types import (
     VolumeState,
 )
 
+TURN_S_MAX = 30.0
+"""A restart then gives its worker up for a while, because an earlier one may need it."""
 TURN_POLL_S: Final = 0.5
 GRACE_S: Final = 120.0
 """How long a guest has to obey, if its power may be cut after that."""
@@ -421,7 +423,10 @@ async def switch(job: Job, server: ServerRecord, action: PowerAction, host: str 
 
 async def await_turn(job: Job) -> Outcome:
     """Until the servers that return before this one have been started, or could not be."""
-    while await job.tools.database.transact(lambda c: tasks.earlier_restarts(c, job.task)):  # noqa: ASYNC110
+    until_s = trio.current_time() + TURN_S_MAX
+    while await job.tools.database.transact(lambda c: tasks.earlier_restarts(c, job.task)):
+        if trio.current_time() >= until_s:
+            return Outcome(Event.AGAIN, "servers with a lower start order start first")
         await trio.sleep(TURN_POLL_S)
     return Outcome()
 
@@ -432,21 +437,22 @@ async def start_again(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         raise RequestError(f"server {server.name} has no host; `ringstead reconcile` says why")
-    await _prepare_start(job, server)
     try:
+        await _prepare_start(job, server)
         vm = await job.tools.pools.hypervisor(server.pool_id).power(server.id, PowerAction.START, held.host.host_id)
-    except (NextHost, NextSr, Unreachable) as error:
-        if _must_wait(job.tools.pools.seen(server.pool_id), server.id):
+    except (NextHost, NextSr, TryAgain, Unreachable) as error:
+        is_last = job.task.attempt + 1 == MACHINES[job.task.kind].stages[job.task.stage].attempts_max
+        if _must_wait(job.tools.pools.seen(server.pool_id), server.id, is_last_attempt=is_last):
             return Outcome(Event.IMPOSSIBLE, str(error), changes=[_state(server.id, ServerState.ACTIVE)])
         return Outcome(Event.AGAIN, str(error))
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
 
 
-def _must_wait(inventory: PoolInventory, server_id: str) -> bool:
-    """Whether its storage or its host has gone again. It then waits without a task: see `observed.waiting`."""
+def _must_wait(inventory: PoolInventory, server_id: str, *, is_last_attempt: bool) -> bool:
+    """Whether it stays active without a task, to be started again later: see `observed.waiting`."""
     away = {host.uuid for host in inventory.hosts if not host.live}
     failed = (vm for vm in inventory.vms if vm.server_id == server_id and vm.ending is Ending.FAILURE)
-    return any(vm.stall is not None or vm.home in away for vm in failed)
+    return any(is_last_attempt or vm.stall is not None or vm.home in away for vm in failed)
 
 
 async def snapshot_server(job: Job) -> Outcome:

@@ -121,7 +121,7 @@ class Watcher:
         now_s = self._tools.now_s()
         boots = booted(records.hosts, pools)
         new = {host.id for host in records.hosts if not host.booted_s}
-        self._booted = {host: self._booted.get(host, now_s) for host in boots}
+        self._booted = {host: min(self._booted.get(host, now_s), now_s) for host in boots}
         servers = {server.id: server for server in records.servers}
         before = self._seen
         found = server_changes(records.servers, pools, records.busy)

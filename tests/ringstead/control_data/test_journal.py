@@ -281,3 +281,15 @@ async def test_controllers_that_share_a_file_count_as_one(cloud: Cloud) -> None:
         await each.add(number)
         await each.lease.renew()
     assert await (await cloud.start("b")).take_over() == [1, 2, 3, 4, 5]
+
+
+async def test_a_crashed_holder_does_not_trust_its_own_file(cloud: Cloud) -> None:
+    """The file has lost an answered change, and the same machine becomes active again."""
+    first = await cloud.first(A, B, C)
+    older = first.lease.file.image()
+    await first.add(2)
+    first.close()
+    first.lease.file.install(older)
+    again = await cloud.start("a", A, B, C)
+    again.lease.shares_file = False
+    assert await again.take_over() == [1, 2]
