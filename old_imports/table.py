@@ -322,6 +322,7 @@ RENAMED = {
     "replicator.daemons.replicator": {"PATIENCE_ROUNDS": "replicator.daemons.replicator.TAKEOVER_ROUNDS"},
     "ring.ring": {"MAGIC": "ring.ring.FILE_MAGIC", "VERSION": "ring.ring.FILE_VERSION"},
     "ringstead.api.compute.creation": {"usual_cards": "old_imports.members.compute_api.usual_cards"},
+    "ringstead.api.console.cloud.things": {"work_text": "scheduler.lifecycle.task_names.work_text"},
     "ringstead.api.core.server": {"log": "old_imports.members.constants.api_log"},
     "ringstead.api.identity.catalog": {
         name: f"ringstead.api.identity.versions.{name}" for name in ("version", "versions")

@@ -34,10 +34,10 @@ _ACTIONS: Final = {
 """Where commands and buttons have other words than a machine's verb or a power action."""
 
 
-def work_text(work: str) -> str:
+def work_text(kind: str) -> str:
     """For a kind of task, or the name of a power action."""
-    return _ACTIONS.get(work) or (
-        MACHINES[work].verb if work in MACHINES else f"{work.lower().replace('_', ' ')} server"
+    return _ACTIONS.get(kind) or (
+        MACHINES[kind].verb if kind in MACHINES else f"{kind.lower().replace('_', ' ')} server"
     )
 
 

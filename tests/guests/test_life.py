@@ -61,6 +61,7 @@ def test_synced_files_on_the_ring_outlive_their_host(tmp_path: Path) -> None:
         ringstead = Operator(cluster)
         cluster.add_demo_image()
         ringstead.do("server create web --flavor demo --image demo --storage ring")
+        ringstead("server set web --restart never")  # or automatic failover races the evacuation
         ringstead.do("volume create data --size 32M --storage ring", "volume attach data web")
         first, device = ringstead.server("web"), ringstead.by_serial("data")
         checksums = "md5sum /root/kept /mnt/kept-*"

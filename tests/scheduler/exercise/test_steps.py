@@ -48,6 +48,7 @@ NOT_ON_POOLS = {
     "StorageVerbs": "it would affect other servers",
     "RingVerbs": "it would affect other servers",
     "FencingVerbs": "it is about hosts that are silent",
+    "FailoverVerbs": "it is about hosts that are lost",
     "MetricVerbs": "it only reads, and the controller does that all the time",
     "AccessVerbs": "it changes only the driver's own settings",
     "CheckVerbs.inspect": "it is the check without --exercise",

@@ -172,7 +172,7 @@ async def test_messages_speak_of_shelving(cloud: SpanningCloud) -> None:
         assert answers.task(unshelve_server(desk, *WEB, "")[1])["verb"] == "unshelve"
         unshelve_server(desk, *WEB, "")
 
-    with pytest.raises(Busy, match=", unshelve, "):
+    with pytest.raises(Busy, match=", unshelve server, "):
         cloud.world.ask(twice)
     await fill(cloud, "h2")
     with pytest.raises(ServiceError, match="shelve it first"):

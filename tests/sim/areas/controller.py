@@ -493,7 +493,7 @@ async def _no_wait(commits: GroupCommit, version: object) -> None:
     """Changes are copied in the background."""
 
 
-async def _no_replay(journal: Journal, journal_id: int, image: bytes) -> bytes:
+async def _no_replay(journal: Journal, journal_id: int, image: bytes, renew: object = None) -> bytes:
     return image
 
 

@@ -35,7 +35,8 @@ async def test_a_listed_holder_counts_only_if_a_majority_confirms_it(
             raise NextSr("too few copies answer")
         return replace(listed, holder=host.uuid) if majority_says == "this host" else listed
 
-    async def cut(host: Host, vm: Vm) -> None:
+    async def cut(host: Host, vm: Vm, *, is_failure: bool) -> None:
+        assert is_failure
         destroyed.append(vm.server_id)
 
     host.storages["sr"] = SimpleNamespace(uuid="sr", name="sr", shared=True, report=report, find=find)

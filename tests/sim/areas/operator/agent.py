@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import DEFAULT, patch
 
 from ringstead.node.agent import Agent
 from ringstead.node.record import Record
@@ -17,7 +17,10 @@ class RecordFollower(Agent):
 
     def __init__(self, keeper: Keeper, ring_file: Path) -> None:
         node = SimpleNamespace(hosts_file=None, directory=SimpleNamespace(key_file=None, ring_file=ring_file))
-        with patch("ringstead.node.protocol.member_proof"), patch("ringstead.node.agent.installed_version"):
+        node.settings = SimpleNamespace(config=SimpleNamespace(run_compute=False))
+        node.member = SimpleNamespace(number=0)
+        unused = dict.fromkeys(("installed_version", "ControllerFollower", "AddressKeeper"), DEFAULT)
+        with patch("ringstead.node.protocol.member_proof"), patch.multiple("ringstead.node.agent", **unused):
             super().__init__(node, Registry(keeper.store), keeper.follower)
 
     def _note_own_entry(self, record: Record) -> None:
@@ -27,4 +30,7 @@ class RecordFollower(Agent):
         pass
 
     async def _follow_hosts(self) -> None:
+        pass
+
+    async def _follow_controllers(self) -> None:
         pass
