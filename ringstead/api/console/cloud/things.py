@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from typing import Any, Final, Protocol, TypeVar
 
+from old_imports import renamed_in
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Field, Link, Meter, Refused, Table, Time, Tone
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
@@ -27,6 +28,8 @@ from scheduler.service.images import ListFlavors, ListImages
 from scheduler.service.networks import ListNetworks
 from scheduler.service.servers import SummarizeServers
 from scheduler.service.volumes import ListVolumes
+
+__getattr__ = renamed_in(__name__)
 
 E = TypeVar("E", bound=Enum)
 R = TypeVar("R", bound="Owned")
