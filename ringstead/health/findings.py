@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from proxy.monitoring.health.clocks import clock_problem
@@ -81,6 +82,17 @@ def of_maintenance(member: Member) -> Finding:
     return Finding(
         Level.ATTENTION, f"{member.name} is in maintenance", remedy, "node-maintenance", member.place.address
     )
+
+
+def during_maintenance(
+    verdict: Verdict, devices: Iterable[tuple[Device, Statistics | None]], closed: Iterable[Member]
+) -> Verdict:
+    """Where only nodes in maintenance are down, do not advise to remove them."""
+    names = {member.place.address: member.name for member in closed}
+    down = {device.node for device, figures in devices if figures is None}
+    if not down or not down <= names.keys() or not verdict.detail.endswith("gone for good"):
+        return verdict
+    return replace(verdict, detail=f"down for maintenance: {listed(sorted(names[node] for node in down), 'and')}")
 
 
 def of_concern(concern: Concern) -> Finding:

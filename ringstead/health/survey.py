@@ -164,7 +164,9 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
         *_cloud_findings(cluster.rings[-1], machines, cloud),
     ]
     shown += [found.of_pending(pending, store.verdict)] if pending else []
-    shown += [found.of_maintenance(one) for one in machines.members if one.number in machines.hosts.maintenance]
+    closed = [one for one in machines.members if one.number in machines.hosts.maintenance]
+    shown += map(found.of_maintenance, closed)
+    store = replace(store, verdict=found.during_maintenance(store.verdict, devices, closed))
     objects = of_objects_only(with_clocks(store.verdict, clocks), shown)
     verdict, others = with_findings(objects, shown)
 

@@ -73,3 +73,9 @@ class FailoverVerbs(Protocol):
 def failover_verbs(hypervisor: Hypervisor) -> FailoverVerbs | None:
     """None for a driver without them."""
     return cast("FailoverVerbs | None", getattr(hypervisor, "failover", None))
+
+
+def is_lost_host(hypervisor: Hypervisor, host: str) -> bool:
+    """Whether the host's servers may fail over now."""
+    loss = verbs.losses().get(host) if (verbs := failover_verbs(hypervisor)) else None
+    return loss is not None and not loss.obstacle

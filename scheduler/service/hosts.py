@@ -300,8 +300,8 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
         with suppress(Gone, Unreachable):
             # A zone's drain restarts nothing on a silent host, and empties the other hosts all the same.
             if not any_zone and needs_fence(pools, host.id):
-                servers = await context.controller.read(partial(servers_on, host.id))
-                require_fenced(pools, host.id, [server.id for server in servers])
+                if servers := await context.controller.read(partial(servers_on, host.id)):
+                    require_fenced(pools, host.id, [server.id for server in servers])
                 silent += [host.id] if servers_on_ring(pools, host.id) else []
     task_id = await context.controller.request(work)
     await context.controller.refresher.settle()

@@ -30,7 +30,9 @@ def test_one_storage_node_at_a_time(tmp_path: Path) -> None:
         assert "nothing was changed" in one.run(*ON, "--force", code=1)
         node.kill()
         assert "down, maintenance" in one.run("node", "list")
-        assert f"maintenance off {name}" in one.run("status", code=None)
+        status = one.run("status", code=None)
+        assert f"maintenance off {name}" in status
+        assert "gone for good" not in status
         assert f"{name} is down" in one.run(*OFF, name, "--timeout", "1", code=1)
         node.run("node", "start")
         assert (node.state / "maintenance").exists()

@@ -27,7 +27,7 @@ from scheduler.libvirt.ring_disks.layout import Entry, Layout
 from scheduler.libvirt.ring_disks.node import Node, Opened
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import data_runs
-from scheduler.libvirt.ring_disks.stream import Superseded, ignore
+from scheduler.libvirt.ring_disks.stream import ignore
 from scheduler.libvirt.ring_disks.volume import Change, Volume
 from scheduler.libvirt.wire import Call, pack, unpack
 
@@ -321,7 +321,7 @@ async def perform(node: Node, disk_id: str, call: Call[None]) -> None:
             await _route(node, group, call)
             return
         except TryAgain as error:
-            if not attempts_left or not (error.code == "STALE" or isinstance(error, Superseded)):
+            if not attempts_left or error.code != "STALE":
                 raise
 
 

@@ -42,6 +42,9 @@ _FLUSH: Final = REQUEST.pack(FLUSH, 0, 0, 0, 0)
 class Superseded(TryAgain):
     """The writer has ended, because another one has taken over or it was closed."""
 
+    def __init__(self, message: str) -> None:
+        super().__init__(message, "STALE")  # the host that forwarded the step sees only the code
+
 
 def ignore(result: object) -> None:
     """A callback for those who need none."""

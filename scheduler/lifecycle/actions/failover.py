@@ -15,7 +15,7 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler.drivers.fencing import FailoverVerbs, failover_verbs
+from scheduler.drivers.fencing import failover_verbs, is_lost_host
 from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.drain import requests_on
@@ -35,12 +35,6 @@ _NEED_IT_OFF: Final = ("power", "resize", "rebuild", "rescue", "unrescue", "reve
 def delays_start(task: TaskRecord) -> bool:
     """Whether an earlier task decides if the server runs, or may have left its disks half changed."""
     return task.kind in _NEED_IT_OFF and not holds.is_held(task)
-
-
-def _verbs(job: Job) -> FailoverVerbs:
-    if (verbs := failover_verbs(job.tools.pools.hypervisor(job.task.data.pool))) is None:
-        raise Refused("the server's pool has no failover")
-    return verbs
 
 
 async def claim_failover(job: Job) -> Outcome:
@@ -65,7 +59,9 @@ async def claim_failover(job: Job) -> Outcome:
 
 async def take_server(job: Job) -> Outcome:
     """Give its disks and its VM to the claimed host."""
-    await _verbs(job).fail_over(job.task.subject, job.task.data.host)
+    if (verbs := failover_verbs(job.tools.pools.hypervisor(job.task.data.pool))) is None:
+        raise Refused("the server's pool has no failover")
+    await verbs.fail_over(job.task.subject, job.task.data.host)
     return Outcome()
 
 
@@ -92,7 +88,7 @@ async def start_failed_over(job: Job) -> Outcome:
         return (theirs := FailoverData.of(other.data).order) is not None and theirs < order
 
     while True:
-        if (loss := _verbs(job).losses().get(task.data.host)) and not loss.obstacle:
+        if is_lost_host(job.tools.pools.hypervisor(task.data.pool), task.data.host):
             raise NextHost(f"host {job.tools.pools.host(task.data.host).name} has failed too")
         if not any(map(comes_first, await job.tools.database.read_cached(open_tasks))):
             break

@@ -15,6 +15,7 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.capabilities import revert_verbs
 from scheduler.drivers.changes import can_change, change_verbs
+from scheduler.drivers.fencing import is_lost_host
 from scheduler.drivers.hypervisor import (
     DiskFacts,
     DiskSpec,
@@ -442,7 +443,8 @@ async def start_again(job: Job) -> Outcome:
         vm = await job.tools.pools.hypervisor(server.pool_id).power(server.id, PowerAction.START, held.host.host_id)
     except (NextHost, NextSr, TryAgain, Unreachable) as error:
         is_last = job.task.attempt + 1 == MACHINES[job.task.kind].stages[job.task.stage].attempts_max
-        if _must_wait(job.tools.pools.seen(server.pool_id), server.id, is_last_attempt=is_last):
+        is_lost = is_lost_host(job.tools.pools.hypervisor(server.pool_id), held.host.host_id)
+        if is_lost or _must_wait(job.tools.pools.seen(server.pool_id), server.id, is_last_attempt=is_last):
             return Outcome(Event.IMPOSSIBLE, str(error), changes=[_state(server.id, ServerState.ACTIVE)])
         return Outcome(Event.AGAIN, str(error))
     return Outcome(changes=[_state(server.id, STATES[vm.power])])

@@ -76,7 +76,8 @@ def server_changes(
             continue
         if not vm.host and server.host_id in hosts and hosts[server.host_id].fenced:
             continue  # the record remembers that it ran, until it restarts elsewhere or with its host
-        if vm.ending is not Ending.ORDERLY and vm.home in hosts and not hosts[vm.home].live:
+        may_return = vm.ending is not Ending.ORDERLY or server.restart is Restart.ALWAYS
+        if may_return and vm.home in hosts and not hosts[vm.home].live:
             continue  # it may still have to start again, here or elsewhere
         host_id = vm.host or home(pools[pool_id], server, server.host_id if pool_id == server.pool_id else "")
         change = ServerChange(STATES[vm.power], pool_id, host_id, vm.ending)

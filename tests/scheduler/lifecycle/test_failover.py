@@ -6,6 +6,8 @@ import pytest
 import trio
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.stalls import Ending
+from scheduler.libvirt.calls.servers import Power
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.labels import Labels
@@ -98,6 +100,19 @@ async def test_failover_does_not_queue_behind_earlier_tasks(cloud, host):
     await trio.sleep(45)
     assert cloud.site.starts == ["busy"]
     assert (await shown(cloud, "busy")).task.id == task.id
+
+
+@simulated
+async def test_a_host_dies_while_it_starts_a_server_again(cloud, host):
+    """The guest had ended in order. It runs elsewhere, and the empty host can be evacuated without a fence."""
+    await cloud.create("web", host, restart="always")
+    await cloud.until_none(30, cloud.open_tasks)
+    cloud.site.strike = lambda at, call: at is host and isinstance(call, Power) and host.kill(power_too=True)
+    host.end_guest(cloud.database.server("web").id, Ending.ORDERLY)
+    await cloud.until_running(60, "web")
+    assert cloud.site.running()["web"] is not host
+    await cloud.ask(hosts.EvacuateHost("h3"))
+    await cloud.until_none(30, cloud.open_tasks)
 
 
 @simulated

@@ -221,6 +221,7 @@ class Controllers(Clients):
                     name=str(node.number),
                     lease_s=LEASE_S,
                     automatic=self._automatic,
+                    shares_file=self._was_restored,  # as on a node, except that this would undo the operator's restores
                     random_bytes=proxy.process.random_bytes,
                     may_journal=lambda: self._has_journal,
                 )
