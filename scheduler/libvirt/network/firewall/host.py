@@ -66,7 +66,11 @@ def tunnels_table(plan: Plan) -> Table | None:
         return None
     vxlan, ours = f"udp dport {plan.cluster.vxlan_port}", f"{_VNI} @vnis"
     chains = {
-        "admit": [hook("input", 0), *(f"{vxlan} {ip} saddr != @hosts{v} {ours} drop" for v, ip in IP.items())],
+        # `routed` does not know a host's further addresses, such as the cluster's.
+        "admit": [
+            hook("input", 0),
+            *(f"{vxlan} {ip} {end} != @hosts{v} {ours} drop" for v, ip in IP.items() for end in ("saddr", "daddr")),
+        ],
         # Each flow in a tunnel has a source port of its own, so guests could fill the host's conntrack table.
         "arriving": [
             hook("prerouting", _BEFORE_CONNTRACK),

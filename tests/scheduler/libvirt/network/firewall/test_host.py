@@ -144,7 +144,11 @@ def test_masquerading_does_not_make_a_guest_a_host(hosts: NetworkHosts, request:
     host.run("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
     host.run("nft", "add table ip own; add chain ip own out { type nat hook postrouting priority 100; masquerade; }")
     request.addfinalizer(lambda: host.run("nft", "delete table ip own"))
-    assert not gets_in(guest, hosts[1].address, lan.vni, hosts[1].guest(lan, "b"))
+    second, inside = hosts[1].address.rpartition(".")[0] + ".100", hosts[1].guest(lan, "b")
+    hosts[1].namespaces.ip(f"address add {second}/32 dev lo")
+    request.addfinalizer(lambda: hosts[1].namespaces.ip(f"address del {second}/32 dev lo"))
+    assert not gets_in(guest, hosts[1].address, lan.vni, inside)
+    assert not gets_in(guest, second, lan.vni, inside)
 
 
 @pytest.mark.parametrize("way", ["provider network", "plain bridge"])
