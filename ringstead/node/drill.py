@@ -4,7 +4,7 @@ Problem: a node that is cut off can't be told to come back, and two drills at on
 
 Idea: the command keeps one connection to every node, which the cut leaves open. A node takes part in one drill at a time.
 
-Invariant: a cut ends when its connection closes, and at the latest after its time, which the kernel enforces.
+Invariant: a cut ends when its connection closes or falls silent. At the latest, the kernel ends it after its time.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ DURATION_S_MAX: Final = 300
 """Well below the ten minutes after which the copies of ring disks are replaced."""
 PREPARE_S_MAX: Final = 120.0
 ANSWER_S_MAX: Final = 15.0
+SILENCE_S_MAX: Final = 8.0
+"""A command whose machine dies closes no connection, and the cluster has no majority until the cut ends."""
 
 log = structlog.get_logger("ringstead.agent")
 
@@ -53,8 +55,14 @@ class Drill:
         for member in self._zone:
             await self._ask(member, {"addresses": self._outside, "duration_s": duration_s})
 
+    async def send_heartbeat(self) -> None:
+        """Keeps the cut in force. `lost_node` reports a broken connection."""
+        for member in self._zone:
+            with suppress(*protocol.BROKEN):
+                await self._streams[member].send_all(b".")
+
     async def lost_node(self) -> Member:
-        """Wait until the agent of a node ends."""
+        """Wait until a node leaves the drill."""
         lost = []
 
         async def watch(member: Member) -> None:
@@ -131,12 +139,30 @@ async def _be_cut_off(node: Node, stream: trio.SSLStream[trio.SocketStream]) -> 
     order = await protocol.receive(stream, protocol.REQUEST_BYTES_MAX)
     ports = node.member.place.port, stream.transport_stream.socket.getpeername()[1]
     call = CutOff(tuple(order["addresses"]), min(order["duration_s"], DURATION_S_MAX), ports)
+    until_s = trio.current_time() + call.duration_s
     with network_agent(node) as agent:
         cut = await agent.tunnel(call)
     async with cut:
         log.warning("a drill cuts this node off", duration_s=call.duration_s)
         await protocol.send(stream, {})
-        await stream.receive_some()
+        await _hold(cut, stream, until_s)
+
+
+async def _hold(cut: trio.abc.Stream, command: trio.abc.Stream, until_s: float) -> None:
+    """Until the command's heartbeats stop, or the network agent ends the cut before its time."""
+
+    async def watch_cut() -> None:
+        with suppress(*protocol.BROKEN):
+            await cut.receive_some()
+        if trio.current_time() < until_s:
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch_cut)
+        with suppress(*protocol.BROKEN), trio.move_on_after(SILENCE_S_MAX) as silence:
+            async for _ in command:
+                silence.relative_deadline = SILENCE_S_MAX
+        nursery.cancel_scope.cancel()
 
 
 def _own_addresses(node: Node, zone: Sequence[str]) -> list[str]:

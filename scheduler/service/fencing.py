@@ -15,7 +15,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
 from scheduler.lifecycle.failover.history import Failover, failovers
-from scheduler.lifecycle.failover.rejoining import KEPT_OUT, note_failure
+from scheduler.lifecycle.failover.rejoining import KEPT_OUT, after_failure, note_failure
 from scheduler.lifecycle.fencing import fence, forget_bmc, stored_login, submit_restarts
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.recovery import Recovery, recovery_of
@@ -59,6 +59,7 @@ class HostFencing:
     """Why its servers do not restart elsewhere by themselves, or why it does not rejoin."""
     failovers: tuple[Failover, ...] = ()
     """The last one of each server that has left it within a day."""
+    next_failure_disables: bool = False
 
 
 @dataclass(frozen=True)
@@ -100,10 +101,12 @@ def _with_failover(
         notes.append(f"its servers stay: {loss.obstacle}")
     if (failures := store.find(connection, HostFailuresRecord, found.host_id)) and failures.is_kept_out:
         notes.append(f"it is disabled because {KEPT_OUT}; after its repair, `ringstead host enable {found.host}`")
-    recent = failovers(connection, context.controller.tools.now_s() - FAILOVERS_SHOWN_S)
+    now_s = context.controller.tools.now_s()
+    recent = failovers(connection, now_s - FAILOVERS_SHOWN_S)
     last = {each.server_id: each for each in recent if each.from_host == found.host}
     shown = tuple(each for each in last.values() if context.sees("server", each.server, each.project))
-    return replace(found, failover_notes=tuple(notes), failovers=shown)
+    disables = failures is not None and after_failure(replace(failures, is_down=False), now_s).is_kept_out
+    return replace(found, failover_notes=tuple(notes), failovers=shown, next_failure_disables=disables)
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 
 import pytest
 
@@ -171,6 +171,7 @@ def test_a_drill_reports_the_failover(site: CloudSite) -> None:
     """It does nothing without consent, or from inside the zone."""
     lost = worst_node(site)
     other, drill = site.nodes[lost.number % 3], f"zone rehearse z{lost.number}"
+    other(f"host enable {lost.name}")
     assert "this node is in that zone" in lost(drill, 2)
     assert "nothing was cut off" in other(drill, 1)
     assert f"{SERVER} restarted on n" in other(f"{drill} --yes")
@@ -178,7 +179,8 @@ def test_a_drill_reports_the_failover(site: CloudSite) -> None:
 
 
 @full_size_only
-def test_a_cut_ends_with_its_command(site: CloudSite) -> None:
+@pytest.mark.parametrize("with_machine", [False, True])
+def test_a_cut_ends_with_its_command(site: CloudSite, with_machine: bool) -> None:
     """A second drill is refused meanwhile."""
     lost, other = [node for node in site.nodes if not node.guests()]
     words = ["zone", "rehearse", f"z{lost.number}", "--yes", "--for", "5m"]
@@ -186,8 +188,10 @@ def test_a_cut_ends_with_its_command(site: CloudSite) -> None:
     def is_cut() -> bool:
         return "ringstead_drill" in lost.host.run("nft", "list", "tables").stdout
 
+    other(f"host enable {lost.name}")
     command = other.host.local.namespaces.start([sys.executable, "-m", "ringstead", *words], other.host.agent_log)
     until(is_cut, other.host.agent_log.read_text, poll_s=1)
     assert "will be cut off" not in other(" ".join(words), 1)
-    kill_inside(command)
-    until(lambda: not is_cut(), "the cut ends", timeout_s=30)
+    with other.unplugged() if with_machine else nullcontext():
+        kill_inside(command)
+        until(lambda: not is_cut(), "the cut ends", timeout_s=30)

@@ -37,6 +37,8 @@ OBJECT_COUNT: Final = 16
 PROBE_S: Final = 1.0
 REQUEST_S_MAX: Final = 15.0
 """Also how long objects may be unavailable before the cut is ended."""
+STALLED_PROBES_MAX: Final = 10
+"""In a row, with a disk that has no majority."""
 RECOVERY_S_MAX: Final = 600.0
 RECOVERY_POLL_S: Final = 3.0
 _PAST_EVENTS: Final = ("failover", "backup-failed")
@@ -51,6 +53,7 @@ class ZoneDrill:
         self._zone = zone
         self._seen = Rehearsal()
         self._began_s = 0.0
+        self._stalled_count = 0
         self._cut_off: Collection[str] = ()
 
     async def check(self, duration_s: int) -> Permission:
@@ -101,13 +104,15 @@ class ZoneDrill:
     async def _check(self, inside: Sequence[Member], duration_s: int) -> Permission:
         if problem := await self._problem():
             return Permission(False, problem)
-        names = [member.name for member in inside]
-        for name in names:
-            with suppress(ClusterDown):  # it is no host
-                bmc = (await self._ask("ShowHostFencing", name=name))["answer"]["bmc"]
-                if bmc and 0 < bmc["fence_after_s"] <= duration_s:
-                    remedy = f"use a shorter --for, or `ringstead host set {name} --fence-after`"
-                    return Permission(False, f"automatic fencing would cut the power of {name}; {remedy}")
+        names, hosts = [member.name for member in inside], await Registry(self._store).read_hosts()
+        for name in (member.name for member in inside if member.number in hosts.ports):
+            host = (await self._ask("ShowHostFencing", name=name))["answer"]
+            if host["bmc"] and 0 < host["bmc"]["fence_after_s"] <= duration_s:
+                remedy = f"use a shorter --for, or `ringstead host set {name} --fence-after`"
+                return Permission(False, f"automatic fencing would cut the power of {name}; {remedy}")
+            if host.get("next_failure_disables"):
+                remedy = f"wait an hour, or reset the count with `ringstead host enable {name}`"
+                return Permission(False, f"one more failure would disable host {name}; {remedy}")
         return await may_stop(self._settings, self._store, names, power_off=True, allow_restarts=True)
 
     async def _problem(self) -> str:
@@ -133,8 +138,12 @@ class ZoneDrill:
         while self._now_s() - seen.clients["objects"].answered_s < REQUEST_S_MAX:
             down = sum(each.back_s is None for each in seen.servers.values())
             progress(f"the zone is cut off{f'; servers down: {down:,}' if seen.servers else ''}")
+            if self._stalled_count >= STALLED_PROBES_MAX:
+                seen.ended_early = "disks on the ring have lost their majority"
+                return
+            await drill.send_heartbeat()
             with trio.move_on_after(PROBE_S):
-                seen.ended_early = f"the agent of {await drill.lost_node()} has stopped"
+                seen.ended_early = f"{await drill.lost_node()} has left the drill"
                 return
         seen.ended_early = "objects could not be written"
 
@@ -182,7 +191,9 @@ class ZoneDrill:
                 del known[key]
             for key, workload in known.items():
                 workload.see(now[key][1], self._now_s(), self._cut_off)
-        for state, count in ((await self._ask("ShowRingHealth"))["answer"] or {}).get("disks", {}).items():
+        disks = ((await self._ask("ShowRingHealth"))["answer"] or {}).get("disks", {})
+        self._stalled_count = self._stalled_count + 1 if disks.get("stalled") else 0
+        for state, count in disks.items():
             seen.disks[state] = max(count, seen.disks.get(state, 0))
         return True
 

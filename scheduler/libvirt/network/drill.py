@@ -50,4 +50,9 @@ async def cut_off(_: object, call: CutOff, channel: Channel) -> None:
             await (await channel.tunnel()).receive_some(1)
     finally:
         with trio.CancelScope(shield=True):
-            await HOST.nft(_REMOVE)
+            await end_cut()
+
+
+async def end_cut() -> None:
+    """Also one that a killed agent has left."""
+    await HOST.nft(_REMOVE)

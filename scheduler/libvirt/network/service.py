@@ -9,16 +9,17 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from scheduler.drivers.hypervisor import Refused
+from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.agent.channel import answer
 from scheduler.libvirt.agent.sockets import listen_at
-from scheduler.libvirt.network import taps
+from scheduler.libvirt.network import drill, taps
 from scheduler.libvirt.network.agent import HANDLERS, NetworkAgent
 from scheduler.libvirt.network.converge import Switch
 from scheduler.libvirt.network.leases.runner import LeaseRunner
@@ -43,6 +44,8 @@ async def serve(
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise Refused("another network agent runs on this host") from None
+        with suppress(HypervisorError, OSError):  # a host without nftables reports that later
+            await drill.end_cut()
         store = PlanStore(state_folder / "plan.sqlite")
         head, plan = store.read()
         async with trio.open_nursery() as nursery:
