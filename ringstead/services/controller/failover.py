@@ -344,6 +344,18 @@ class Failover:
                 await trio.sleep(STORE_RETRY_S)
 
 
+async def require_newest(database: Path, stored: StoredDatabase) -> None:
+    """For `failover = "off"` after automatic failover. It must also start without the store. Raises RingsteadError."""
+    marker = read_marker(database)
+    if (marker.tokens or marker.standby) and not marker.restored:
+        with suppress(StoreError), trio.move_on_after(STORE_WAIT_S):
+            if (head := await stored.head()) and head.has_heartbeat and not marker.owns(head):
+                raise RingsteadError(
+                    f'{head.holder} has newer records than this machine; remove failover = "off" here, '
+                    "and set it again once this controller is the active one"
+                )
+
+
 @cache
 def _load_code(with_api: bool) -> None:
     outdated_revisions()

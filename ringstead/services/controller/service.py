@@ -33,6 +33,7 @@ from proxy.store.store import ObjectStore
 from ringstead.api.core.rights import may
 from ringstead.api.service import LateApp, serve_api, serve_relayed
 from ringstead.control_data.sqlite_file import sqlite_path
+from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.control import control_path, serve_control
@@ -44,7 +45,7 @@ from ringstead.services.controller import topology as cloud_topology
 from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.services.controller.console_proxy import ConsoleProxy
 from ringstead.services.controller.control_api import OPERATOR, console_operations
-from ringstead.services.controller.failover import Failover
+from ringstead.services.controller.failover import Failover, require_newest
 from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.own_hosts import HostList, add_pool
@@ -175,13 +176,15 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
     )
     sources = partial(sources_of, cluster.replicas)
     objects = ObjectStore(cluster, master_keys=partial(_master_keys, config))
-    path = None if config.failover == "off" else sqlite_path(config)
+    path = sqlite_path(config)
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
         await follower.catch_up((cluster,), sources)
         nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
         await nursery.start(AuditCollector(objects, config.socket_dir, config.title).run)
-        if path is None:
+        if path is None or config.failover == "off":
+            if path is not None:
+                await require_newest(path, StoredDatabase(objects, key))
             await _control(config, key, objects, None, stop, ready)
         else:
             failover = Failover(config, path, objects, key, Watchdog())

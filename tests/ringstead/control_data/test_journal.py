@@ -21,6 +21,8 @@ from ringstead.control_data.group_commit import GroupCommit
 from ringstead.control_data.replication import Replaced, Replication, read_marker, write_marker
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import CONTAINER, StoredDatabase
+from ringstead.errors import RingsteadError
+from ringstead.services.controller.failover import require_newest
 from scheduler.database import Database, open_engine
 from scheduler.lifecycle import tasks
 from scheduler.records.schema import sqlite_url
@@ -293,3 +295,12 @@ async def test_a_crashed_holder_does_not_trust_its_own_file(cloud: Cloud) -> Non
     again = await cloud.start("a", A, B, C)
     again.lease.shares_file = False
     assert await again.take_over() == [1, 2]
+
+
+async def test_a_replaced_controller_cannot_turn_failover_off(cloud: Cloud) -> None:
+    """It would go on with old records. The active one can."""
+    first, second = await cloud.first(A, B, C), await cloud.start("b", A, B, C)
+    await second.take_over()
+    await require_newest(second.path, second.stored)
+    with pytest.raises(RingsteadError, match="b has newer records"):
+        await require_newest(first.path, first.stored)
