@@ -36,6 +36,10 @@ class Stall:
         """What lists show in place of the state, such as `paused (storage full)`."""
         return f"{'paused' if self.is_paused else 'waiting'} ({self.reason})"
 
+    def without_names(self) -> Stall:
+        """For members of a project. The name of a local storage contains its host's."""
+        return Stall(self.reason, "it goes on by itself when the cause has ended; an administrator sees more")
+
 
 class Ending(StrEnum):
     """Why a VM is off."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -11,7 +11,7 @@ from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.operations import Busy, TransactionContext, check_zone, idle_server
+from scheduler.lifecycle.operations import Busy, TransactionContext, WrongStateForThis, check_zone, idle_server
 from scheduler.lifecycle.task_data import (
     UNSHELVE,
     DeleteData,
@@ -41,19 +41,31 @@ POWER_STATES: Final = {
 
 
 def power(
-    desk: TransactionContext, name: str, project: str, action: PowerAction, *, or_hard: bool = False
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    action: PowerAction,
+    *,
+    or_hard: bool = False,
+    stalled: Container[str] = (),
 ) -> tuple[ServerRecord, TaskRecord]:
-    """Start, stop, reboot, pause, suspend, resume. A hard stop or reboot replaces a clean one that waits for the guest."""
+    """Start, stop, reboot, pause, suspend, resume. A hard stop or reboot replaces a clean one that waits for the guest.
+
+    `stalled` has the ids of the guests that their hosts have paused. They resume by themselves, but accept `unpause`.
+    """
+    server, states = references.owned(desk.connection, ServerRecord, name, project, lock=True), POWER_STATES[action]
+    if server.id in stalled and server.state is ServerState.ACTIVE:
+        if action in (PowerAction.SHUT_DOWN, PowerAction.REBOOT) and not or_hard:
+            raise WrongStateForThis(f"server {server.name} is paused until its disks work again; wait, or add --hard")
+        if action in (PowerAction.UNPAUSE, PowerAction.RESUME):
+            states = {ServerState.ACTIVE}
     if action in (PowerAction.CUT, PowerAction.RESET):
-        server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
         task = tasks.open_task(desk.connection, server.id)
         if task and not task.cancelled and power_action(task) in (PowerAction.SHUT_DOWN, PowerAction.REBOOT):
             desk.not_locked(server)
             tasks.cancel_open(desk.connection, server.id)
             return server, desk.submit("power", server.id, server.project, **PowerData(action=action))
-    server = idle_server(
-        desk, name, project, sorted(POWER_STATES[action], key=lambda state: state.value), rescued_too=True
-    )
+    server = idle_server(desk, name, project, sorted(states, key=lambda state: state.value), rescued_too=True)
     if server.is_offloaded:
         return server, submit_unshelve(desk, server, "")
     if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) and action is not PowerAction.CUT:

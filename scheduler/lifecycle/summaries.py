@@ -52,6 +52,7 @@ class ServerSummary:
     work        the kind of its open task, or the name of that task's `PowerAction`
     hostname    what its guest was told; empty if it was told none
     traits      of its host; while it has none, of the first host of the cloud
+    is_stalled  its host has paused it, as on full storage
     """
 
     record: ServerRecord
@@ -67,6 +68,7 @@ class ServerSummary:
     progress: float
     traits: Traits = field(default_factory=Traits)
     hostname: str = ""
+    is_stalled: bool = False
 
     @property
     def rendered(self) -> dict[object, Any]:

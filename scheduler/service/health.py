@@ -11,6 +11,7 @@ import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.table import is_own_nodes
+from scheduler.lifecycle.actions.drain import servers_arriving
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.health.cloud import cloud_health
 from scheduler.lifecycle.health.facts import backup_problems, read_facts
@@ -65,12 +66,14 @@ async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:
     for pool_id in {host.pool_id for host in context.controller.chooser.hosts() if host.host_id in host_ids}:
         with suppress(HypervisorError), trio.move_on_after(LOOK_S_MAX):
             await tools.pools.look(pool_id)  # the last inventory may lack a server that was just built
+    arriving = await servers_arriving(tools, host_ids)
     facts, fabric = await read_facts(tools, context.controller.servers), cluster_fabric(tools.pools)
     voters = {key for key, host in facts.hosts.items() if fabric and key in fabric.network.hosts and not host.fenced}
-    plan, guests = await forecast(tools, host_ids), {server.id for server in facts.awake if server.host_id in host_ids}
+    plan = await forecast(tools, host_ids)
+    guests = {server.id for server in facts.awake if server.host_id in host_ids or server.id in arriving}
     return CloudLoss(
         len(guests),
-        servers_without(facts, host_ids, plan.targets, plan.stranded),
+        servers_without(facts, host_ids, plan.targets, plan.stranded, arriving),
         routers_without(facts, host_ids, voters),
         await ring_without(context, set(map(facts.host_name, host_ids))),
         len(guests & plan.without_room),

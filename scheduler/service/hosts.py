@@ -34,7 +34,7 @@ from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.service.health import cloud_without
 from scheduler.service.pools import all_pools
-from scheduler.service.server_details import ServerDetails, details_of_servers, down_state
+from scheduler.service.server_details import ServerDetails, details_of_servers, down_state, with_silence
 from scheduler.service.service import Context, Request
 from scheduler.service.volumes import VolumeDetails, details_of_volumes
 
@@ -492,7 +492,8 @@ class ShowZone(Request[ZoneDetails]):
         loss = await cloud_without(context, lost) if context.is_operator else None
 
         def read(connection: Connection) -> ZoneDetails:
-            servers = details_of_servers(connection, store.all_of(connection, ServerRecord))
+            recorded = details_of_servers(connection, store.all_of(connection, ServerRecord))
+            servers = [with_silence(each, context.controller.tools.pools.links) for each in recorded]
             zones = RecordedZones(connection)
             # Storage that other zones reach too is not lost with this one.
             own = [

@@ -110,7 +110,8 @@ class BeginMaintenance(Request[int]):
     async def perform(self, context: Context) -> int:
         def work(transaction: TransactionContext) -> int:
             host = store.named(transaction.connection, HostRecord, self.name, lock=True)
-            keep_closed(transaction.connection, host.id)
+            if keep_closed(transaction.connection, host.id):  # only a fence had closed it
+                store.change(transaction.connection, HostRecord, host.id, keeps_copies=True)
             if not host.maintenance:
                 tasks.cancel_open(transaction.connection, host.id)
                 store.change(transaction.connection, HostRecord, host.id, maintenance=True, keeps_copies=True)

@@ -123,9 +123,9 @@ def _names(connection: Connection, table: Table) -> dict[str, str]:
 
 
 def with_silence(details: ServerDetails, links: Mapping[str, PoolLink]) -> ServerDetails:
-    """The same, saying whether its host answers and its VM is there."""
-    silence = silence_of(details.record, links)
-    return replace(details, silence=silence) if silence else details
+    """The same, saying whether its host answers, and its VM is there and runs."""
+    silence, stall = silence_of(details.record, links), stall_of(details.record, links)
+    return replace(details, silence=silence, stall=stall and stall.without_names()) if silence or stall else details
 
 
 def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:

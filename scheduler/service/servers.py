@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import ClassVar
 
 from sqlalchemy import Connection
@@ -73,12 +74,19 @@ def _observed(
     return replace(
         server,
         silence=silence,
-        stall=stall and replace(stall, text=context.readable(stall.text)),
+        stall=stall and (stall if context.sees("host", "") else stall.without_names()),
+        task=server.task and replace(server.task, error=context.readable(server.task.error)),
         recovery=recovery_of(connection, tools.pools, server.record),
         status=status_of(layout, key, guests.get(key), None if silence else tools.now_s()),
         disk_safety=safety.of_server(server.record),
         load=None if silence else context.controller.monitor.servers.of_server(server.record)[0],
     )
+
+
+def _paused_by_hosts(context: Context) -> set[str]:
+    """The ids of the servers that are recorded as active, and wait for a disk."""
+    links = context.controller.tools.pools.links.values()
+    return {key for link in links for key, stall in link.stalls.items() if stall.is_paused}
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,10 +293,11 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
             records = store.all_of(connection, ServerRecord, **({"project": self.project} if self.project else {}))
             shown = context.visible("server", [each for each in records if {*self.tags} <= {*each.tags}])
             layout = read_layout(connection)
+            paused = _paused_by_hosts(context) if self.state == "paused" else ()
             return tuple(
                 _observed(context, connection, each, layout, guests, safety)
                 for each in details_of_servers(connection, shown)
-                if zone in ("", each.zone) and self.state in ("", each.record.state.value)
+                if zone in ("", each.zone) and (self.state in ("", each.record.state.value) or each.record.id in paused)
             )
 
         return await context.controller.read(read)
@@ -306,6 +315,8 @@ class SummarizeServers(Request[tuple[ServerSummary, ...]]):
     async def perform(self, context: Context) -> tuple[ServerSummary, ...]:
         controller, pools = context.controller, context.inventories()
         found, projects = await controller.summaries.current(controller.tools.database, pools, self.project, self.id)
+        if paused := _paused_by_hosts(context):
+            found = tuple(replace(each, is_stalled=True) if each.record.id in paused else each for each in found)
         allowed = {name for name in projects if context.sees("server", self.id, name)}
         return found if allowed == projects else tuple(each for each in found if each.record.project in allowed)
 
@@ -415,9 +426,8 @@ class SwitchServer(InProject[ServerWork]):
     """Cut the power of a guest that does not shut down or reboot in time, instead of failing."""
 
     async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(
-            context, lambda d: server_operations.power(d, self.name, self.project, self.power, or_hard=self.or_hard)
-        )
+        power = partial(server_operations.power, or_hard=self.or_hard, stalled=_paused_by_hosts(context))
+        return await begin_work(context, lambda desk: power(desk, self.name, self.project, self.power))
 
 
 @dataclass(frozen=True)

@@ -10,8 +10,9 @@ from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.metrics.history import Period, Series, Totals
 from scheduler.records import store
-from scheduler.records.types import HostRecord, ServerRecord
+from scheduler.records.types import HostRecord, ServerRecord, ServerState
 from scheduler.service.hosts import HostDetails, ListHosts
+from scheduler.service.server_details import stall_of
 from scheduler.service.servers import SummarizeServers
 from scheduler.service.service import Context, Request
 from scheduler.service.volume_types import ListStorage, StorageDetails
@@ -35,7 +36,9 @@ class ServerStats:
 def _server_stats(context: Context, server: ServerRecord, host: str) -> ServerStats:
     load, totals = context.controller.monitor.servers.of_server(server)
     size = (server.vcpus, server.memory_mib << 20)
-    return ServerStats(server.id, server.name, server.project, host, server.state.value, *size, load, totals)
+    stall = stall_of(server, context.controller.tools.pools.links)
+    state = server.state if stall is None else ServerState.PAUSED if stall.is_paused else ServerState.STOPPED
+    return ServerStats(server.id, server.name, server.project, host, state.value, *size, load, totals)
 
 
 @dataclass(frozen=True)

@@ -229,6 +229,8 @@ def states_of(server: ServerSummary) -> tuple[str, str, str | None, int]:
     """Its status, VM state, task state and power state."""
     record, work = server.record, WORK.get(server.work, _NO_WORK)
     status, vm_state, power_state = _STATES[record.state]
+    if server.is_stalled and record.state is ServerState.ACTIVE:
+        status, vm_state, power_state = _STATES[ServerState.PAUSED]
     if record.state in _SETTLED:
         if record.rescue_image and server.work != "rescue":
             status, vm_state = "RESCUE", "rescued"

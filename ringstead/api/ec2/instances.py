@@ -175,7 +175,7 @@ def _status(view: Json, server: ServerDetails) -> Json:
     """The system is `ok` while its host answers, and the instance once its guest tools report."""
     if view["instanceState"]["name"] != "running":
         system = instance = "not-applicable"
-    elif server.silence:
+    elif server.silence or server.stall:
         system, instance = "impaired", "insufficient-data"
     else:
         system, instance = "ok", "ok" if server.status and server.status.guest_tools else "initializing"

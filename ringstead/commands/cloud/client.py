@@ -232,9 +232,9 @@ def _ask_active(gateway: Path, operation: str, arguments: dict[str, Any]) -> dic
         is_lost = answer.get("lost") is True
         if not is_lost and answer.get("unavailable") is not True:
             return answer
-        name = str(arguments.get("type", ""))
+        name, fields = str(arguments.get("type", "")), arguments.get("fields", {})
         reads = name.startswith(("List", "Show", "Find", "WaitFor"))
-        has_id = name.startswith(("Create", "RestoreNew")) and arguments.get("fields", {}).get("id")
+        has_id = name.startswith(("Create", "RestoreNew")) and fields.get("wanted", fields).get("id")
         may_have_run |= is_lost and not reads
         if not (reads or has_id if is_lost else answer["may_come"]) or time.monotonic() > deadline_s:
             raise ClusterDown(LOST if may_have_run else answer["error"])

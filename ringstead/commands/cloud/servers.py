@@ -214,12 +214,13 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     )
 
 
-def _shown_state(server: dict[str, Any]) -> str:
+def shown_state(server: dict[str, Any]) -> str:
+    """A server's state, or why it does not run although it should."""
     return str(server["stall"]["label"] if "stall" in server else server["state"])
 
 
 def _state_cell(server: dict[str, Any]) -> str:
-    return state_text(server | {"state": _shown_state(server)}) + (", in rescue" if server.get("rescue_image") else "")
+    return state_text(server | {"state": shown_state(server)}) + (", in rescue" if server.get("rescue_image") else "")
 
 
 def _cpu_text(server: dict[str, Any]) -> str:
@@ -260,7 +261,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("id", found["id"]),
             ("name", found["name"]),
             ("project", found["project"]),
-            ("state", _shown_state(found)),
+            ("state", shown_state(found)),
             ("reason", found.get("stall", {}).get("text")),
             ("fault", found["fault"]),
             (

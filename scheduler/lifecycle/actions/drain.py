@@ -21,7 +21,7 @@ move as planned failed is asked once more, to wherever there is room; then it is
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -64,7 +64,9 @@ async def plan_drain(job: Job) -> Outcome:
         failed.append(server)
     for pool_id in {job.tools.pools.pool_of_host(host) for host in job.data(HostsData).hosts}:
         await job.tools.pools.look(pool_id, fresh=True)  # whether a host lives decides how its servers leave it
-    hosts, requests, optional = await _goal(job)
+    goal = job.data(HostsData)
+    arriving = goal.temporary and not goal.returns_to and await servers_arriving(job.tools, set(goal.hosts))
+    hosts, requests, optional = await _goal(job)  # read second, so that a server that arrives now is in one of both
     unfenced = await _unfenced(job)
     left = {
         server: request
@@ -74,7 +76,7 @@ async def plan_drain(job: Job) -> Outcome:
     moved = data.moved + len(data.children) - (len(failed) - len(data.failed))
     kept = DrainProgress(stranded=stranded, children=(), moved=moved, failed=tuple(failed), looks=data.looks + 1)
     if not left:
-        return await _end(job, requests, kept, unfenced)
+        return Outcome(data=kept) if arriving else await _end(job, requests, kept, unfenced)
     plan = await job.tools.database.block(lambda: job.tools.chooser.plan_evacuation(hosts, left))
     groups, broken, stuck = await _claim_groups(job, plan, kept.looks)
     children = await job.tools.database.transact(lambda c: _submit(job, c, plan, failed, groups))
@@ -108,6 +110,13 @@ async def maintenance_requests(tools: Tools, host_id: str) -> tuple[Requests, Re
     servers = await tools.database.transact(partial(servers_on, host_id))
     pools = [link.inventory for link in tools.pools.links.values() if link.inventory is not None]
     return leaving(requests, servers, tools.pools.host(host_id), pools)
+
+
+async def servers_arriving(tools: Tools, host_ids: Set[str]) -> set[str]:
+    """The ids of the servers that a task is moving to these hosts."""
+    claims = await tools.database.block(lambda: list(tools.claims.all()))
+    owners = [each.owner for each in claims if each.role is Role.TARGET and each.host and each.host.host_id in host_ids]
+    return await tools.database.transact(lambda c: {owner for owner in owners if tasks.open_task(c, owner)})
 
 
 async def servers_away(tools: Tools, host_id: str) -> list[ServerRecord]:

@@ -58,6 +58,8 @@ def end_failure(host_id: str, connection: Connection) -> None:
         store.change(connection, HostRecord, host_id, maintenance=False)
 
 
-def keep_closed(connection: Connection, host_id: str) -> None:
-    """The operator has asked for the host's maintenance, so only the operator ends it."""
+def keep_closed(connection: Connection, host_id: str) -> bool:
+    """From now on only the operator ends the host's maintenance. Returns whether it would have ended by itself."""
+    before = store.find(connection, HostFailuresRecord, host_id)
     store.change(connection, HostFailuresRecord, host_id, rejoins=False)
+    return before is not None and before.rejoins

@@ -18,10 +18,10 @@ from scheduler.records.types import ServerRecord
 
 
 def servers_without(
-    facts: CloudFacts, host_ids: Set[str], targets: Mapping[str, str], stranded: Mapping[str, str]
+    facts: CloudFacts, host_ids: Set[str], targets: Mapping[str, str], stranded: Mapping[str, str], arriving: Set[str]
 ) -> Loss:
     """`targets` and `stranded` are the plan's. A stopped server is named only if its disk would be lost."""
-    running = [server for server in facts.awake if server.host_id in host_ids]
+    running = [server for server in facts.awake if server.host_id in host_ids or server.id in arriving]
     lines = []
     if local := [s for s in facts.records.servers if s.host_id in host_ids and s.id in facts.single_copy]:
         who = named("server", facts.names(local))
@@ -29,7 +29,7 @@ def servers_without(
         lines.append(f"{who} could not start elsewhere: {whose} a disk on local storage, {backup_words(facts, local)}")
     by_reason: dict[str, list[ServerRecord]] = defaultdict(list)
     for server in running:
-        if server.id not in targets and server.id not in facts.single_copy:
+        if server.id not in targets and (server.id not in facts.single_copy or server.host_id not in host_ids):
             by_reason[stranded.get(server.id, "it is being changed")].append(server)
     reasons = list(by_reason.items())
     lines += [f"{named('server', facts.names(alike))} would not restart: {why}" for why, alike in reasons[:NAMES_MAX]]

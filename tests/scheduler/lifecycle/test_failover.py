@@ -15,6 +15,7 @@ from scheduler.records.types import LEAVE_ZONE
 from scheduler.service import hosts, servers
 from scheduler.service.errors import ServiceError
 from scheduler.service.fencing import FenceHost, ShowHostFencing
+from scheduler.service.maintenance import BeginMaintenance, EndMaintenance
 from scheduler.service.ring_upkeep import SetRingUpkeep
 from scheduler.service.servers import CreateGroup
 from tests.sim.areas.failover.cloud import Cloud, model_cloud
@@ -131,6 +132,7 @@ async def test_failover_can_be_turned_off(cloud, host):
 async def test_a_host_rejoins_until_it_has_failed_three_times(cloud, host):
     """The count outlasts the controller, and `host enable` clears it."""
     for expected in ("up", "up", "disabled"):
+        assert (await cloud.ask(ShowHostFencing("h3"))).next_failure_disables == (expected == "disabled")
         await lose(cloud, host)
         await cloud.start_controller(cloud.home)
         await trio.sleep(5)
@@ -151,3 +153,15 @@ async def test_a_fenced_host_rejoins_unless_the_operator_has_closed_it(cloud, ho
         if request:
             await cloud.ask(request("h3"))
         assert await state_after_repair(cloud, host) == expected
+
+
+@simulated
+async def test_a_fenced_host_rejoins_after_its_maintenance(cloud, host):
+    """The repair of a failed machine is the usual reason for one."""
+    await lose(cloud, host)
+    for request in (FenceHost("h3", is_off=True), BeginMaintenance("h3")):
+        await cloud.ask(request)
+        await cloud.until_none(30, cloud.open_tasks)
+    assert await state_after_repair(cloud, host) == "maintenance"
+    await cloud.ask(EndMaintenance("h3"))
+    assert await state_after_repair(cloud, host) == "up"

@@ -14,6 +14,7 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import LEAVE_ZONE, TaskRecord
 from scheduler.service import hosts, servers, volumes
 from scheduler.service.errors import ServiceError
+from scheduler.service.health import ShowCloudLoss
 from scheduler.service.maintenance import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
 from tests.scheduler.service.test_ring_upkeep import hosts_of, ring_cloud
 from tests.scheduler.spanning import SpanningCloud, ring_world, spanning_cloud
@@ -106,6 +107,24 @@ async def test_an_affinity_group_leaves_and_returns_as_one(autojump_clock) -> No
         assert len({first["a"], second["a"], third["a"]}) == 3
         assert third["a"] == third["b"]
         assert await places(cloud, EndMaintenance(first["a"])) == first
+
+
+async def test_maintenance_waits_for_a_server_on_its_way_in(autojump_clock, monkeypatch) -> None:
+    """It counts as the host's guest meanwhile, and is moved on."""
+
+    async def slowly(*arguments, **options):
+        await trio.sleep(10)
+        return await migrate(*arguments, **options)
+
+    async with ring_cloud(3) as (cloud, driver):
+        await cloud.create("web", zone="", host="h1", storage="ring")
+        migrate = driver.migrate
+        monkeypatch.setattr(driver, "migrate", slowly)
+        cloud.pool.hosts["h2"] = replace(cloud.pool.hosts["h2"], address="192.0.2.2")
+        await cloud.ask(servers.MigrateServer("web", "demo", host="h2"))
+        await trio.sleep(7)
+        assert "web" in (await cloud.ask(ShowCloudLoss(("192.0.2.2",)))).servers.lines[0]
+        assert await places(cloud, BeginMaintenance("h2")) != {"web": "h2"}
 
 
 async def test_stopped_servers_block_nothing(autojump_clock) -> None:

@@ -195,7 +195,7 @@ def _contents(zone: ZoneDetails) -> Iterator[Block]:
         {
             "Server": lambda one: Link(one.record.name, "/servers/show", {"name": one.record.id}),
             "Project": lambda one: one.record.project,
-            "State": lambda one: one.silence or one.record.state.value,
+            "State": lambda one: one.silence or (one.stall.label if one.stall else one.record.state.value),
             "Host": lambda one: one.host,
         },
         title="Servers",

@@ -11,13 +11,17 @@ import pytest
 import trio
 
 from proxy.monitoring.health.verdict import Level
+from ringstead.api.compute.views import states_of
 from ringstead.api.console.cluster import health
 from ringstead.api.console.cluster.overview import worst_headline
 from ringstead.api.console.frame.view import Notice
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.findings import Finding
 from ringstead.services.controller.control_api import control_operations
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.stalls import Stall, StallReason
+from scheduler.service.errors import ServiceError
+from scheduler.service.servers import ListServers, SummarizeServers, SwitchServer
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.ring_copies import ring_cloud, silence
@@ -61,15 +65,22 @@ async def test_servers_with_one_copy_and_servers_that_are_down_are_named(api: Se
 
 @pytest.mark.slow
 async def test_a_paused_server_says_why(api: ServedApi) -> None:
-    """In the list, on its page and on the overview."""
+    """In the list, on its page and on the overview. The APIs and commands treat it as paused too."""
     member, web = await new_visitor(api), (await api.cloud.server("web")).record
-    stall = Stall(StallReason.STORAGE_FULL, "storage ring is full")
+    stall = Stall(StallReason.STORAGE_FULL, "storage h1-local is full")
     api.cloud.pool.vms[web.vm_uuid] = replace(api.cloud.pool.vms[web.vm_uuid], stall=stall, home=web.host_id)
     await api.cloud.look()
     await api.cloud.controller.watcher.look()
     assert "web paused (storage full)" in await member.read("/servers")
-    assert "Storage ring is full." in await member.read("/servers/show?name=web")
+    admin = await new_visitor(api, "demo", "root", admin=True)
+    assert "Storage h1-local is full." in await admin.read(f"/servers/show?name={web.id}")
+    assert "h1" not in await member.read("/servers/show?name=web")
     assert "Some servers are paused Server web is paused." in await member.read("/")
+    assert states_of(*await api.cloud.ask(SummarizeServers(id=web.id)))[0] == "PAUSED"
+    assert [each.record.id for each in await api.cloud.ask(ListServers(state="paused"))] == [web.id]
+    with pytest.raises(ServiceError, match="add --hard"):
+        await api.cloud.ask(SwitchServer("web", "demo", PowerAction.SHUT_DOWN))
+    assert (await api.cloud.ask(SwitchServer("web", "demo", PowerAction.UNPAUSE))).task_id
 
 
 @pytest.mark.slow
