@@ -198,7 +198,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
             "PROJECT": "project",
-            "STATE": _state_cell,
+            "STATE": state_cell,
             "ZONE": lambda each: zone_text(each["zone"]),
             "HOST": _host_text,
             "VCPUS": "vcpus",
@@ -214,13 +214,13 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     )
 
 
-def shown_state(server: dict[str, Any]) -> str:
-    """A server's state, or why it does not run although it should."""
+def _shown_state(server: dict[str, Any]) -> str:
     return str(server["stall"]["label"] if "stall" in server else server["state"])
 
 
-def _state_cell(server: dict[str, Any]) -> str:
-    return state_text(server | {"state": shown_state(server)}) + (", in rescue" if server.get("rescue_image") else "")
+def state_cell(server: dict[str, Any]) -> str:
+    """A server's state in a table, or why it does not run although it should."""
+    return state_text(server | {"state": _shown_state(server)}) + (", in rescue" if server.get("rescue_image") else "")
 
 
 def _cpu_text(server: dict[str, Any]) -> str:
@@ -261,7 +261,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("id", found["id"]),
             ("name", found["name"]),
             ("project", found["project"]),
-            ("state", shown_state(found)),
+            ("state", _shown_state(found)),
             ("reason", found.get("stall", {}).get("text")),
             ("fault", found["fault"]),
             (

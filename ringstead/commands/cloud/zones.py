@@ -19,7 +19,7 @@ import click
 from ringstead.commands.cloud.client import Controller, cloud_command, say, table, wait_option
 from ringstead.commands.cloud.hosts import az_list, report_drain
 from ringstead.commands.cloud.rehearse import rehearse
-from ringstead.commands.cloud.servers import shown_state
+from ringstead.commands.cloud.servers import state_cell
 from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
 from ringstead.commands.output import count_text, zone_text
@@ -68,7 +68,7 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
     if compute["servers"]:
         click.echo()
         rows = [
-            [each["name"], each["project"], shown_state(each), each["host"], each["group"]]
+            [each["name"], each["project"], state_cell(each), each["host"], each["group"]]
             for each in compute["servers"]
         ]
         table(["SERVER", "PROJECT", "STATE", "HOST", "GROUP"], rows)

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable, WrongState
-from scheduler.drivers.replication import COPIES
+from scheduler.drivers.replication import COPIES, FAILOVER_AFTER_S_MIN
 from scheduler.libvirt.agent.storage.tracking import Tracking, unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
@@ -301,7 +301,8 @@ async def _route(node: Node, group: Group, call: Call[None]) -> None:
             raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer") from None
         return
     with suppress(HypervisorError, trio.TooSlowError):
-        if (peer := node.peer(home)).is_silent:
+        peer, silent_s = node.peer(home), node.witness.report(trio.current_time()).silent_s.get(home, 0.0)
+        if peer.is_silent and silent_s < FAILOVER_AFTER_S_MIN:  # a failover would wait for each disk in turn
             with trio.move_on_after(_GLANCE_S):  # it may just have restarted
                 await peer.refresh()
         with trio.move_on_after(HANDOVER_S_MAX):
