@@ -42,6 +42,8 @@ class Condition:
     remedy: str
     hold_s: float
     """How long it must last before a person is told."""
+    names_its_time: bool = False
+    """Other figures in its text mean that it has happened again."""
 
 
 @dataclass(frozen=True)
@@ -115,7 +117,8 @@ def _hold_s(condition: Condition, current: Alert | None, delay_s: float) -> floa
     """None if the condition is no news. Figures change all the time, and other words mean that more or less is affected."""
     if current is None or condition.level > current.level:
         return condition.hold_s
-    if condition.level == current.level and _FIGURE.sub("", condition.text) == _FIGURE.sub("", current.text):
+    is_alike = _FIGURE.sub("", condition.text) == _FIGURE.sub("", current.text)
+    if condition.level == current.level and (condition.text == current.text if condition.names_its_time else is_alike):
         return None
     return max(condition.hold_s, min(DAY_S, _doubled(delay_s, current.revision)))
 

@@ -57,10 +57,10 @@ class Observer:
             unknown.remove(CONTROLLER_FAILOVER)
         with suppress(StoreError):
             findings += await self._trend.findings(health.cloud.storages if health.cloud else (), now_s)
-            if health.knows("storage-full:"):
-                unknown.remove(STORAGE_FILLING)
+            unknown.remove(STORAGE_FILLING)
 
         def knows(key: str) -> bool:
-            return key.partition(":")[0] not in unknown and health.knows(key)
+            kind, _, subject = key.partition(":")
+            return kind not in unknown and health.knows(f"storage-full:{subject}" if kind == STORAGE_FILLING else key)
 
         return observation_of(findings, knows, in_maintenance, delay_s)

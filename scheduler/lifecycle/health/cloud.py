@@ -71,7 +71,7 @@ def cloud_health(
         ]
     )
     problems = {link.record.name: link.problem for link in facts.links.values() if link.problem}
-    unknown += _OF_POOLS if problems else () if all(host.live for host in facts.hosts.values()) else _OF_HOSTS
+    unknown += _OF_POOLS if problems else _of_silent_hosts(facts)
     closed = (facts.hosts.get(host.id) for host in facts.records.hosts if host.maintenance)
     return CloudHealth(
         tuple(concerns),
@@ -88,6 +88,15 @@ def cloud_health(
         held_tasks=facts.other.held_tasks,
         pool_problems=problems,
     )
+
+
+def _of_silent_hosts(facts: CloudFacts) -> Iterator[str]:
+    """The keys that nobody can judge now. One in maintenance has no concern of its own."""
+    silent = {key: host.name for key, host in facts.hosts.items() if not host.live}
+    yield from (f"{kind}:{name}" for name in silent.values() for kind in ("servers-paused", "host-down"))
+    for sr in (sr for link in facts.links.values() if silent and link.inventory for sr in link.inventory.srs):
+        if sr.hosts <= silent.keys():
+            yield from (f"storage-full:{sr.uuid}", f"storage-low:{sr.uuid}")
 
 
 def backup_words(facts: CloudFacts, servers: Sequence[ServerRecord]) -> str:

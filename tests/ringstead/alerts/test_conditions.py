@@ -4,6 +4,8 @@ from dataclasses import replace
 
 from proxy.monitoring.health.verdict import Level
 from ringstead.alerts.conditions import observation_of, of_controller_failover
+from ringstead.alerts.debounce import _hold_s
+from ringstead.alerts.ledger import Alert
 from ringstead.alerts.storage_trend import StorageTrend
 from ringstead.processes.findings import Finding
 from scheduler.lifecycle.health.report import StorageSpace
@@ -25,6 +27,15 @@ def test_each_kind_waits_as_long_as_it_may_pass():
     assert holds([finding("objects:", Level.FAILING)]) == {"objects:": 60}
     assert holds(of_controller_failover("controller on 10.0.0.1", 0, 100)) == {"controller-failover:10.0.0.1": 0}
     assert not of_controller_failover("controller on 10.0.0.1", 0, 4000)
+
+
+def test_a_second_failover_is_news():
+    """Only the minutes in its text differ."""
+    found = (of_controller_failover("controller on 10.0.0.1", time_s, 600) for time_s in (0, 600))
+    first, second = (observation_of(each, lambda _: True, (), 120).conditions[0] for each in found)
+    alert = Alert(first.key, 1, first.level, first.text, first.remedy, 0)
+    assert _hold_s(first, alert, 120) is None
+    assert _hold_s(second, alert, 120)
 
 
 def test_maintenance_hides_only_what_it_explains():

@@ -55,7 +55,8 @@ async def test_a_server_is_down_with_its_host_unless_its_user_stopped_it(autojum
             "server web is down (host h1 does not answer)",
             "host h1 is down",
         ]
-        assert (health.text, "storage-full" in health.unknown) == ("1 down", True)
+        assert health.text == "1 down"
+        assert {key.partition(":")[2] for key in health.unknown} == {"h1", "h1-local"}
 
 
 async def test_a_paused_server_has_its_reason_and_a_silent_pool_makes_it_unknown(autojump_clock):
