@@ -62,10 +62,14 @@ def controller_findings(
         yield Finding(Level.WELL, text, f"run {_AUTOMATIC}", "one-controller")
 
 
-def controllers_without(controllers: Sequence[Controller], addresses: Collection[str]) -> Permission:
+def controllers_without(
+    controllers: Sequence[Controller], addresses: Collection[str], *, has_store: bool = True
+) -> Permission:
     """Whether a controller is active without these machines. The reason is empty if the cluster has none."""
     lost = [one for one in controllers if one.answers and one.address in addresses]
     left = [one for one in controllers if one.answers and one.address not in addresses]
+    if left and not has_store and all(one.failover == "automatic" for one in left):
+        return Permission(False, "no controller would be active, because the store would have no majority")
     if active := [one.node for one in left if one.active]:
         return Permission(True, f"the controller of {active[0]} stays active")
     is_manual = any(one.active and one.failover == "manual" for one in lost)

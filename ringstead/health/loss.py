@@ -15,8 +15,11 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
+from proxy.monitoring.health.availability import DOWN, DeviceState
 from proxy.monitoring.health.census import THOROUGH_S_MAX, CensusTaker
+from proxy.monitoring.health.verdict import Level, judge
 from proxy.store.model import StoreError
+from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from ringstead.errors import UsageError
 from ringstead.health.controllers import controllers_without
@@ -65,19 +68,34 @@ async def may_stop(
     objects = await trio.to_thread.run_sync(
         maintenance.may_stop, addresses, cluster.rings, states, _replicators(machines), census
     )
+    has_store = await _keeps_majority(cluster, states, addresses)
     if power_off:
-        return without_power(objects, machines, addresses, allow_restarts=allow_restarts, ignored=ignored)
-    return without_services(objects, machines, addresses)
+        return without_power(
+            objects, machines, addresses, allow_restarts=allow_restarts, ignored=ignored, has_store=has_store
+        )
+    return without_services(objects, machines, addresses, has_store=has_store)
 
 
 async def controllers_without_zone(settings: ServiceConfig, store: ObjectStore, zone: str) -> Permission:
     """For a cluster of nodes. `zone` is written with its region: `r1z2`."""
     machines = await ask_machines(settings, store)
     inside = [one.place.address for one in machines.members if f"r{one.place.region}z{one.place.zone}" == zone]
-    return controllers_without(machines.controllers, inside) if machines.record else _NO_RECORD
+    has_store = await _keeps_majority(
+        store.cluster, states_of(store.cluster, await ask_statistics(store.cluster)), inside
+    )
+    return controllers_without(machines.controllers, inside, has_store=has_store) if machines.record else _NO_RECORD
 
 
-def without_services(objects: Permission, machines: Machines, addresses: Sequence[str]) -> Permission:
+async def _keeps_majority(cluster: Cluster, states: Mapping[int, DeviceState], addresses: Collection[str]) -> bool:
+    """Full devices count: they still take the controller's records."""
+    kept = {number for number, replica in cluster.replicas.items() if replica.device.node not in addresses}
+    after = {number: replace(state, full="") if number in kept else DOWN for number, state in states.items()}
+    return (await trio.to_thread.run_sync(judge, cluster.rings, after)).level != Level.FAILING
+
+
+def without_services(
+    objects: Permission, machines: Machines, addresses: Sequence[str], *, has_store: bool = True
+) -> Permission:
     """The answer for the objects, with all else counted. The loss of the controller is told, but is no reason for a no."""
     loss, ring = _loss_of(machines), health_of(machines.ring_news)
     if ring and addresses[1:]:
@@ -85,7 +103,7 @@ def without_services(objects: Permission, machines: Machines, addresses: Sequenc
         if disks is None:
             return Permission(False, "the state of the ring disks is unknown")
         ring = replace(ring, stops={addresses[0]: disks})
-    details = _details("controller", [controllers_without(machines.controllers, addresses).reason])
+    details = _details("controller", [controllers_without(machines.controllers, addresses, has_store=has_store).reason])
     if loss and loss.guests:
         details += (
             f"servers: {loss.guests:,} would stay there; before a reboot, run `ringstead node may-stop --power-off`",
@@ -100,12 +118,13 @@ def without_power(
     *,
     allow_restarts: bool = False,
     ignored: Collection[str] = (),
+    has_store: bool = True,
 ) -> Permission:
     """The same for whole machines. The reason for a no is the first obstacle, and the details have every part.
 
     The parts `ignored`, by their titles in the details, are no obstacle.
     """
-    loss, control = _loss_of(machines), controllers_without(machines.controllers, addresses)
+    loss, control = _loss_of(machines), controllers_without(machines.controllers, addresses, has_store=has_store)
     details = _details("objects", [objects.reason.replace("all data keeps", "every object keeps")])
     obstacles = [] if objects.may_stop or "objects" in ignored else [objects.reason]
     has_ring = health_of(machines.ring_news) is not None

@@ -187,7 +187,10 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
         objects,
         ring,
         cloud,
-        machines.controllers,
+        [
+            *machines.controllers,
+            *(Controller(name, "", answers=False) for name in machines.absent_controllers if machines.assigned.entries),
+        ],
         [service for _, service in silent],
         pending,
         store,

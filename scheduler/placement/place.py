@@ -243,4 +243,4 @@ def _no_sr_message(request: VolumeRequest, counts: dict[str, int]) -> str:
     if not kinds.isdisjoint((reasons.SR_SPACE, reasons.NO_LIMITS)):
         kinds = kinds - {reasons.SR_TYPE}
     why = reasons.advice(kinds) if counts else _NO_HOSTS
-    return f"no SR can take volume {disk.name or disk.disk_id} ({-(-disk.size_bytes // MIB)} MiB): {why}"
+    return f"no storage can take volume {disk.name or disk.disk_id} ({-(-disk.size_bytes // MIB)} MiB): {why}"

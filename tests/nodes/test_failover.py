@@ -118,7 +118,9 @@ def test_the_node_with_the_guest_and_the_controller_dies(site: CloudSite) -> Non
     lost = worst_node(site)
     with survived(site, lost):
         lost.power_cut()
-    assert lost.name in site.nodes[lost.number % 3]("status", None)
+    other = site.nodes[lost.number % 3]
+    assert f"{lost.name} is down" in other("status", None)
+    assert "no controller would be active" in other(f"zone lose z{other.number}")
 
 
 @full_size_only

@@ -176,8 +176,8 @@ class _Maintenance:
 
     def _refuse(self, obstacles: list[str]) -> None:
         if obstacles:
-            lines = "".join(f"\n  {each}" for each in obstacles) if obstacles[1:] else f" {obstacles[0]}"
-            raise RingsteadError(f"{self.member.name} cannot go into maintenance, and nothing was changed:{lines}")
+            why = ". Also, ".join(obstacles)
+            raise RingsteadError(f"{self.member.name} cannot go into maintenance, and nothing was changed: {why}")
 
     def hand_over(self) -> None:
         """Before any server moves, because a change of controller interrupts migrations."""

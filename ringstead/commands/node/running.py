@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from ringstead.errors import UsageError
 from ringstead.node import launch, network
 from ringstead.node.location import node_file
 from ringstead.node.run import check_address, run_node
@@ -70,6 +71,12 @@ def stop() -> None:
 def restart(controller: bool) -> None:
     """Check node.toml, then stop and start this node. It warns first if that interrupts clients."""
     node = Node.load(node_file())
+    is_off = node.runs_controller and node.settings.tables.get("controller", {}).get("failover") == "off"
+    if is_off and node.assignment.failover == "automatic":
+        raise UsageError(
+            'failover = "off" would stop the other controllers, which may have newer records; remove it, '
+            "or first run `ringstead controller failover manual` while this node's controller is active"
+        )
     if controller:
         click.echo(f"{node.member} runs {'a' if launch.restart_controller(node) else 'no'} controller.")
         return

@@ -192,7 +192,8 @@ class ZoneDrill:
             for key, workload in known.items():
                 workload.see(now[key][1], self._now_s(), self._cut_off)
         disks = ((await self._ask("ShowRingHealth"))["answer"] or {}).get("disks", {})
-        self._stalled_count = self._stalled_count + 1 if disks.get("stalled") else 0
+        is_stalled = disks.get("stalled") or disks.get("unknown")  # without a majority, no host can list them
+        self._stalled_count = self._stalled_count + 1 if is_stalled else 0
         for state, count in disks.items():
             seen.disks[state] = max(count, seen.disks.get(state, 0))
         return True

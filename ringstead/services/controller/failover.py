@@ -352,7 +352,7 @@ async def require_newest(database: Path, stored: StoredDatabase) -> None:
             if (head := await stored.head()) and head.has_heartbeat and not marker.owns(head):
                 raise RingsteadError(
                     f'{head.holder} has newer records than this machine; remove failover = "off" here, '
-                    "and set it again once this controller is the active one"
+                    "and restart the node"
                 )
 
 

@@ -88,7 +88,7 @@ async def plan_drain(job: Job) -> Outcome:
         looks=kept.looks,
         stuck=tuple(stuck),
     )
-    if not children and all(server in kept.stranded for server in left):
+    if not children and not arriving and all(server in kept.stranded for server in left):
         return await _end(job, requests, kept, unfenced)
     job.progress(moved / max(1, moved + len(left)))
     return Outcome(data=kept)

@@ -10,6 +10,7 @@ from scheduler.lifecycle.actions.drain import requests_on, together
 from scheduler.lifecycle.failover.plan import FailoverPlan, in_order, obstacles
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.request import ServerRequest
+from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import ServerRecord
 
@@ -36,6 +37,7 @@ async def plan_for(
     for server in (server for server in able if server.id not in targets):
         why = plan.stranded.get(server.id, "it has no claim; `ringstead reconcile` says why")
         if server.zone and not server.may_leave_zone:
+            why = f"no other host in zone {zone_label(server.zone)} can take it" if server.id in plan.stranded else why
             why += f"; `ringstead server set {server.name} --leave-zone` lets it leave its zone"
         stranded[server.id] = why
     groups = [tuple(move.server.request.server_id for move in moves) for moves in together(plan.moves).values()]

@@ -88,7 +88,9 @@ def with_room(health: CloudHealth, shortfalls: Mapping[str, int]) -> CloudHealth
         if count:
             text = f"without {name}, {'1 server' if count == 1 else f'{count:,} servers'} would find no other host"
             concern = Concern("no-room", "", text, "`ringstead zone lose` says which, and why", is_advice=True)
-            return replace(health, room=f"no room to lose a {kind}", concerns=(*health.concerns, concern))
+            return replace(
+                health, room=f"some would find no other host if a {kind} fails", concerns=(*health.concerns, concern)
+            )
     return (
         replace(health, room=f"the other hosts have room if a {max(worst)} fails")
         if worst and not health.unknown

@@ -50,7 +50,7 @@ async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.a
     """For new servers and volumes, and for later growth and attachment."""
     cloud.pool.traits = replace(QEMU, disks_max=2, disk_bytes_max=2 * GIB)
     await cloud.look()
-    with pytest.raises(ServiceError, match="no SR can take"):
+    with pytest.raises(ServiceError, match="no storage can take"):
         await cloud.ask(volumes.CreateVolume("large", "demo", 3 * GIB))
     with pytest.raises(ServiceError, match="more disks than hosts allow"):
         await cloud.create("many", block_devices=[BlockDevice(size_bytes=GIB)] * 2)

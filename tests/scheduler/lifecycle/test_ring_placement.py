@@ -106,7 +106,7 @@ async def test_an_earlier_cloud_keeps_its_default_until_the_operator_changes_it(
     await cloud.new_volume("data")
     await cloud.do(servers.MigrateServer("old", "demo", "h2"))
     assert places(cloud) == {"old root": ("h2-local",), "new root": ALL, "data": ALL}
-    with pytest.raises(ServiceError, match="no SR can take"):
+    with pytest.raises(ServiceError, match="no storage can take"):
         await cloud.new_volume("nas", storage="shared")
 
 

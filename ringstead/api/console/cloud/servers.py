@@ -134,7 +134,7 @@ async def servers(visit: Visit) -> Page:
             "Addresses": lambda one: tuple(Code(each.address) for each in one.addresses),
             "CPU": cpu,
             "Memory": memory,
-            "Place": lambda one: (zone_label(one.zone), one.host if admin else ""),
+            "Place": lambda one: ("" if one.record.left_zone else zone_label(one.zone), one.host if admin else ""),
             HEADING: safety,
             **({"Tags": lambda one: ", ".join(one.record.tags)} if any(one.record.tags for one in found) else {}),
         },

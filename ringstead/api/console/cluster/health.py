@@ -106,7 +106,9 @@ def health_facts(health: Health, objects: Verdict) -> Facts:
     facts["Servers"] = state("servers-down", "servers-paused", "single-copy"), ", ".join(counts)
     facts["Routers"] = state("routers-down", "balancers-down")
     roles = ", ".join(map(str, health.controllers))
-    facts["Controllers"] = state("controller-down", "no-controller", "one-controller"), roles
+    control = state("controller-down", "no-controller", "one-controller")
+    is_degraded = control is _UNKNOWN and not all(one.answers for one in health.controllers)
+    facts["Controllers"] = Badge("degraded", "warn") if is_degraded else control, roles
     if cloud and cloud.room:
         facts["Spare capacity"] = state("no-room"), cloud.room
     return Facts("Health", facts)

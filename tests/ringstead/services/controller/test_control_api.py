@@ -48,7 +48,7 @@ def asked(world: World, *requests: tuple[str, dict[str, Any]]) -> list[dict[str,
         ("server.create", {**SERVER, "name": "big", "flavor": "giant"}, "server big is not created: no host can take"),
         ("server.create", {**SERVER, "name": "far", "zone": "z1", "required_traits": ["gpu"]}, "trait"),
         ("server.create", {**SERVER, "name": "one", "project": "poor"}, "would have 1 servers, its quota is 0"),
-        ("volume.create", {"name": "huge", "size_bytes": 100 * GIB}, "volume huge is not created: no SR can take"),
+        ("volume.create", {"name": "huge", "size_bytes": 100 * GIB}, "volume huge is not created: no storage can take"),
         ("volume.create", {"name": "v", "size_bytes": GIB, "project": "poor"}, "would have 1 volumes, its quota is 0"),
     ],
 )
