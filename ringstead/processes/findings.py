@@ -34,6 +34,7 @@ _OUTAGES: Final = {
 _HEADLINES: Final = {
     **_OUTAGES,
     "single-copy": "Some servers have a single copy",
+    "single-copy-volumes": "Some volumes have a single copy",
     "one-controller": "No other controller would take over",
     "no-room": "Not all servers could restart after a failure",
 }

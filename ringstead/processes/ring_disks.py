@@ -102,6 +102,9 @@ def ring_findings(health: RingHealth | None) -> list[Finding]:
 
 def of_objects_only(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:
     """The store's verdict, which must not say "all data" beside findings about the copies of disks."""
-    if any(one.kind == "single-copy" or (one.kind == "ring-disks" and one.level > Level.ATTENTION) for one in findings):
+    if any(
+        one.kind.startswith("single-copy") or (one.kind == "ring-disks" and one.level > Level.ATTENTION)
+        for one in findings
+    ):
         return replace(verdict, text=verdict.text.replace("all data has", "every object has"))
     return verdict

@@ -169,6 +169,17 @@ def test_any_two_return_after_a_power_cut(site: CloudSite, offset: int) -> None:
 
 
 @full_size_only
+def test_a_restart_of_the_node_keeps_its_guest(site: CloudSite) -> None:
+    """It warns of the pause."""
+    with site.session() as guest:
+        before = guest(BOOT_ID)
+    assert f"server {SERVER} pauses" in worst_node(site)("node restart")
+    await_repair(site)
+    with site.session() as guest:
+        assert guest(BOOT_ID) == before
+
+
+@full_size_only
 def test_a_drill_reports_the_failover(site: CloudSite) -> None:
     """It does nothing without consent, or from inside the zone."""
     lost = worst_node(site)

@@ -24,7 +24,7 @@ from scheduler.lifecycle.safety.words import listed, named
 from scheduler.placement.resources import is_full
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import RouterRecord
-from scheduler.records.types import ServerRecord, ServerState, VolumeRecord
+from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
 
 NEARLY_FULL_SHARE: Final = 0.9
 START_S: Final = 30.0
@@ -68,6 +68,7 @@ def cloud_health(
             *_of_storages(storages),
             *_of_backups(backups),
             *_of_single_copies(facts, single),
+            *_of_detached_volumes(facts),
         ]
     )
     problems = {link.record.name: link.problem for link in facts.links.values() if link.problem}
@@ -219,6 +220,17 @@ def _of_single_copies(facts: CloudFacts, servers: Sequence[ServerRecord]) -> Ite
             facts.without_backup(servers)
         )
         yield Concern("single-copy", "", f"{text}, {backup_words(facts, servers)}", remedy, is_advice=True)
+
+
+def _of_detached_volumes(facts: CloudFacts) -> Iterator[Concern]:
+    """An attached one counts for its server."""
+    local = {sr.uuid for link in facts.links.values() if link.inventory for sr in link.inventory.srs if not sr.shared}
+    found = [each for each in facts.records.volumes if each.sr_id in local and each.state is VolumeState.AVAILABLE]
+    if found:
+        text = f"{named('volume', list(map(displayed, found)), 'has', 'have')} a single copy"
+        yield Concern(
+            "single-copy-volumes", "", text, "keep backups, or use the ring or shared storage", is_advice=True
+        )
 
 
 def _bounded(concerns: Iterable[Concern]) -> tuple[list[Concern], list[str]]:

@@ -91,6 +91,14 @@ async def test_single_copies_are_named_with_their_backups(autojump_clock):
         assert "hourly is more than one interval behind" in (await texts(cloud, "backup-failed"))[0]
 
 
+async def test_a_detached_volume_with_a_single_copy_is_named(autojump_clock):
+    """One on the ring is not."""
+    async with ring_cloud() as cloud:
+        for storage in ("local", "ring"):
+            await cloud.new_volume(f"on-{storage}", storage=storage)
+        assert await texts(cloud, "single-copy-volumes") == ["volume on-local has a single copy"]
+
+
 async def test_full_storage_is_named_and_long_lists_are_cut(autojump_clock):
     """What is cut off counts as unknown, so that its alert does not end."""
     async with ring_cloud() as cloud:

@@ -32,10 +32,9 @@ _PAGES: Final = {
     "/networks/load-balancers": ("balancers-down",),
     "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
     "/pools": ("pool-down",),
-    "/storage": (
-        "storage-full",
-        "storage-low",
-    ),
+    "/storage": ("storage-full", "storage-low"),
+    "/volumes": ("single-copy-volumes",),
+    "/backups": ("backup-failed",),
     "/nodes": ("node-down", "node-maintenance", "service", "controller-down", "no-controller", "one-controller"),
     "/ring": ("pending", "move"),
 }

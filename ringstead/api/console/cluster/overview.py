@@ -46,7 +46,6 @@ from ringstead.api.console.frame.view import (
     Size,
     Table,
     Tile,
-    Time,
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.site_links import visible_links
@@ -349,6 +348,8 @@ async def _failures(visit: Visit, parts: _Parts) -> None:
 
 async def _backups(visit: Visit, parts: _Parts) -> None:
     found = await visit.shared(BackupSummaries).get(parts.project, lambda: visit.ask(ShowProtection(parts.project)))
+    if parts.health and not (found and found.problems):  # the survey also knows of failed backups without a schedule
+        parts.findings += [one for one in parts.health.findings if one.kind == "backup-failed"]
     if found is None:
         parts.tiles.append(Tile("Backed up", "…", "Counting backups"))
         return
@@ -391,7 +392,7 @@ async def _tasks(visit: Visit, parts: _Parts) -> None:
                 "Progress": lambda task: Meter(
                     task.progress, task.error or stage_text(task.kind, task.stage), progress=True
                 ),
-                "Started": lambda task: Time(task.created_s),
+                "Age": lambda task: age_text(max(0.0, visit.backend.store.now_us() / 1e6 - task.created_s)),
             },
             title="Running tasks",
             empty="No task is running.",
