@@ -65,5 +65,8 @@ def _condition(finding: Finding, delay_s: float) -> Condition:
         hold_s = delay_s / 2
     elif level == Level.ATTENTION and finding.kind in _SLOW:
         hold_s = SLOW_FACTOR * delay_s
+    text, node = finding.text, finding.subject.partition("/")[0]
+    if finding.kind == "service" and node not in text:  # `status` does not name its own machine
+        text += f" on {node}"
     is_failover = finding.kind in ("failover", CONTROLLER_FAILOVER)
-    return Condition(finding.key, int(level), one_line(finding.text), one_line(finding.remedy), hold_s, is_failover)
+    return Condition(finding.key, int(level), one_line(text), one_line(finding.remedy), hold_s, is_failover)

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES
 from scheduler.drivers.replication import RING
+from scheduler.drivers.stalls import Ending
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.health.facts import SUBJECTS_MAX, CloudFacts
 from scheduler.lifecycle.health.report import CloudHealth, Concern, StorageSpace
@@ -24,7 +25,7 @@ from scheduler.lifecycle.safety.words import listed, named
 from scheduler.placement.resources import is_full
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import RouterRecord
-from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
+from scheduler.records.types import Restart, ServerRecord, ServerState, VolumeRecord, VolumeState
 
 NEARLY_FULL_SHARE: Final = 0.9
 START_S: Final = 30.0
@@ -61,6 +62,7 @@ def cloud_health(
     concerns, unknown = _bounded(
         [
             *_of_servers(facts, troubled),
+            *_of_servers_left_off(facts),
             *_of_hosts(facts),
             *_of_network(facts, "routers-down", "router", routers),
             *_of_network(facts, "balancers-down", "load balancer", balancers),
@@ -144,6 +146,18 @@ def _of_servers(facts: CloudFacts, troubled: Iterable[tuple[ServerRecord, _Cause
         yield Concern(
             f"servers-{state}", subject, f"{named('server', names, 'is', 'are')} {state} ({why})", cause.remedy
         )
+
+
+def _of_servers_left_off(facts: CloudFacts) -> Iterator[Concern]:
+    """Only advice, because their users have chosen this."""
+    off = [
+        each for each in facts.records.servers if each.restart is Restart.NEVER and each.state is ServerState.STOPPED
+    ]
+    vms = (vm for link in facts.links.values() if off and link.inventory for vm in link.inventory.vms)
+    failed = {vm.server_id for vm in vms if vm.ending is Ending.FAILURE}
+    if names := facts.names(each for each in off if each.id in failed):
+        text = f"{named('server', names, 'is', 'are')} off after a failure, because of `--restart never`"
+        yield Concern("servers-left-off", "", text, "use `ringstead server start`", is_advice=True)
 
 
 def _of_hosts(facts: CloudFacts) -> Iterator[Concern]:

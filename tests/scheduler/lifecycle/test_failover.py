@@ -15,6 +15,7 @@ from scheduler.records.types import LEAVE_ZONE
 from scheduler.service import hosts, servers
 from scheduler.service.errors import ServiceError
 from scheduler.service.fencing import FenceHost, ShowHostFencing
+from scheduler.service.health import ShowCloudHealth
 from scheduler.service.maintenance import BeginMaintenance, EndMaintenance
 from scheduler.service.ring_upkeep import SetRingUpkeep
 from scheduler.service.servers import CreateGroup
@@ -165,3 +166,19 @@ async def test_a_fenced_host_rejoins_after_its_maintenance(cloud, host):
     assert await state_after_repair(cloud, host) == "maintenance"
     await cloud.ask(EndMaintenance("h3"))
     assert await state_after_repair(cloud, host) == "up"
+
+
+@simulated
+async def test_a_server_that_never_restarts_is_named_until_it_runs(cloud, host):
+    """Also after its host is back."""
+
+    async def kinds() -> set[str]:
+        return {each.kind for each in (await cloud.ask(ShowCloudHealth())).concerns}
+
+    await cloud.create("web", host, restart="never")
+    await lose(cloud, host)
+    await state_after_repair(cloud, host)
+    assert await kinds() == {"servers-left-off"}
+    await cloud.ask(servers.SwitchServer("web", "demo", PowerAction.START))
+    await cloud.until_none(30, cloud.open_tasks)
+    assert not await kinds()

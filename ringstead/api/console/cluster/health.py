@@ -27,7 +27,7 @@ from scheduler.lifecycle.safety.disks import Safety
 WAIT_S_MAX: Final = 3.0
 SHOWN_S_MAX: Final = 60.0
 _PAGES: Final = {
-    "/servers": ("servers-down", "servers-paused", "servers-unknown", "single-copy"),
+    "/servers": ("servers-down", "servers-paused", "servers-unknown", "servers-left-off", "single-copy"),
     "/networks/routers": ("routers-down",),
     "/networks/load-balancers": ("balancers-down",),
     "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
@@ -102,7 +102,7 @@ def health_facts(health: Health, objects: Verdict) -> Facts:
         facts["Ring disks"] = state("ring-disks"), safe
     words = {name: name for name in ("running", "down", "paused", "unknown")} | {"single_copy": "with a single copy"}
     counts = [f"{count:,} {word}" for name, word in words.items() if cloud and (count := cloud.counts.get(name))]
-    facts["Servers"] = state("servers-down", "servers-paused", "single-copy"), ", ".join(counts)
+    facts["Servers"] = state("servers-down", "servers-paused", "servers-left-off", "single-copy"), ", ".join(counts)
     facts["Routers"] = state("routers-down", "balancers-down")
     roles = ", ".join(map(str, health.controllers))
     control = state("controller-down", "no-controller", "one-controller")
