@@ -169,6 +169,22 @@ def test_any_two_return_after_a_power_cut(site: CloudSite, offset: int) -> None:
 
 
 @full_size_only
+def test_a_node_with_many_guests_and_a_standby_dies(site: CloudSite) -> None:
+    """The active controller notices it by itself."""
+    active, names = worst_node(site), [f"s{number}" for number in range(8)]
+    lost = site.nodes[active.number % 3]
+    zone = f"--zone z{lost.number} --leave-zone"
+    active(f"host enable {lost.name}")
+    with ExitStack() as stack:
+        for name in names:
+            active(f"server create {name} --flavor demo --image demo --network lan {zone} --wait")
+            stack.callback(active, f"server delete {name} --wait")
+        lost.power_cut()
+        print(f"{time.strftime('%T')} {lost.name} has failed")
+        until(lambda: sum(len(node.guests()) for node in site.nodes) == 1 + len(names), "all guests run")
+
+
+@full_size_only
 def test_a_restart_of_the_node_keeps_its_guest(site: CloudSite) -> None:
     """It warns of the pause."""
     with site.session() as guest:

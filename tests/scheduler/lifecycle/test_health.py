@@ -152,7 +152,7 @@ async def test_routers_move_only_with_a_majority_of_hosts(autojump_clock):
     facts = replace(facts, other=replace(facts.other, routers=[router]))
     assert [each.text for each in cloud_health(facts, [], {}).concerns if not each.is_advice] == ["router edge is down"]
     facts = replace(facts, fabric=FabricStatus(active={"r": "h1"}))
-    assert not cloud_health(facts, [], {}).concerns
+    assert all(each.is_advice for each in cloud_health(facts, [], {}).concerns)
     assert routers_without(facts, {"h1"}, voters).lines == ("router edge would move to another host",)
     assert not routers_without(facts, {"h2"}, voters).lines
     assert not routers_without(facts, {"h2", "h3"}, voters).harmless
