@@ -52,7 +52,7 @@ class DaemonNode:
     async def notice(self, small: SmallCluster) -> None:
         """Wait until it is connected to exactly the devices that are served."""
         clients = [(n, one.client) for side in (self.peers.by_id, self.cluster.replicas) for n, one in side.items()]
-        while any(client.checked != (small.nodes[number].device is not None) for number, client in clients):
+        while any({one.checked, one.connected} != {small.nodes[n].device is not None} for n, one in clients):
             await trio.sleep(0.01)
 
 
