@@ -37,6 +37,7 @@ import trio
 from scheduler.drivers.replication import Replication
 from scheduler.drivers.stalls import Ending, Stall
 from scheduler.drivers.traits import NO_LIMITS, DiskLimits, Traits
+from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import Firmware
 
 ImageFormat: TypeAlias = Literal["raw", "vhd"]
@@ -139,6 +140,8 @@ class HostFacts:
     """What runs its guests, where a pool's hosts can differ: `kvm`, `xen` or `emulation`."""
     fenced: bool = False
     """It was declared dead and has not answered since. Only drivers with `scheduler.drivers.fencing` report it."""
+    machine_types: tuple[str, ...] = ()
+    """QEMU's versioned ones, the newest first. Empty if the host offers no choice of virtual hardware."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,6 +364,8 @@ class Hardware:
     nvram: Mapping[str, str] | None = field(default=None, repr=False, hash=False)
     has_vendor_device: bool | None = None
     """The PCI device by which Windows Update offers PV drivers. Windows that got its drivers so needs it to boot."""
+    virtual: VirtualHardware | None = None
+    """Only for hosts with `HostFacts.machine_types`. None changes nothing."""
 
 
 @dataclass(frozen=True, slots=True)

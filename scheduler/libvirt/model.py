@@ -17,6 +17,7 @@ from scheduler.drivers.replication import Replication
 from scheduler.drivers.stalls import Ending, Stall
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.definitions import Definition
+from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import Firmware
 
 SLOTS_MAX: Final = 16
@@ -160,6 +161,7 @@ class Vm:
     """How many have begun: see `RevertVm`."""
     system_uuid: str = ""
     """What the guest reads as its product UUID and serial number (SMBIOS). Empty: `uuid`, and no serial number."""
+    hardware: VirtualHardware = PLAIN
 
     @property
     def media(self) -> tuple[Slot, ...]:

@@ -83,6 +83,8 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         boot_volume=boot.name if boot else "",
         storage=desk.checked_storage(wanted.storage),
         data_disk_bytes=tuple(each.disk_bytes for each in data_images(image)) if image else (),
+        hardware=wanted.hardware,
+        chosen_hardware=wanted.hardware,
     )
     if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} is both required and forbidden")

@@ -10,6 +10,7 @@ from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.networks import ports
+from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import Firmware
 
 
@@ -87,6 +88,8 @@ class NewServer:
     root_tag: str = field(default="", kw_only=True)
     """The device tag of its own root disk."""
     notes: ServerNotes = field(default_factory=ServerNotes)
+    hardware: VirtualHardware = field(default=PLAIN, kw_only=True)
+    """It outranks the image's properties."""
 
     @property
     def all_volumes(self) -> Sequence[str]:

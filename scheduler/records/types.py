@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
 from typing import Any, Final
 
+from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
 
 
@@ -303,6 +304,12 @@ class ServerOptions(JsonFields):
     """`local`, `shared` or `ring` if its own disks must be on that kind of storage."""
     data_disk_bytes: tuple[int, ...] = field(default=(), metadata=OMIT_DEFAULT)
     """The sizes of the further disks of its image."""
+    hardware: VirtualHardware = field(default=PLAIN, metadata=OMIT_DEFAULT)
+    """What it has: `chosen_hardware`, and what its image asks for if its host can provide that."""
+    chosen_hardware: VirtualHardware = field(default=PLAIN, metadata=OMIT_DEFAULT)
+    """What its owner has asked for."""
+    drivers_iso: str = field(default="", metadata=OMIT_DEFAULT)
+    """The name of the image in its second CD drive."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Slot, Vm
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.libvirt.view import View
+from scheduler.records.hardware import PLAIN
 from scheduler.records.types import Firmware
 
 UNDO_S_MAX: Final = 30.0
@@ -58,6 +59,7 @@ def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:
         cd=None if spec.cd is None else Slot(0, spec.cd.disk_id, spec.cd.sr, read_only=True),
         nics=tuple(Nic(position, bridge_of(view, nic.network), nic.mac) for position, nic in enumerate(spec.nics)),
         system_uuid=spec.server_id if _UUID.fullmatch(spec.server_id) else "",
+        hardware=spec.hardware.virtual or PLAIN,
     )
 
 

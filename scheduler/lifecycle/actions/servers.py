@@ -179,7 +179,10 @@ async def create_server(job: Job) -> Outcome:
         server.template,
         disks=tuple(map(with_copies, (*from_image.data_disks(images, server, image, srs), *drive))),
         cd=cd and with_copies(cd),
-        hardware=from_image.hardware(server.firmware, image),
+        hardware=replace(
+            from_image.hardware(server.firmware, image),
+            virtual=None if server.options.hardware.is_plain else server.options.hardware,
+        ),
         nics=nics,
         root_is_volume=server.boots_from_volume,
     )
