@@ -142,6 +142,8 @@ class HostFacts:
     """It was declared dead and has not answered since. Only drivers with `scheduler.drivers.fencing` report it."""
     machine_types: tuple[str, ...] = ()
     """QEMU's versioned ones, the newest first. Empty if the host offers no choice of virtual hardware."""
+    offers_tpm: bool = False
+    """It can run servers whose `VirtualHardware` has a TPM."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,7 +99,7 @@ class VmSnapshot:
     unfinished: bool = False
     firmware: Firmware = Firmware.BIOS
     nvram: bytes = field(default=b"", repr=False)
-    """The UEFI variables, compressed. They hold the boot entries for these disks."""
+    """The packed `Nvram`. It holds the boot entries and the keys for these disks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,7 +202,7 @@ class VmReport:
     power: PowerState
     overhead_bytes: int = 0
     nvram: bytes = field(default=b"", repr=False)
-    """Its UEFI variables, compressed: another host needs them if this one dies."""
+    """Its packed `Nvram`: another host needs it if this one dies."""
     guest: Guest = field(default=Guest(), compare=False)
     stall: Stall | None = field(default=None, compare=False)
     ending: Ending = Ending.UNKNOWN

@@ -292,6 +292,7 @@ class Takeover:
             tuple(sorted(silent)),
             ring_disks_of(hosts.view, vm.server_id),
             is_unasked,
+            is_home=placed.host == host,
         )
         await hosts.call(host, call)
         for end in sorted(((ends | silent) & view.hosts.keys()) - {host}):

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import Gone, NextHost, Superseded, TryAgain, Unreachable, WrongState
-from scheduler.libvirt.agent import holding
+from scheduler.libvirt.agent import holding, tpm
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.domain_xml import NAME_PREFIX
@@ -36,6 +36,7 @@ async def begin_vm(host: Host, call: BeginVm, channel: Channel) -> bool:
         if not host.identity.enabled:
             raise NextHost(f"host {host.name} is disabled")
         await require_bridges(host, vm)
+        await tpm.require(host, vm)
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
             host.storage(slot.sr)
@@ -51,6 +52,8 @@ async def finish_vm(host: Host, call: FinishVm, channel: Channel) -> None:
             raise Superseded(f"server {call.server_id} was taken over by a later build, or deleted")
         for slot in vm.media:
             await holding.take(host, vm, slot.sr, slot.disk_id)
+        if vm.unfinished and vm.hardware.has_tpm:
+            await tpm.create(host, vm)
         await host.vms.save(replace(vm, unfinished=False))
 
 

@@ -27,6 +27,7 @@ class Machine:
     qemu_ids: tuple[int, int] | None = None
     has_hvm: bool = True
     """False on a Xen host that can run only paravirtualized guests."""
+    libvirt_version: int = 0
 
     @property
     def is_xen(self) -> bool:
@@ -77,7 +78,15 @@ def read_machine(connection: Any, wanted: str) -> Machine:
         f"libvirt {_dotted(connection.getLibVersion())}, {connection.getType()} {_dotted(connection.getVersion())}"
     )
     has_hvm = ElementTree.fromstring(capabilities).find("guest[os_type='hvm']") is not None
-    return Machine(hypervisor, memory_mib * MIB, cpu_count, version, qemu_ids(capabilities), has_hvm)
+    return Machine(
+        hypervisor,
+        memory_mib * MIB,
+        cpu_count,
+        version,
+        qemu_ids(capabilities),
+        has_hvm,
+        libvirt_version=connection.getLibVersion(),
+    )
 
 
 def _dotted(version: int) -> str:

@@ -28,7 +28,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     WrongState,
 )
-from scheduler.libvirt.agent import holding, ports, xen, xen_xml
+from scheduler.libvirt.agent import holding, ports, tpm, xen, xen_xml
 from scheduler.libvirt.agent.access import create_nvram, keep_readable
 from scheduler.libvirt.agent.adopted_xml import description
 from scheduler.libvirt.agent.channel import Channel, Handlers
@@ -192,7 +192,8 @@ async def _start(host: Host, vm: Vm) -> None:
         probe = firmware_probe_xml(vm, platform, str(uuid.uuid4()))
         await host.libvirt.call(create_nvram, host.libvirt.connection, probe, nvram)
     await ports.plug(host, vm)
-    await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
+    async with tpm.attached(host, vm, xml) as xml:
+        await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
     await ports.announce(host, vm)
 
 
@@ -252,7 +253,8 @@ async def _resume(host: Host, vm: Vm) -> None:
         return
     xml = relocated(saved, vm, files, await holding.media(host, vm))
     await ports.plug(host, vm)
-    await _restore(host, files.memory, xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
+    async with tpm.attached(host, vm, xml) as xml:
+        await _restore(host, files.memory, xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
     await ports.announce(host, vm)
 
 

@@ -12,6 +12,7 @@ import trio
 
 from scheduler.drivers.hypervisor import HostFacts, PowerState, VmFacts
 from scheduler.drivers.stalls import Ending, Stall, StallReason
+from scheduler.libvirt.agent import tpm
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import is_stalled
 from scheduler.libvirt.agent.foreign import with_devices
@@ -98,6 +99,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         enabled=host.identity.enabled,
         live=True,
         tags=frozenset({machine.hypervisor}),
+        offers_tpm=not await tpm.obstacle(host),
         booted_s=host.identity.booted_s,
         zone=settings.zone,
         hypervisor=machine.hypervisor,
@@ -130,7 +132,7 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
     else:
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
     guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()
-    nvram = b"" if vm.firmware is Firmware.BIOS else host.vms.read_nvram(vm.server_id)
+    nvram = b"" if vm.firmware is Firmware.BIOS and not vm.hardware.has_tpm else host.vms.read_nvram(vm.server_id)
     return VmReport(vm, power, overhead_bytes, nvram, guest)
 
 

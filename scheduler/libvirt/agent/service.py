@@ -38,6 +38,7 @@ from scheduler.libvirt.agent import (
     snapshots,
     stalls,
     takeover,
+    tpm,
     volumes,
 )
 from scheduler.libvirt.agent.channel import Handlers, answer
@@ -91,6 +92,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     added_storage.tend_added_storage,
     ring.follow_ring,
     stalls.watch_stalls,
+    tpm.watch_nvram,
     lambda host: host.runs.keep(),
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""

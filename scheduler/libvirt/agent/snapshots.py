@@ -29,6 +29,7 @@ from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDisk, SnapshotVm
 from scheduler.libvirt.model import Disk, Slot, Vm, VmSnapshot
+from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 
 
 def snapshot_record(disk: Disk, snapshot_id: str, name: str, server_id: str = "") -> Disk:
@@ -127,6 +128,8 @@ async def snapshot_vm(host: Host, call: SnapshotVm, channel: Channel) -> None:
                 pairs.append((disk, snapshot_record(disk, kept_id, disk.name, vm.server_id)))
                 listed.append((slot, kept_id))
         nvram = await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)
+        if vm.hardware.has_tpm and not holds_tpm(nvram):
+            raise lost_tpm(vm.name)
         made = VmSnapshot(call.snapshot_id, str(uuid.uuid4()), call.name, tuple(listed), True, vm.firmware, nvram)
         vm = await host.vms.save(_with(vm, call.snapshot_id, made))
         try:
@@ -135,7 +138,9 @@ async def snapshot_vm(host: Host, call: SnapshotVm, channel: Channel) -> None:
             with suppress(HypervisorError, OSError):
                 await _delete(host, vm, made)
             raise
-        await host.vms.save(_with(vm, call.snapshot_id, replace(made, unfinished=False)))
+        # Read again, so that the TPM has every key that the disks depend on.
+        nvram = await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)
+        await host.vms.save(_with(vm, call.snapshot_id, replace(made, unfinished=False, nvram=nvram)))
 
 
 async def revert_vm(host: Host, call: RevertVm, channel: Channel) -> None:

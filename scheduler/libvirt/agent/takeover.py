@@ -20,6 +20,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, Refused, TryAgain
 from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN
+from scheduler.libvirt.agent import tpm
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
@@ -93,6 +94,7 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         if present is not None and (present.uuid != vm.uuid or await host.domain(present) is not None):
             raise NextHost(f"host {host.name} still has an earlier copy of server {vm.name}")
         await require_bridges(host, vm)
+        await tpm.require(host, vm)
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
             disk = await host.storage(slot.sr).find(slot.disk_id)  # take none unless all answer, and are offered
@@ -108,7 +110,8 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         await cut(host, vm)  # memory that was saved here before does not fit the disks any more
         files = host.vms.files(vm.server_id)
         await trio.to_thread.run_sync(partial(files.folder.mkdir, FOLDER_MODE, exist_ok=True))
-        await trio.to_thread.run_sync(files.write_nvram, call.nvram)
+        if present is None or not call.is_home:
+            await trio.to_thread.run_sync(files.write_nvram, call.nvram)
         await host.vms.save(vm)
         host.runs.note_interrupted(vm.uuid)
         log.warning("a failed host's server is taken over", server=vm.name)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 import shutil
-import zlib
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -16,12 +17,15 @@ import xxhash
 from ring.messages import short
 from scheduler.drivers.hypervisor import Gone, Refused
 from scheduler.libvirt.agent.files import read_record, sync, write_file, write_record
+from scheduler.libvirt.agent.tpm_files import TpmFiles
 from scheduler.libvirt.model import Vm
+from scheduler.libvirt.nvram import Nvram
 
 _ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,127}")
 FOLDER_MODE: Final = 0o755
 """QEMU opens files in a VM's folder, and must not replace its record."""
 _REMOVED: Final = ".removed-"
+_READS_MAX: Final = 100
 
 
 def checked_id(text: str) -> str:
@@ -77,10 +81,29 @@ class VmFiles:
         """The socket of its VNC server, on Xen."""
         return self.folder / "screen"
 
-    def write_nvram(self, compressed: bytes) -> None:
-        """The reverse of `Vms.read_nvram`. Blocks."""
-        if compressed:
-            write_file(self.nvram, zlib.decompress(compressed), 0o660)
+    @property
+    def tpm(self) -> TpmFiles:
+        """The state of its TPM."""
+        return TpmFiles(self.folder / "tpm")
+
+    def read_variables(self) -> bytes | None:
+        """Its UEFI variables at one instant; None if QEMU keeps changing them. Blocks.
+
+        QEMU writes in place, so two reads must agree. The firmware recovers from any instant, as after a power cut.
+        """
+        try:
+            reads = (self.nvram.read_bytes() for _ in range(_READS_MAX))
+            return next((first for first, second in pairwise(reads) if first == second), None)
+        except FileNotFoundError:
+            return b""
+
+    def write_nvram(self, packed: bytes) -> None:
+        """The reverse of `Vms.read_nvram`. A TPM is kept unless `packed` has one. Blocks. Raises Refused."""
+        nvram = Nvram.unpack(packed)
+        if nvram.tpm:
+            self.tpm.write(nvram.tpm)
+        if nvram.variables:
+            write_file(self.nvram, nvram.variables, 0o660)
         else:
             self.nvram.unlink(missing_ok=True)
 
@@ -97,7 +120,7 @@ class Vms:
         found = (read_record(VmFiles(each).record, Vm) for each in sorted(folder.iterdir()) if each.is_dir())
         self._records = {vm.server_id: vm for vm in found if vm is not None}
         self._nvram: dict[str, tuple[bytes, bytes]] = {}
-        """By server id: the digest of its UEFI variables as last read, and those compressed."""
+        """By server id: the digest of its `Nvram` as last read, and that packed."""
 
     def __iter__(self) -> Iterator[Vm]:
         return iter(list(self._records.values()))
@@ -117,14 +140,16 @@ class Vms:
         return VmFiles(self._folder / checked_id(server_id))
 
     def read_nvram(self, server_id: str) -> bytes:
-        """Its UEFI variables, compressed; empty if it has none yet. Each report has them, and they seldom change. Blocks."""
-        try:
-            content = self.files(server_id).nvram.read_bytes()
-        except FileNotFoundError:
-            return b""
-        digest, known = xxhash.xxh3_128_digest(content), self._nvram.get(server_id)
+        """Its packed `Nvram`, which is then durable here. Each report has it, and it seldom changes. Blocks."""
+        files, vm, known = self.files(server_id), self.find(server_id), self._nvram.get(server_id)
+        if (variables := files.read_variables()) is None:
+            variables = Nvram.unpack(known[1]).variables if known else files.nvram.read_bytes()
+        nvram = Nvram(variables, files.tpm.read() if vm is not None and vm.hardware.has_tpm else b"")
+        digest = xxhash.xxh3_128_digest(nvram.variables) + xxhash.xxh3_128_digest(nvram.tpm)
         if known is None or known[0] != digest:
-            known = self._nvram[server_id] = digest, zlib.compress(content, 1)
+            with suppress(OSError):
+                sync(files.nvram)
+            known = self._nvram[server_id] = digest, nvram.pack()
         return known[1]
 
     async def save(self, vm: Vm) -> Vm:

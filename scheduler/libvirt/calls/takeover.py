@@ -46,6 +46,8 @@ class TakeOver(Call[None]):
     served late, when one of `from_hosts` has become the server's home."""
     is_unasked: bool = False
     """No operator has asked for it. It is refused unless this host, too, has long heard nothing of `silent_hosts`."""
+    is_home: bool = False
+    """`nvram` is from this host's own report, so its files are at least as new, and stay."""
 
 
 @dataclass(frozen=True)

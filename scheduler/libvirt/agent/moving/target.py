@@ -14,7 +14,7 @@ import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerState, Refused, TryAgain, Unreachable
-from scheduler.libvirt.agent import ports
+from scheduler.libvirt.agent import ports, tpm
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.copying import discard, finish
@@ -65,6 +65,7 @@ async def check_target(host: Host, call: CheckTarget, channel: Channel) -> None:
     if host.vms.find(vm.server_id) is not None:
         raise TryAgain(f"host {host.name} still has an earlier copy of server {vm.name}")
     await require_bridges(host, vm)
+    await tpm.require(host, vm)
     await require_firmware(host, vm.firmware)
     for sr in {*(slot.sr for slot in vm.media), *(sr for _, _, sr in vm.move.copied)}:
         host.storage(sr)
@@ -124,7 +125,8 @@ async def prepare_target(host: Host, call: PrepareTarget, channel: Channel) -> P
             media[slot.disk_id] = Medium(await host.storage(slot.sr).element(disk), disk.limits)
         await trio.Path(files.console_log).touch(0o640)
         folder = await make_sockets_folder(host, sockets_folder(host, move))
-        return Prepared(relocated(call.domain, vm, files, media), str(folder), devices, shallow)
+        xml = await tpm.attach(host, vm, relocated(call.domain, vm, files, media), folder)
+        return Prepared(xml, str(folder), devices, shallow)
 
 
 async def _receive_memory(path: Path, channel: Channel) -> None:
