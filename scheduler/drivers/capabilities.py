@@ -96,6 +96,10 @@ class InstantVerbs(Protocol):
         """
         ...
 
+    async def boot_settings(self, server_id: str, snapshot_id: str = "") -> dict[str, Any]:
+        """As `BackupVerbs.boot_settings`, or as they were at a snapshot of the server. Raises Gone."""
+        ...
+
 
 class ConsoleVerbs(Protocol):
     """Screens of servers."""

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, bindparam, func, select
 
 from old_imports import renamed_in
 from ring.messages import short
@@ -57,6 +57,11 @@ __getattr__ = renamed_in(__name__)
 
 NAME_CHARACTERS_MAX: Final = 63
 _SETTLED: Final = frozenset({ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED})
+_OPEN_CLONES: Final = select(tables.TASKS.c.id, tables.TASKS.c.data).where(
+    tables.TASKS.c.state == TaskState.OPEN.value,
+    ~tables.TASKS.c.cancelled,
+    tables.TASKS.c.data["clone_of"].as_string() == bindparam("source"),
+)
 
 
 class Busy(SchedulerError):
@@ -216,12 +221,20 @@ def ready_image(connection: Connection, name: str, project: str = "", *, lock: b
 
 
 def idle_server(
-    desk: TransactionContext, name: str, project: str, states: Sequence[ServerState] = (), *, rescued_too: bool = False
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    states: Sequence[ServerState] = (),
+    *,
+    rescued_too: bool = False,
+    cloned_too: bool = False,
 ) -> ServerRecord:
     """The server of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis."""
     server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
     desk.not_locked(server)
     desk.not_busy("server", server.name, server.id)
+    if not cloned_too:
+        check_not_cloned(desk.connection, server)
     if server.rescue_image and not rescued_too:
         raise WrongStateForThis(f"server {server.name} is in rescue; unrescue it first")
     if server.state not in (states or _SETTLED):
@@ -229,6 +242,13 @@ def idle_server(
         fault = f" ({server.fault})" if server.fault else ""
         raise WrongStateForThis(f"server {server.name} is {server.state.value}{fault}; this needs one that is {may}")
     return server
+
+
+def check_not_cloned(connection: Connection, server: ServerRecord) -> None:
+    """Busy while a clone is copied from the server."""
+    if task := connection.execute(_OPEN_CLONES, {"source": server.id}).first():
+        clone = TaskData.of(task.data).subject_name
+        raise Busy(f"server {server.name} is being cloned; wait for task {task.id}, or delete server {clone}")
 
 
 def check_no_backup_waits(connection: Connection, source: ServerRecord | VolumeRecord) -> None:

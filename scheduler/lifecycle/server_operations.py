@@ -11,7 +11,14 @@ from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.operations import Busy, TransactionContext, WrongStateForThis, check_zone, idle_server
+from scheduler.lifecycle.operations import (
+    Busy,
+    TransactionContext,
+    WrongStateForThis,
+    check_not_cloned,
+    check_zone,
+    idle_server,
+)
 from scheduler.lifecycle.task_data import (
     UNSHELVE,
     DeleteData,
@@ -65,7 +72,9 @@ def power(
             desk.not_locked(server)
             tasks.cancel_open(desk.connection, server.id)
             return server, desk.submit("power", server.id, server.project, **PowerData(action=action))
-    server = idle_server(desk, name, project, sorted(states, key=lambda state: state.value), rescued_too=True)
+    server = idle_server(
+        desk, name, project, sorted(states, key=lambda state: state.value), rescued_too=True, cloned_too=True
+    )
     if server.is_offloaded:
         return server, submit_unshelve(desk, server, "")
     if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) and action is not PowerAction.CUT:
@@ -110,6 +119,7 @@ def delete_server(desk: TransactionContext, name: str, project: str) -> tuple[Se
     task = tasks.open_task(desk.connection, server.id)
     if task is not None and task.kind == "delete":
         return server, task
+    check_not_cloned(desk.connection, server)
     tasks.cancel_open(desk.connection, server.id)
     store.change(desk.connection, ServerRecord, server.id, state=ServerState.DELETING)
     pool = "" if task is None else task.data.pool

@@ -82,6 +82,20 @@ class BuildData(NewDiskData):
     only_hosts: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
     plain_cards: tuple[tuple[str, str], ...] | None = None
     """(network, MAC or empty) of its cards without a port. None: one on the server's `network`, unless it has ports."""
+    clone_of: str = field(default="", metadata=OMIT_DEFAULT)
+    """The id of the server that is copied. The task then has `CloneData`."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class CloneData(BuildData, ScratchData):
+    """`build` of a clone. Its `backup` names none that exists, so an earlier release fails instead of making empty disks."""
+
+    originals: tuple[tuple[str, str], ...]
+    """The id of each new disk, and of the disk whose content it gets."""
+    from_snapshot: str = ""
+    """The server's snapshot that has the originals. Without one, the task takes snapshots of them."""
+    boot: Mapping[str, Any] | None = field(default=None, repr=False)
+    """The source's boot settings, from when the snapshots exist until the task ends."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

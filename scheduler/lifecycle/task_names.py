@@ -15,7 +15,7 @@ from typing import Final
 from sqlalchemy import Connection, select
 
 from scheduler.lifecycle.machine import MACHINES, verb_of
-from scheduler.lifecycle.task_data import UNSHELVE, HostsData, PowerData
+from scheduler.lifecycle.task_data import UNSHELVE, BuildData, HostsData, PowerData
 from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
@@ -50,6 +50,8 @@ def task_text(task: TaskRecord) -> str:
         return "return servers to host"
     if task.kind == "drain" and task.subject.startswith(_ZONE):
         return "drain zone"
+    if task.kind == "build" and BuildData.of(task.data).clone_of:
+        return "create clone"
     verb = verb_of(task)
     return "unshelve server" if verb == UNSHELVE else _ACTIONS.get(task.kind, verb)
 

@@ -234,7 +234,7 @@ def _ask_active(gateway: Path, operation: str, arguments: dict[str, Any]) -> dic
             return answer
         name, fields = str(arguments.get("type", "")), arguments.get("fields", {})
         reads = name.startswith(("List", "Show", "Find", "WaitFor"))
-        has_id = name.startswith(("Create", "RestoreNew")) and fields.get("wanted", fields).get("id")
+        has_id = name.startswith(("Create", "Clone", "RestoreNew")) and fields.get("wanted", fields).get("id")
         may_have_run |= is_lost and not reads
         if not (reads or has_id if is_lost else answer["may_come"]) or time.monotonic() > deadline_s:
             raise ClusterDown(LOST if may_have_run else answer["error"])

@@ -39,6 +39,7 @@ from ringstead.commands.cloud.client import (
     table,
     wait_option,
 )
+from ringstead.commands.cloud.clone import clone
 from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
@@ -125,7 +126,7 @@ def server() -> None:
     """Virtual machines."""
 
 
-for _command in CHANGE_COMMANDS:
+for _command in (*CHANGE_COMMANDS, clone):
     server.add_command(_command)
 
 

@@ -88,13 +88,16 @@ class Backups:
             if (copy.disk_id, copy.owner) == (disk_id, current.owner) and copy.epoch < current.epoch:
                 await hosts.call(hosts.host_of_disk(copy), DeleteDisk(copy.sr, disk_id, copy.uuid))
 
-    async def boot_settings(self, server_id: str) -> dict[str, Any]:
-        """See `BackupVerbs.boot_settings`."""
+    async def boot_settings(self, server_id: str, snapshot_id: str = "") -> dict[str, Any]:
+        """See `InstantVerbs.boot_settings`."""
         placed = await self._hosts.vm(server_id)
+        snapshot = next((each for each in placed.vm.snapshots if each.snapshot_id == snapshot_id), None)
+        if snapshot_id and snapshot is None:
+            raise Gone(f"server {placed.vm.name} has no snapshot {snapshot_id}")
         return {
             KIND: LIBVIRT,
-            FIRMWARE: placed.vm.firmware.value,
-            "nvram": base64.b64encode(placed.report.nvram).decode(),
+            FIRMWARE: (snapshot or placed.vm).firmware.value,
+            "nvram": base64.b64encode((snapshot or placed.report).nvram).decode(),
         }
 
     async def set_boot_settings(self, server_id: str, settings: Mapping[str, Any]) -> None:

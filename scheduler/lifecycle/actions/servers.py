@@ -40,9 +40,11 @@ from scheduler.errors import NoValidHost, RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.lifecycle import from_image, server_volumes, tasks
+from scheduler.lifecycle.actions.backups import part_of
 from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.networks import match_cards, put_cards, read_ports_to_build, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
+from scheduler.lifecycle.clones import steps as clones
 from scheduler.lifecycle.machine import MACHINES, Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
 from scheduler.lifecycle.observed.adoption import identified
@@ -122,7 +124,7 @@ async def claim_server(job: Job) -> Outcome:
                 raise NoValidHost("the hosts that it is bound to lack its networks or its template", {})
         excluded = job.task.data.excluded
         copied = {}
-        if copies := [volume for volume in volumes if volume.source_snapshot_id]:
+        if copies := [volume for volume in volumes if volume.source_snapshot_id or volume.source_volume_id]:
             copied = await job.tools.database.look_up(lambda c: {each.id: storage_of_copy(c, each) for each in copies})
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering, copied=copied)
         await job.tools.database.block(lambda: job.tools.chooser.book(request, job.claim_key, guard=job.fenced))
@@ -139,7 +141,10 @@ async def claim_server(job: Job) -> Outcome:
         for claim in filter(None, claims):
             store.change(connection, VolumeRecord, claim.owner, sr_id=claim.disks[0].sr_id, pool_id=pool)
 
-    return Outcome(data=TaskData(host=host, pool=pool), changes=[note])
+    data = TaskData()
+    if clones.is_clone(job.task):
+        data = await clones.capture(job, pool, [server.id, *(volume.id for volume in volumes)])
+    return Outcome(data=replace(data, host=host, pool=pool), changes=[note])
 
 
 async def create_server(job: Job) -> Outcome:
@@ -155,7 +160,9 @@ async def create_server(job: Job) -> Outcome:
     images, srs = job.tools.images, {share.disk_id: share.sr_id for share in held.disks}
     srs.update({volume.id: volume.sr_id for volume in volumes})
     root = from_image.root_disk(images, server, image, srs[server.disk_id])
-    if image is None:
+    cloned = clones.sources(job.task)
+    further = clones.data_disks(server, srs) if cloned else from_image.data_disks(images, server, image, srs)
+    if image is None and not cloned:
         root = replace(root, image=await restored_image(job))
     services = await job.tools.database.look_up(read_services) if managed else None
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface(services) for port in managed]
@@ -166,6 +173,7 @@ async def create_server(job: Job) -> Outcome:
 
     def with_copies(disk: DiskSpec) -> DiskSpec:
         """A disk without a claim lies beside the root disk."""
+        disk = replace(disk, copy_of=cloned.get(disk.disk_id, disk.copy_of))
         return replace(disk, copies=copies.get(disk.disk_id, copies.get(server.disk_id, ())))
 
     cd = from_image.cd(images, server, image, root.sr)
@@ -177,7 +185,7 @@ async def create_server(job: Job) -> Outcome:
         server.vcpus,
         with_copies(root),
         server.template,
-        disks=tuple(map(with_copies, (*from_image.data_disks(images, server, image, srs), *drive))),
+        disks=tuple(map(with_copies, (*further, *drive))),
         cd=cd and with_copies(cd),
         hardware=replace(
             from_image.hardware(server.firmware, image),
@@ -187,9 +195,13 @@ async def create_server(job: Job) -> Outcome:
         root_is_volume=server.boots_from_volume,
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
-    for volume in server_volumes.unfinished(volumes):
-        await hypervisor.create_disk(with_copies(await _new_disk(job, volume)), job.progress)
-    vm = await hypervisor.create_server(spec, held.host.host_id, job.progress)
+    new = server_volumes.unfinished(volumes)
+    parts = len(new) + (not server.boots_from_volume) or 1
+    for index, volume in enumerate(new):
+        await hypervisor.create_disk(with_copies(await _new_disk(job, volume)), part_of(job.progress, index, parts))
+    vm = await hypervisor.create_server(spec, held.host.host_id, part_of(job.progress, parts - 1, parts))
+    if cloned:
+        await clones.configure(job, server, volumes, has_drive=bool(drive))
     if managed:
         await put_cards(job.tools, server.id, pool_id)
     # Without volumes the attach stage is skipped, because even an empty stage writes a task mark to the pool.
@@ -252,11 +264,12 @@ async def start_server(job: Job) -> Outcome:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     if server.device_tags:  # only now does each device have its address
         await refresh_drive(job, server)
-    if job.data(BuildData).stopped:
-        return Outcome(changes=[_state(server.id, ServerState.STOPPED)])
-    hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
-    vm = await hypervisor.power(server.id, PowerAction.START, held.host.host_id)
-    return Outcome(changes=[_state(server.id, STATES[vm.power])])
+    state = ServerState.STOPPED
+    if not job.data(BuildData).stopped:
+        hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
+        state = STATES[(await hypervisor.power(server.id, PowerAction.START, held.host.host_id)).power]
+    await clones.tidy(job)  # not earlier, because another host needs the snapshots if this one cannot start it
+    return Outcome(changes=[_state(server.id, state)])
 
 
 def _state(server_id: str, state: ServerState, *, shelved: bool = False) -> Any:

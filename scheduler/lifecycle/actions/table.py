@@ -28,6 +28,7 @@ from scheduler.lifecycle.actions import (
     volumes,
 )
 from scheduler.lifecycle.backups import recovery
+from scheduler.lifecycle.clones import steps as clones
 from scheduler.lifecycle.task_data import CaptureData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
@@ -127,6 +128,8 @@ def note(connection: Connection, task: TaskRecord) -> None:
     or keeps failing is that record's fault, and what succeeds ends the fault."""
     if task.state is not TaskState.OPEN:
         store.change(connection, ServerRecord, task.subject, updated_s=task.finished_s)
+        if clones.is_clone(task):
+            clones.note_end(connection, task)
     if task.state is TaskState.FAILED:
         _note_failure(connection, task)
     elif task.state is TaskState.DONE:

@@ -15,11 +15,13 @@ from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.actions.backups import _Export
 from scheduler.lifecycle.backups.operations import snapshot_id
+from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import TASKS
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.service import backups, images, servers, volumes
+from scheduler.service.clones import CloneServer
 from scheduler.service.volume_backups import BackUpVolume
 from scheduler.service.volume_images import UploadVolume
 from tests.scheduler.libvirt.idle import MIB, domains_of, until, write_through_qemu
@@ -244,3 +246,23 @@ async def test_an_attached_volume_is_grown_and_copied_and_then_reverted(site: Si
     await site.do(volumes.DeleteVolumeSnapshot("data", "demo", kept))
     assert [await holds(site, name) for name in ("clone", "from-image")] == [{3: 1, 12: 2}] * 2
     assert [await holds(site, name) for name in ("data", "from-backup", "from-snapshot")] == [{3: 1}] * 3
+
+
+async def test_a_running_server_and_its_snapshot_are_cloned(site: Site, hosts: TestHosts) -> None:
+    """Each clone has the disks and boot settings of its instant, and outlives its source."""
+    await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, zone="z3"))
+    await site.server("web", image="idle", zone="z3", volumes=["data"])
+    write(site, hosts, "web", 0, 3, 1)
+    await site.do(servers.SnapshotServer("web", "demo", "old"))
+    for position in (0, 1):
+        write(site, hosts, "web", position, 5, 2)
+    await site.do(CloneServer("web", "demo", NewClone("now")))
+    await site.do(servers.SwitchServer("web", "demo", PowerAction.CUT))
+    verbs, web = pool_of(site).backups, server(site, "web")
+    boot = await verbs.boot_settings(web.id)
+    await verbs.set_boot_settings(web.id, {**boot, "firmware": "uefi"})
+    task = await site.do(CloneServer("web", "demo", NewClone("then", snapshot="old")))
+    assert task.data.notices == ("server then lacks volume data, which is not in the snapshot",)
+    assert await verbs.boot_settings(server(site, "then").id) == boot
+    await site.do(servers.DeleteServer("web", "demo"))
+    assert [await holds(site, name) for name in ("then", "now", "now-data")] == [{3: 1}, {3: 1, 5: 2}, {5: 2}]

@@ -53,7 +53,7 @@ PLAIN = """
     member_project member_status ImportImage.url
     disk disks TraceConnection.target
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
-    RestoreNewVolume.volume QueueImage.name CaptureImage.name
+    RestoreNewVolume.volume QueueImage.name CaptureImage.name NewClone.name
     PreviewVolume.name AdoptVm.name AdoptServer.name AdoptVolume.name
 """.split()  # noqa: SIM905
 """Values; then what belongs to no project; then the disks of a backup; then the names of new things."""

@@ -9,6 +9,7 @@ from typing import Final
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.new_server import (
     CONVERSIONS,
+    STORAGES,
     first_boot,
     first_boot_fields,
     leave_zone,
@@ -20,6 +21,7 @@ from ringstead.api.console.frame.view import Done, Field, Form, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import pairs, pairs_field, words
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.server_operations import POWER_STATES
@@ -27,6 +29,7 @@ from scheduler.networks.ports import NewCard
 from scheduler.public_names import zone_label
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
 from scheduler.service import adoption, changes, networks, security_groups, servers
+from scheduler.service.clones import CloneServer
 from scheduler.service.hosts import ListHosts
 from scheduler.service.images import CaptureImage
 from scheduler.service.server_details import ServerDetails
@@ -45,7 +48,9 @@ _POWER: Final = {
     "cut": ("Force off", PowerAction.CUT, _UNSAVED),
     "reset": ("Force reboot", PowerAction.RESET, _UNSAVED),
 }
-_CHANGES: Final = "snapshot backup capture migrate resize confirm-resize revert-resize rebuild rescue unrescue eject"
+_CHANGES: Final = (
+    "snapshot backup clone capture migrate resize confirm-resize revert-resize rebuild rescue unrescue eject"
+)
 ACTIONS: Final = tuple(
     f"/servers/{verb}"
     for verb in ("console", *_POWER, *_CHANGES.split(), "rename", "lock", "unlock", "disown", "delete")
@@ -254,6 +259,26 @@ async def revert(visit: Visit) -> Done:
 async def delete_snapshot(visit: Visit) -> Done:
     operation = servers.DeleteServerSnapshot(*target(visit), visit.exact("snapshot"))
     return await _begin(visit, "Delete a snapshot of", operation)
+
+
+async def _clone_form(visit: Visit) -> Form:
+    same = {"": "As the server"}
+    volumes = Field("volumes", "Copy its attached volumes too", "checkbox", value=True)
+    fields = [
+        things.name_field(f"{(await _server(visit)).record.name}-clone"),
+        select("zone", "Zone", await things.zone_choices(visit) | same),
+        select("storage", "Storage", STORAGES | same),
+        *[volumes] * (not visit.text("snapshot", "")),
+        Field("start", "Start the clone", "checkbox"),
+    ]
+    return Form(fields, "The clone is an independent copy, with new MAC and IP addresses.")
+
+
+@routes.action("/servers/clone", "Clone", cloud("server.clone"), form=_clone_form)
+async def clone(visit: Visit) -> Done:
+    snapshot, zone, storage = (visit.text(name, "") for name in ("snapshot", "zone", "storage"))
+    wanted = NewClone(visit.text("new_name"), snapshot, zone, storage, not visit.flag("volumes"), visit.flag("start"))
+    return await _begin(visit, "Create clone", CloneServer(*target(visit), wanted), url("/servers"))
 
 
 @routes.action("/servers/capture", "Save as image", cloud("image.capture"), form=Form([things.name_field()]))

@@ -320,7 +320,7 @@ async def copies(visit: Visit) -> Page:
         title="Snapshots",
         empty="No snapshots.",
         key=lambda one: {**key, "snapshot": one.name},
-        actions=["/servers/snapshot/revert", "/servers/snapshot/delete"],
+        actions=["/servers/clone", "/servers/snapshot/revert", "/servers/snapshot/delete"],
         buttons=[Button("/servers/snapshot", key)],
     )
     return server_page(visit, server, [table, await backups_of(visit, server.record, "/servers/backup")])
