@@ -168,6 +168,8 @@ class SrFacts:
     """Why hosts that should reach it do not, a sentence each."""
     is_store: bool = False
     """Its host has chosen it for copies of disks on the ring. It says nothing about whether that host can take one now."""
+    merge_faults: tuple[str, ...] = ()
+    """Why the layers that backups and deleted snapshots leave are not merged, a sentence each."""
 
 
 @dataclass(frozen=True, slots=True)

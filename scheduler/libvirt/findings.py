@@ -125,6 +125,9 @@ def _storage(reports: Sequence[Report]) -> Iterator[Finding]:
         yield Finding("storage", name, Status.FAILURE, f"{path} is damaged or missing", remedy)
     for report in reports:
         for sr in report.srs:
+            for fault in () if sr.broken_layers else sr.facts.merge_faults:
+                remedy = "Backups and snapshots stop at 64 layers. Remove the cause; the host retries every minute."
+                yield Finding("storage", f"{sr.facts.name} on {report.host.name}", Status.WARNING, fault, remedy)
             if sr.problem:
                 remedy = "Make the storage reachable from that host; its agent retries automatically."
                 yield Finding("storage", f"{sr.facts.name} on {report.host.name}", Status.FAILURE, sr.problem, remedy)

@@ -217,7 +217,9 @@ class View:
             if found.facts.uuid == sr and found.problem
         )
         facts = replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]), problems=tuple(sorted(problems)))
-        return replace(facts, is_store=sr in self.stores)
+        seen = (found.facts for uuid in self.reach[sr] for found in self.hosts[uuid].report.srs)
+        faults = {fault for each in seen if each.uuid == sr for fault in each.merge_faults}
+        return replace(facts, is_store=sr in self.stores, merge_faults=tuple(sorted(faults)))
 
     def disk_facts(self, disk: Disk) -> DiskFacts:
         """Another owner's disk, and a copy that is not the disk, only take room."""

@@ -18,7 +18,7 @@ CHANGING = {
     libvirt.virConnect: ("createXML", "restoreFlags"),
     libvirt.virDomain: (
         *("resume", "destroy", "save", "attachDeviceFlags", "detachDeviceFlags", "migrate3"),
-        *("suspend", "fsFreeze", "snapshotCreateXML", "blockCommit"),
+        *("suspend", "fsFreeze", "snapshotCreateXML", "blockCommit", "blockRebase"),
     ),
 }
 

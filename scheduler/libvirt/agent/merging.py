@@ -2,12 +2,13 @@
 
 Problem: a merge rewrites a file for minutes, perhaps under a running guest, and must survive a crash.
 
-Idea: a layer is written into the hidden one below it, which nobody can notice (`layers.mergeable`). So a merge can be given
-up at any moment, and it gives way as soon as anybody else wants the disk. One atomic step ends it. Without a domain, the
-lower file is renamed over the upper one. With a domain, QEMU rewrites the header of the layer above.
+Idea: nobody can notice a merge, so it can be given up at any moment, and it gives way when anybody else wants the disk.
+Without a domain, a layer is written into the hidden one below it (`layers.mergeable`), which is then renamed over it. A
+domain pulls hidden layers up into its top (`storage/pulls.py`), the only file that AppArmor lets it write. Below a snapshot
+a pull frees no space, so there a domain without AppArmor merges downwards.
 
-Rejected: merging the layer that a domain writes to. After QEMU's switch to the lower file, a power cut would leave a record
-that names the stale upper one. Such a disk first gets a new top.
+Rejected: merging the top downwards. After QEMU's switch to the lower file, a power cut would leave a record that names the
+stale upper one. See docs/decisions/disks-are-qcow2-chains.md for more.
 """
 
 from __future__ import annotations
@@ -15,40 +16,44 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import replace
-from functools import partial
+from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import Final
 
 import structlog
 import trio
 
-from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, TryAgain
+from scheduler.drivers.capabilities import BACKUP_DISK
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, WrongState
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.storage import bitmaps, live, qemu
+from scheduler.libvirt.agent.storage import bitmaps, live, pulls, qemu
 from scheduler.libvirt.agent.storage.base import Running
 from scheduler.libvirt.agent.storage.directory import FREE_BYTES_MIN, Directory
-from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, chain
+from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, Pull, chain, is_image
 from scheduler.libvirt.wire import first_error
 
 BRIEF_S: Final = 5.0
 LOOK_EVERY_S: Final = 5.0
 RETRY_S: Final = 60.0
 WATCH_S: Final = 0.2
-SMALL_TOP_BYTES: Final = 4 << 20
-"""A running disk's top of less than this is not worth a new top and a merge."""
+_JOB_FAILED: Final = "QEMU's block job failed; see libvirt's log on the host"
 
 log = structlog.get_logger("scheduler.agent")
 
 
 async def keep_merging(host: Host) -> None:
     """Runs until cancelled."""
-    retry_at = 0.0
+    retry_at, domains = 0.0, set[int]()
     while True:
         await trio.sleep(LOOK_EVERY_S)
+        before = domains
         if is_retry := trio.current_time() >= retry_at:
             retry_at = trio.current_time() + RETRY_S
-        for storage in list(host.storages.values()):
-            if isinstance(storage, Directory) and (storage.has_changed or (is_retry and storage.has_unmerged)):
+            with suppress(HypervisorError):
+                domains = set(await host.libvirt.call(host.libvirt.connection.listDomainsID))
+        for storage in [each for each in host.storages.values() if isinstance(each, Directory)]:
+            # A domain that has ended leaves the layers that were not worth a pull.
+            if storage.has_changed or before - domains or (is_retry and storage.has_unmerged):
                 storage.has_changed, storage.has_unmerged = False, True
                 with suppress(HypervisorError, OSError):  # the storage's report tells what is wrong with it
                     storage.has_unmerged = not await merge_all(host, storage)
@@ -61,11 +66,14 @@ async def merge_all(host: Host, storage: Directory) -> bool:
         entries, layers = storage.folder.entries(), storage.folder.all_layers()
         uppers = storage.folder.mergeable(layers)
         found = {
-            entry.family for entry in entries.values() if entry.merging or uppers.keys() & chain(layers, entry.top)
+            entry.family for entry in entries.values() if entry.is_merging or uppers.keys() & chain(layers, entry.top)
         }
         return {each for each in found if each not in entries or entries[each].disk.holder in ("", host.uuid)}
 
-    return all([await _try_merge(host, storage, disk_id) for disk_id in sorted(await storage.transact(wanting))])
+    wanted = await storage.transact(wanting)
+    for disk_id in storage.merge_faults.keys() - wanted:
+        _note(host, storage, disk_id, "")
+    return all([await _try_merge(host, storage, disk_id) for disk_id in sorted(wanted)])
 
 
 async def merge_briefly(host: Host, disks: Iterable[tuple[str, str]]) -> None:
@@ -77,17 +85,32 @@ async def merge_briefly(host: Host, disks: Iterable[tuple[str, str]]) -> None:
 
 
 async def _try_merge(host: Host, storage: Directory, disk_id: str) -> bool:
+    """A failure is reported at once, and a delay once the chain is too long."""
     try:
-        return await merge(host, storage, disk_id)
-    except (TryAgain, Gone):
-        return False
+        is_done = await merge(host, storage, disk_id)
     except (HypervisorError, OSError) as error:
-        log.warning("a disk's layers were not merged; this is tried again", disk=disk_id, reason=str(error))
+        with suppress(HypervisorError, OSError):  # the storage's report tells what is wrong with it
+            found = await storage.transact(lambda: _survey(storage, disk_id))
+            if found.excess_count or not isinstance(error, TryAgain | Gone | WrongState):
+                _note(host, storage, disk_id, f"disk {found.name} has {found.layer_count} layers: {error}")
         return False
+    _note(host, storage, disk_id, "")
+    return is_done
+
+
+def _note(host: Host, storage: Directory, disk_id: str, fault: str) -> None:
+    if fault == storage.merge_faults.get(disk_id, ""):
+        return
+    if fault:
+        log.warning("a disk's layers were not merged; this is tried again", disk=disk_id, reason=fault)
+        storage.merge_faults[disk_id] = fault
+    else:
+        del storage.merge_faults[disk_id]
+    host.changed()
 
 
 async def merge(host: Host, storage: Directory, disk_id: str) -> bool:
-    """The layers of a disk and its snapshots. False if some must wait. Raises NextSr; TryAgain when it gives way."""
+    """The layers of a disk and its snapshots. False if some must wait. Raises Refused, NextSr, TryAgain."""
     members = await storage.transact(lambda: [e for e in storage.folder.entries().values() if e.family == disk_id])
     if not members:
         return True
@@ -128,61 +151,83 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
     is_open = vm is not None and slot is not None and await host.domain(vm) is not None
     has_jobs = is_open and not (await host.machine()).is_xen
     running = await host.writing(disk) if has_jobs and disk is not None else None
-    may_push = True
+    may_pull = True
     while True:
         entry = None if disk is None else await storage.settle(disk_id, running)
-        uppers, in_use, branches = await storage.transact(lambda: _survey(storage, disk_id))
-        fitting = await storage.transact(partial(_with_room, storage, uppers))
-        is_cramped, uppers = len(fitting) < len(uppers), fitting
-        if idle := [upper for upper in uppers if not is_open or upper.name not in in_use]:
-            await _merge_files(storage, disk_id, entry, idle[0])
+        found = await storage.transact(lambda: _survey(storage, disk_id))
+        idle = [upper for upper in found.uppers if not is_open or upper.name not in found.in_use]
+        if fitting := [upper for upper in idle if upper.name in found.fitting]:
+            await _merge_files(storage, disk_id, entry, fitting[0])
         elif running is None or entry is None:
-            is_done = not uppers
             break
-        elif below := [upper for upper in uppers if upper.name != entry.top and upper.name not in branches]:
-            await _merge_live(storage, entry, below[0], running)
-        elif may_push and len(in_use) < CHAIN_MAX and await _is_worth_a_top(storage, entry, uppers):
-            may_push = False
-            await storage.push(entry, is_live=True)
-            continue
+        elif found.has_backup:
+            return True  # deleting its snapshot starts a merge, and a cheaper one
+        elif found.below_snapshots and not await live.is_confined(running):
+            await _commit(storage, entry, found.below_snapshots[0], running)
+        elif found.pull_depth and may_pull:
+            may_pull = False  # a busy guest fills each new top
+            await _pull(storage, entry, found, running)
         else:
-            is_done = all(upper.name == entry.top for upper in uppers)
             break
         host.changed()
-    if is_cramped:
+    if idle or (found.excess_count and running is not None and not found.pull_depth):
         raise NextSr(f"storage {storage.name} has too little free space for the merge")
-    return is_done
+    if found.excess_count and running is None:
+        raise TryAgain("they are merged once its server stops")
+    return not found.excess_count
 
 
-def _with_room(storage: Directory, uppers: list[Layer]) -> list[Layer]:
-    """A merge that fills the storage pauses every guest on it, and keeps the space that it has taken."""
-    space = os.statvfs(storage.folder.path)
+@dataclass(frozen=True)
+class _Survey:
+    """The layers of a disk and its snapshots."""
+
+    name: str
+    layer_count: int
+    """Of the longest chain."""
+    in_use: list[str]
+    """The disk's own chain."""
+    uppers: list[Layer]
+    """The layers that can be merged downwards, lowest first."""
+    fitting: set[str]
+    """Those of them for which there is room. A merge that fills the storage pauses every guest on it."""
+    below_snapshots: list[Layer]
+    """Those of the fitting ones that a domain can merge, and that a snapshot reads."""
+    has_backup: bool
+    excess_count: int
+    pull_depth: int
+
+
+def _survey(storage: Directory, disk_id: str) -> _Survey:
+    folder = storage.folder
+    layers, space = folder.all_layers(), os.statvfs(folder.path)
+    members = {key: entry for key, entry in folder.entries().items() if entry.family == disk_id}
+    chains = {key: chain(layers, entry.top) for key, entry in members.items()}
+    in_use, mergeable = chains.get(disk_id, []), folder.mergeable(layers)
+    names = dict.fromkeys(name for each in chains.values() for name in reversed(each))
+    taken = {name: (folder.layers / name).stat().st_blocks * 512 for name in names}
     room_bytes = max(0, space.f_bavail * space.f_frsize - FREE_BYTES_MIN)
-
-    def taken_bytes(name: str) -> int:
-        return (storage.folder.layers / name).stat().st_blocks * 512
-
-    return [
-        upper
-        for upper in uppers
-        if min(taken_bytes(upper.name), upper.size_bytes - taken_bytes(upper.backing)) <= room_bytes
-    ]
-
-
-def _survey(storage: Directory, disk_id: str) -> tuple[list[Layer], list[str], set[str]]:
-    """The mergeable layers, lowest first; the disk's own chain; and the layers on which snapshots branch off that chain."""
-    entries, layers = storage.folder.entries(), storage.folder.all_layers()
-    uppers = storage.folder.mergeable(layers)
-    names = (name for e in entries.values() if e.family == disk_id for name in reversed(chain(layers, e.top)))
-    in_use = chain(layers, entries[disk_id].top) if disk_id in entries else []
+    uppers = [mergeable[name] for name in names if name in mergeable]
+    fitting = [each for each in uppers if min(taken[each.name], each.size_bytes - taken[each.backing]) <= room_bytes]
     branches = {layer.backing for layer in layers.values() if layer.name not in in_use}
-    return [uppers[name] for name in dict.fromkeys(names) if name in uppers], in_use, branches
-
-
-async def _is_worth_a_top(storage: Directory, entry: Entry, uppers: list[Layer]) -> bool:
-    if all(upper.name != entry.top for upper in uppers):
-        return False
-    return (await trio.Path(storage.folder.layers / entry.top).stat()).st_blocks * 512 >= SMALL_TOP_BYTES
+    of_snapshots = {name for key, each in chains.items() if key != disk_id for name in each if name in in_use}
+    # Images, adopted files and the layers of lost records stay in the chain.
+    ours = folder.hidden() | {entry.top for entry in members.values()}
+    pullable = takewhile(lambda n: n in ours and not is_image(n) and not (folder.layers / n).is_symlink(), in_use)
+    spare = {upper.backing for upper in uppers}
+    measured = [pulls.Measured(layers[name].size_bytes, taken[name], name in spare) for name in pullable]
+    excess_count = pulls.excess(sum(each.is_spare for each in measured[2:]), len(in_use))
+    return _Survey(
+        members[disk_id].disk.name if disk_id in members else disk_id,
+        max(map(len, chains.values()), default=0),
+        in_use,
+        uppers,
+        {upper.name for upper in fitting},
+        [upper for upper in fitting if upper.name in of_snapshots - branches],
+        any(key.startswith(BACKUP_DISK) and entry.top in in_use[1:2] for key, entry in members.items()),
+        excess_count,
+        # A pull may take hours, and frees nothing until it ends. Half of the room is left to the guests.
+        pulls.depth(measured[0], measured[1:], excess_count, room_bytes // 2) if measured else 0,
+    )
 
 
 async def _merge_files(storage: Directory, disk_id: str, entry: Entry | None, upper: Layer) -> None:
@@ -197,17 +242,37 @@ async def _merge_files(storage: Directory, disk_id: str, entry: Entry | None, up
 
     if entry is not None and entry.disk.holder not in ("", folder.host):
         raise TryAgain(f"another host has taken disk {disk_id}")
+    upper_path, lower_path = folder.layers / upper.name, folder.layers / upper.backing
+    # A commit that gives way breaks the upper file's bitmap. So a large top is replaced first, and a small one is finished.
+    is_tracked = entry is not None and entry.top == upper.name and entry.tracking is not None
+    is_small = (await trio.Path(upper_path).stat()).st_blocks * 512 < pulls.SMALL_TOP_BYTES
+    if entry is not None and is_tracked and not is_small and len(await storage.chain(disk_id)) < CHAIN_MAX:
+        await storage.push(entry)
+        return
     async with storage.merge_lock(disk_id):
-        upper_path, lower_path = folder.layers / upper.name, folder.layers / upper.backing
         if await bitmaps.state(lower_path) is not bitmaps.State.MISSING:
             await bitmaps.remove(lower_path)
-        await qemu.commit(upper_path)
-        if entry is not None and entry.top == upper.name and entry.tracking is not None:
+        with trio.CancelScope(shield=is_tracked and is_small):
+            await qemu.commit(upper_path)
+        if is_tracked:
             await bitmaps.copy(upper_path, lower_path)
         await storage.transact(finish)
 
 
-async def _merge_live(storage: Directory, entry: Entry, upper: Layer, running: Running) -> None:
+async def _pull(storage: Directory, entry: Entry, found: _Survey, running: Running) -> None:
+    """QEMU goes on if this agent dies, so the record says what it was told."""
+    folder, disk_id, pull = storage.folder, entry.disk.disk_id, Pull(entry.top, found.in_use[1])
+    await storage.transact(lambda: folder.commit(replace(folder.get(disk_id), pull=pull)))
+    try:
+        await live.pull(running, [*found.in_use, ""][found.pull_depth + 1])
+    finally:
+        with trio.CancelScope(shield=True):
+            await storage.settle(disk_id, running)
+    if pull.backing in [layer.name for layer in await storage.chain(disk_id)]:
+        raise Refused(_JOB_FAILED)
+
+
+async def _commit(storage: Directory, entry: Entry, upper: Layer, running: Running) -> None:
     """QEMU goes on if this agent dies, so the record says what it was told."""
     folder, disk_id = storage.folder, entry.disk.disk_id
     await storage.transact(lambda: folder.commit(replace(folder.get(disk_id), merging=upper.name)))
@@ -217,4 +282,4 @@ async def _merge_live(storage: Directory, entry: Entry, upper: Layer, running: R
         with trio.CancelScope(shield=True):
             await storage.settle(disk_id, running)
     if upper.name in [layer.name for layer in await storage.chain(disk_id)]:
-        raise TryAgain(f"QEMU did not finish merging disk {entry.disk.name}")
+        raise Refused(_JOB_FAILED)

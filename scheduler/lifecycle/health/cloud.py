@@ -30,7 +30,7 @@ from scheduler.records.types import Restart, ServerRecord, ServerState, VolumeRe
 NEARLY_FULL_SHARE: Final = 0.9
 START_S: Final = 30.0
 """How long a new router or load balancer may be without a host."""
-_OF_HOSTS: Final = ("servers-paused", "storage-full", "storage-low")
+_OF_HOSTS: Final = ("servers-paused", "storage-full", "storage-low", "chains-growing")
 _OF_POOLS: Final = (*_OF_HOSTS, "host-down", "servers-down", "routers-down", "balancers-down", "single-copy", "no-room")
 _SHOW: Final = "see `ringstead server show`"
 
@@ -68,6 +68,7 @@ def cloud_health(
             *_of_network(facts, "balancers-down", "load balancer", balancers),
             *_of_failovers(facts),
             *_of_storages(storages),
+            *_of_chains(facts),
             *_of_backups(backups),
             *_of_single_copies(facts, single),
             *_of_detached_volumes(facts),
@@ -99,7 +100,7 @@ def _of_silent_hosts(facts: CloudFacts) -> Iterator[str]:
     yield from (f"{kind}:{name}" for name in silent.values() for kind in ("servers-paused", "host-down"))
     for sr in (sr for link in facts.links.values() if silent and link.inventory for sr in link.inventory.srs):
         if sr.hosts <= silent.keys():
-            yield from (f"storage-full:{sr.uuid}", f"storage-low:{sr.uuid}")
+            yield from (f"storage-full:{sr.uuid}", f"storage-low:{sr.uuid}", f"chains-growing:{sr.uuid}")
 
 
 def backup_words(facts: CloudFacts, servers: Sequence[ServerRecord]) -> str:
@@ -218,6 +219,13 @@ def _of_storages(storages: Iterable[StorageSpace]) -> Iterator[Concern]:
         elif used_bytes > NEARLY_FULL_SHARE * each.size_bytes:
             text = f"{title} is {100 * used_bytes // each.size_bytes}% full ({each.free_bytes / 2**30:,.1f} GiB left)"
             yield Concern("storage-low", each.id, text, remedy)
+
+
+def _of_chains(facts: CloudFacts) -> Iterator[Concern]:
+    for sr in (sr for link in facts.links.values() if link.inventory for sr in link.inventory.srs if sr.merge_faults):
+        more = f"; and {len(sr.merge_faults) - 1:,} more" if sr.merge_faults[1:] else ""
+        text = f"disks' chains grow on VM storage {sr.name}, until backups fail ({sr.merge_faults[0]}{more})"
+        yield Concern("chains-growing", sr.uuid, text, "see `ringstead pool check`")
 
 
 def _of_backups(problems: Iterable[tuple[ServerRecord | VolumeRecord, str]]) -> Iterator[Concern]:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import random
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from xml.etree.ElementTree import fromstring
 
 import pytest
 import trio
@@ -262,6 +264,20 @@ async def test_changes_are_exact_across_stops_snapshots_merges_and_growth(histor
     await history.play("backup write merge grow write backup write stop merge backup merge backup")
     assert len(history.refusals) == 1
     assert {tuple(bitmaps_in(path)) for path in layers_of(history.hosts)} <= {(), ("ringstead",)}
+
+
+async def test_backups_of_a_running_server_change_no_backing_file(history: History) -> None:
+    """AppArmor would deny it. The chains stay short, and the changes exact."""
+    await history.begin()
+    for _ in range(4):
+        sources = fromstring(history.host.virsh("dumpxml", "ringstead-s1")).iterfind(".//backingStore/source")
+        with ExitStack() as stack:
+            files = [stack.enter_context(Path(each.get("file")).open("rb")) for each in sources]
+            before = [os.fstat(file.fileno()).st_mtime_ns for file in files]
+            await history.play("write backup")
+            await until(lambda: trio.to_thread.run_sync(lambda: len(layers_of(history.hosts)) == 4))
+            assert [os.fstat(file.fileno()).st_mtime_ns for file in files] == before
+    assert (len(before), len(history.refusals)) == (3, 1)
 
 
 @full_size_only

@@ -25,6 +25,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.libvirt.agent.files import write_record
 from scheduler.libvirt.agent.quiescing import Stillness
 from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.agent.storage.layers import Pull
 from scheduler.libvirt.calls.disks import SnapshotVm
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.wire import Agent
@@ -39,6 +40,15 @@ from tests.support.storage_servers import Tgt
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
 DOMAIN = "ringstead-s1"
+CONFINED = """
+from unittest.mock import AsyncMock
+from ringstead.cli import main
+from scheduler.libvirt.agent.storage import live
+live.is_confined = AsyncMock(return_value=True)
+del live.commit
+main()
+"""
+"""An agent that takes its domains for confined by AppArmor, and cannot have them write to backing files."""
 
 
 @dataclass
@@ -240,6 +250,48 @@ async def test_a_merge_outlives_its_agent(guest: Guest, then: str) -> None:
     await guest.pool.resize_disk("d", 20 * MIB)
     assert (await guest.holds("b"), await guest.at_rest()) == ([0, 1, 2, 2, 2], [3, 1, 2, 2, 2])
     assert len(await guest.storage.chain("b")) == 1
+
+
+@pytest.mark.parametrize(
+    "then", ["has ended", *(pytest.param(each, marks=full_size_only) for each in ("still runs", "QEMU is killed"))]
+)
+async def test_a_pull_outlives_its_agent(guest: Guest, then: str) -> None:
+    """The pulled layer is deleted only once the top is known to hold its data."""
+    guest.write(0, 1, 3)
+    await guest.pool.snapshot_disk("d", "a", "a")
+    guest.write(0, 2)
+    guest.host.qemu_io(DOMAIN, 1, "flush")
+    guest.host.kill_agent()
+    folder, pull = guest.storage.folder, Pull(*guest.open_layers())
+    await guest.storage.delete("a")
+    await guest.storage.transact(lambda: folder.commit(replace(folder.get("d"), pull=pull)))
+    guest.host.virsh("blockpull", DOMAIN, "vdb", *(("1", "--bytes") if then == "still runs" else ("--wait",)))
+    if then == "QEMU is killed":
+        guest.host.run("sh", "-c", f"kill -9 $(cat /run/libvirt/qemu/{DOMAIN}.pid)")
+    await guest.restart_agent()
+    await guest.pool.snapshot_disk("d", "b", "b")
+    assert await guest.holds("b") == await guest.at_rest() == [2, 1, 1]
+    assert then != "has ended" or not (folder.layers / pull.backing).exists()
+
+
+@full_size_only
+async def test_a_long_chain_shrinks_without_a_write_to_a_backing_file(guest: Guest) -> None:
+    """Also below a snapshot, which keeps its content."""
+    for index in range(12):
+        guest.write(index, index + 1)
+        await guest.pool.snapshot_disk("d", "a" if index == 11 else f"old{index}", "a")
+    guest.write(0, 20)
+    guest.host.kill_agent()
+    for index in range(11):
+        await guest.storage.delete(f"old{index}")
+    await guest.restart_agent("-c", CONFINED)
+
+    async def is_short() -> bool:
+        return (len(guest.open_layers()), len(await guest.storage.chain("a"))) == (2, 1)
+
+    await until(is_short)
+    assert (await guest.holds("a"), await guest.at_rest()) == ([*range(1, 13)], [20, *range(2, 13)])
+    await guest.restart_agent()
 
 
 @pytest.mark.parametrize("through", ["directory", pytest.param("iSCSI", marks=full_size_only)])

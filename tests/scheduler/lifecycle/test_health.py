@@ -112,6 +112,17 @@ async def test_full_storage_is_named_and_long_lists_are_cut(autojump_clock):
         assert (rest[:6], health.unknown) == ("5 more", ("storage-low",))
 
 
+async def test_a_growing_chain_is_named_with_its_reason(autojump_clock):
+    """One line for each storage."""
+    async with ring_cloud() as cloud:
+        facts = await read_facts(cloud.controller.tools, cloud.controller.servers)
+        link, sr = facts.links["hosts"], replace(cloud.pool.srs["h1-local"], merge_faults=("disk a: no room", "disk b"))
+        link.inventory = replace(link.inventory, srs=(sr,))
+        assert [each.text for each in cloud_health(facts, [], {}).concerns if not each.is_advice] == [
+            "disks' chains grow on VM storage h1-local, until backups fail (disk a: no room; and 1 more)"
+        ]
+
+
 async def test_a_failover_is_shown_for_an_hour(autojump_clock):
     """With both hosts."""
     async with ring_cloud() as cloud:

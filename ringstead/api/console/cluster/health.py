@@ -32,7 +32,7 @@ _PAGES: Final = {
     "/networks/load-balancers": ("balancers-down",),
     "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
     "/pools": ("pool-down",),
-    "/storage": ("storage-full", "storage-low"),
+    "/storage": ("storage-full", "storage-low", "chains-growing"),
     "/volumes": ("single-copy-volumes",),
     "/backups": ("backup-failed",),
     "/nodes": ("node-down", "node-maintenance", "service", "controller-down", "no-controller", "one-controller"),

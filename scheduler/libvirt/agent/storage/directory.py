@@ -33,7 +33,7 @@ from scheduler.libvirt.agent.storage import bitmaps, live, qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running, require_seen
 from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
-from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, image_name, new_name
+from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, Pull, image_name, new_name
 from scheduler.libvirt.agent.storage.links import links
 from scheduler.libvirt.agent.storage.tracking import Tracking, Unread
 from scheduler.libvirt.locks import Locks
@@ -62,6 +62,8 @@ class Directory:
         self.has_changed = True
         """Whether there may be new layers to merge."""
         self.has_unmerged = False
+        self.merge_faults: dict[str, str] = {}
+        """By disk id: why its chain is not being shortened."""
         self._working = Locks()
         self.real_path, self.file_system = path, 0
         """Without symbolic links, and its device number; as of the last report."""
@@ -128,7 +130,11 @@ class Directory:
         facts = self._facts(size_bytes, used_bytes, sum(disk.size_bytes for disk in disks if not disk.snapshot_of))
         hidden = {f"layers/{name}" for name in self.folder.hidden()}
         foreign = tuple(self._other(name, found, name in hidden) for name, found in sorted(others))
-        return SrReport(facts, disks, foreign, caches_images=True, broken_layers=self.folder.broken_layers())
+        broken = self.folder.broken_layers()
+        faults = [f"{path} is damaged or missing" for path in broken]
+        faults += filter(None, map(self.merge_faults.get, sorted({entry.family for entry in entries})))
+        facts = replace(facts, merge_faults=tuple(faults))
+        return SrReport(facts, disks, foreign, caches_images=True, broken_layers=broken)
 
     def file_uuid(self, name: str) -> str:
         """Of a file without a record, by its name in the directory or its absolute path."""
@@ -182,7 +188,7 @@ class Directory:
             async with self.merge_lock(disk.snapshot_of or disk.disk_id, LOCK_S_MAX):
                 pass  # another host's merge has ended, or has noticed that the disk was taken
         entry, chain = await self.transact(read)
-        if entry.merging and entry.disk.holder in ("", self.folder.host):
+        if entry.is_merging and entry.disk.holder in ("", self.folder.host):
             await self.settle(disk.disk_id, None)
             _, chain = await self.transact(read)
         return chain
@@ -290,15 +296,39 @@ class Directory:
         entry = await self.transact(lambda: self.folder.get(disk_id))
         if entry.merging:
             if running is not None:
-                await live.end_commit(running)
+                await live.end_merge(running)
             elif await self.transact(lambda: self._is_merged(entry)):
                 await qemu.commit(self.folder.layers / entry.merging)  # QEMU flushes only after it has left the layer
             entry = await self.transact(lambda: self._end_merge(disk_id))
+        if entry.pull is not None:
+            entry = await self._end_pull(entry, entry.pull, running)
         if running is not None:
             await live.switch([(running, self.folder.layers / entry.top)])
         if entry.tracking is not None and entry.tracking.unread is not None:
             entry = await self._read_bitmap(entry, entry.tracking, entry.tracking.unread)
         return entry
+
+    async def _end_pull(self, entry: Entry, pull: Pull, running: Running | None) -> Entry:
+        """QEMU changes the header without flushing the copies first. It does flush a layer that stops being the top.
+
+        A domain that is gone may have lost copies, so the old header is put back. That fails while a domain has the file.
+        """
+        if running is None:
+            into = self.folder.layers / pull.into
+            await qemu.img("rebase", "-u", "-f", "qcow2", "-F", "qcow2", "-b", pull.backing, into)
+            await trio.to_thread.run_sync(sync, into)
+        else:
+            await live.end_merge(running)
+            if (await self.transact(lambda: self.folder.layer(pull.into))).backing != pull.backing:
+                top = await self.push(entry, is_live=True) if entry.top == pull.into else self.folder.layers / entry.top
+                await live.switch([(running, top)])
+
+        def work() -> Entry:
+            self.folder.commit(replace(self.folder.get(entry.disk.disk_id), pull=None))
+            self.has_changed |= running is None
+            return self.folder.get(entry.disk.disk_id)
+
+        return await self.transact(work)
 
     def _is_merged(self, entry: Entry) -> bool:
         """Whether the disk's chain now skips the layer that a domain was merging, and that is still there."""
@@ -338,7 +368,7 @@ class Directory:
                 self.require_free(snapshot.disk_id)
                 written.append(Entry(replace(snapshot, size_bytes=below.size_bytes), entry.top))
             self.folder.commit(*written, added=[top])
-            self.has_changed |= snapshot is None
+            self.has_changed |= snapshot is None and entry.pull is None
 
         async with self.new_layer(size_bytes, entry.top) as top:
             if tracking is not None and not is_live:
@@ -350,7 +380,8 @@ class Directory:
         chain = self.folder.chain(entry.top)
         if len(chain) >= CHAIN_MAX:
             if self.folder.mergeable(self.folder.all_layers()).keys() & {layer.name for layer in chain[1:]}:
-                raise TryAgain(f"deleted snapshots of disk {entry.disk.name} are still being merged")
+                waiting = f"deleted snapshots of disk {entry.disk.name} are still being merged"
+                raise TryAgain(self.merge_faults.get(entry.family, waiting))
             raise Refused(
                 f"disk {entry.disk.name} has {CHAIN_MAX} layers, which is the limit; delete some of its snapshots"
             )

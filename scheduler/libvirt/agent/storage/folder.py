@@ -336,4 +336,9 @@ class Folder:
 
 
 def _named(entries: Iterable[Entry]) -> set[str]:
-    return {name for entry in entries for name in (entry.top, entry.merging) if name}
+    return {
+        name
+        for entry in entries
+        for name in (entry.top, entry.merging, entry.pull.backing if entry.pull else "")
+        if name
+    }

@@ -31,6 +31,15 @@ _HAS_BITMAPS: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
+class Pull:
+    """A running domain was told to copy layers into its top, and then to skip them."""
+
+    into: str
+    backing: str
+    """What `into` lay on before. It is kept until the copies are known to be durable."""
+
+
+@dataclass(frozen=True, slots=True)
 class Entry:
     """The file that describes a disk or a snapshot."""
 
@@ -42,6 +51,12 @@ class Entry:
     """A layer below the top, which a running domain was told to merge into the one below that."""
     tracking: Tracking | None = None
     """None until a backup asks for the disk's changes, and again after its content was replaced."""
+    pull: Pull | None = None
+
+    @property
+    def is_merging(self) -> bool:
+        """Whether a domain was told to change the chain, and nobody has looked at the result."""
+        return bool(self.merging or self.pull)
 
     @property
     def family(self) -> str:

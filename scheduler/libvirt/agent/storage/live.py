@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -9,13 +10,16 @@ from typing import Final
 from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
 
 import libvirt
+import libvirt_qemu
 import trio
 
 from scheduler.drivers.hypervisor import Refused, WrongState
+from scheduler.libvirt.agent.storage import bitmaps
 from scheduler.libvirt.agent.storage.base import Running
 from scheduler.libvirt.agent.storage.layers import NAME, linked_name
 
 POLL_S: Final = 0.05
+_MERGES: Final = (libvirt.VIR_DOMAIN_BLOCK_JOB_TYPE_COMMIT, libvirt.VIR_DOMAIN_BLOCK_JOB_TYPE_PULL)
 _SWITCH: Final = (
     libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_DISK_ONLY
     | libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_REUSE_EXT
@@ -53,17 +57,45 @@ async def switch(tops: Sequence[tuple[Running, Path]]) -> None:
         await first.libvirt.call(first.domain.snapshotCreateXML, tostring(snapshot, "unicode"), _SWITCH)
 
 
+async def is_confined(running: Running) -> bool:
+    """Whether AppArmor confines the domain. libvirt's virt-aa-helper then denies it all writes to backing files."""
+    domain = fromstring(await running.libvirt.call(running.domain.XMLDesc, 0))
+    return domain.find("seclabel[@model='apparmor']/label") is not None
+
+
+async def pull(running: Running, base: str) -> None:
+    """Have QEMU copy the layers above `base`, or all, into the top, and wait until its job is over, well or not."""
+    disk = (await _disks(running))[running.device]
+    indexes = [each.attrib["index"] for each in disk.iterfind(".//backingStore[@index]")]
+    names = _files(disk)[1:]
+    if not indexes or base not in ("", *names):
+        raise Refused("its domain has other layers open than its files name; stop and start the server")
+    # libvirt would add the pulled layers' bitmaps to the top's, and backups would read old changes again and again. It
+    # leaves that out if one of them is disabled or missing (qemuBlockBitmapChainIsValid), so QEMU's answer does not matter.
+    bitmap = {"node": f"libvirt-{indexes[0]}-format", "name": bitmaps.NAME}
+    disable = json.dumps({"execute": "block-dirty-bitmap-disable", "arguments": bitmap})
+    await running.libvirt.call(libvirt_qemu.qemuMonitorCommand, running.domain, disable, 0)
+    onto = f"{running.device}[{indexes[names.index(base)]}]" if base else None
+    relative = libvirt.VIR_DOMAIN_BLOCK_REBASE_RELATIVE if base else 0
+    await running.libvirt.call(running.domain.blockRebase, running.device, onto, 0, relative)
+    await _await_job(running)
+
+
 async def commit(running: Running, upper: Path, lower: Path) -> None:
     """Have QEMU merge a layer below the top, and wait until its job is over, well or not."""
     relative = libvirt.VIR_DOMAIN_BLOCK_COMMIT_RELATIVE  # hosts may mount the directory at different paths
     await running.libvirt.call(running.domain.blockCommit, running.device, str(lower), str(upper), 0, relative)
+    await _await_job(running)
+
+
+async def _await_job(running: Running) -> None:
     while await _job(running):  # noqa: ASYNC110
         await trio.sleep(POLL_S)
 
 
-async def end_commit(running: Running) -> None:
+async def end_merge(running: Running) -> None:
     """Abort a merge that still runs."""
-    while (await _job(running)).get("type") == libvirt.VIR_DOMAIN_BLOCK_JOB_TYPE_COMMIT:
+    while (await _job(running)).get("type") in _MERGES:
         with suppress(WrongState, Refused):  # it is ending by itself
             await running.libvirt.call(running.domain.blockJobAbort, running.device, 0)
         await trio.sleep(POLL_S)

@@ -35,7 +35,7 @@ from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import Folder, label
-from scheduler.libvirt.agent.storage.layers import chain
+from scheduler.libvirt.agent.storage.layers import Pull, chain
 from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, SnapshotDisk, Source, Upload
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Access, Agent
@@ -291,6 +291,19 @@ class Histories(RuleBasedStateMachine):
         new = f"d{self.count}"
         self.step(lambda: self.storage(kept.sr).replace(key, new), crash, **{key: self.model[new], new: None})
 
+    @precondition(lambda self: self.disks())
+    @rule(pick=picks, depth=st.integers(1, 3), is_flushed=st.booleans(), crash=crashes)
+    def die_in_a_pull(self, pick: int, depth: int, is_flushed: bool, crash: int | None) -> None:
+        """A domain has changed its top's header and died, perhaps with the copies in its cache. Any host takes over."""
+        key, kept = self.pick(self.disks(), pick)
+        storage = self.storage(kept.sr)
+        folder, names = storage.folder, [layer.name for layer in trio.run(storage.chain, key)]
+        if len(names) > depth:
+            trio.run(storage.transact, lambda: folder.commit(replace(folder.get(key), pull=Pull(*names[:2]))))
+            onto = ["-F", "qcow2", "-b", [*names, ""][depth + 1], *([] if is_flushed else ["-u"])]
+            subprocess.run(["qemu-img", "rebase", "-f", "qcow2", *onto, folder.layers / names[0]], check=True)
+            (self.merge if pick % 2 else self.delete)(pick, crash)
+
     @rule(pick=picks, crash=crashes)
     def merge(self, pick: int, crash: int | None) -> None:
         """Afterwards nothing is left to merge, except in the layers of a disk whose deletion a crash has interrupted."""
@@ -362,6 +375,20 @@ def test_the_layers_of_a_half_deleted_disk_wait_for_its_deletion() -> None:
         assert [each.disk_id for each in history.records()] == ["d3"]
         assert len(trio.run(storage.chain, "d3")) == 1
         history.disks_hold_what_the_model_says()
+    finally:
+        history.teardown()
+
+
+def test_a_pull_that_lost_its_copies_is_undone() -> None:
+    """The layers that the header skips outlive their snapshots, also if the recovery crashes."""
+    history = Histories()
+    try:
+        history.begin("shared", "zeros")
+        trio.run(history.storage("shared").delete, "d2")
+        del history.model["d2"]
+        for pick, crash in ((1, 2), (0, None)):
+            history.die_in_a_pull(pick, 1, False, crash)
+            history.disks_hold_what_the_model_says()
     finally:
         history.teardown()
 

@@ -211,7 +211,10 @@ async def test_a_merge_waits_for_room(path: Path, tmp_path: Path, monkeypatch: p
         patched.setattr(os, "statvfs", lambda path: space)
         assert not await merging.merge_all(host, storage)
     assert len(await storage.chain("d")) == 2
+    (fault,) = (await storage.report()).facts.merge_faults
+    assert fault.endswith(f"has 2 layers: storage {storage.name} has too little free space for the merge")
     assert await merging.merge_all(host, storage)
+    assert (await storage.report()).facts.merge_faults == ()
     assert len(await storage.chain("d")) == 1
 
 
