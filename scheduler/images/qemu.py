@@ -4,7 +4,8 @@ Problem: qcow2 and VMDK files can name other files, which qemu-img would copy fr
 zeros past the end of a truncated file, and reports success.
 
 Idea: headers are read here first, and any reference to another file is refused. qemu-img is told the format, so it never
-guesses, and to open no backing file. Every extent that it maps must lie inside the file.
+guesses, and to open no backing file. Every extent that it maps must lie inside the file. It runs in a sandbox, and its
+output is read in pieces of bounded size.
 """
 
 from __future__ import annotations
@@ -15,14 +16,22 @@ import shutil
 import struct
 import subprocess
 import tempfile
-from collections.abc import Callable
+import threading
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage, truncated
+from scheduler.images.sandbox import MEMORY_BYTES_MAX, confined
 
 INSPECT_S_MAX: Final = 600.0
+_INFO_LINES_MAX: Final = 20_000
+_LINE_BYTES_MAX: Final = 4096
+_EXTENT: Final = re.compile(r'"length": ([0-9]{1,19}),.*"offset": ([0-9]{1,19})')
 _FLATTEN: Final = "make it one file with `qemu-img convert -O qcow2`"
 _QCOW2_DATA_FILE: Final = 1 << 2
 _ONLY_LEAKS: Final = 3
@@ -43,25 +52,31 @@ def convert(path: Path, image_format: str, target: Path, progress: Callable[[flo
     elif image_format == "vmdk":
         _check_vmdk(head)
     source = _source(path, driver=image_format, backing=None)
-    check_disk_bytes(json.loads(_inspect("info", source))["virtual-size"])
-    _inspect("check", source)
-    extents = json.loads(_inspect("map", source))
-    needed = max((each["offset"] + each["length"] for each in extents if "offset" in each), default=0)
+    with closing(_run(["info", "--output=json"], path, source)) as lines:
+        info = "".join(islice(lines, _INFO_LINES_MAX))
+    try:
+        disk_bytes = check_disk_bytes(int(json.loads(info)["virtual-size"]))
+    except json.JSONDecodeError:
+        raise BadImage(f"it has too many snapshots or bitmaps; {_FLATTEN}") from None
+    for _ in _run(["check", "-q"], path, source):
+        pass
+    extents = map(_EXTENT.search, _run(["map", "--output=json"], path, source))
+    needed = max((int(each[1]) + int(each[2]) for each in extents if each), default=0)
     if needed > path.stat().st_size:
         raise truncated(path.stat().st_size, needed)
-    _write_vhd(source, target, progress)
+    _write_vhd(path, source, disk_bytes, target, progress)
 
 
 def convert_raw(path: Path, disk_bytes: int, target: Path, progress: Callable[[float], None]) -> None:
     """Write the first `disk_bytes` of a file as a dynamic VHD. RequestError."""
-    _write_vhd(_source(path, driver="raw", size=check_disk_bytes(disk_bytes)), target, progress)
+    _write_vhd(path, _source(path, driver="raw", size=check_disk_bytes(disk_bytes)), disk_bytes, target, progress)
 
 
 def convert_vhd(path: Path, disk_bytes: int, target: Path, progress: Callable[[float], None]) -> None:
     """Write a dynamic VHD anew, in the order in which pools read it. RequestError."""
     check_disk_bytes(disk_bytes)
     # For files of most tools, qemu would otherwise compute a smaller size from the geometry.
-    _write_vhd(_source(path, driver="vpc", force_size_calc="current_size"), target, progress)
+    _write_vhd(path, _source(path, driver="vpc", force_size_calc="current_size"), disk_bytes, target, progress)
 
 
 def _check_qcow2(head: bytes) -> None:
@@ -92,36 +107,54 @@ def _source(path: Path, **options: object) -> str:
     return "json:" + json.dumps({**options, "file": {"driver": "file", "filename": str(path.absolute())}})
 
 
-def _inspect(command: str, source: str) -> bytes:
-    words = ["qemu-img", command, "--output=json", source]
-    try:
-        done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=INSPECT_S_MAX, check=False)
-    except subprocess.TimeoutExpired:
-        raise BadImage(f"`qemu-img {command}` did not finish with it in {INSPECT_S_MAX:.0f} s") from None
-    if done.returncode not in (0, _ONLY_LEAKS):
-        raise _failure(done.stderr, source)
-    return done.stdout
-
-
-def _write_vhd(source: str, target: Path, progress: Callable[[float], None]) -> None:
+def _write_vhd(path: Path, source: str, disk_bytes: int, target: Path, progress: Callable[[float], None]) -> None:
     # Without force_size the disk is rounded to whole cylinders, and a GPT's backup is no longer at its end.
-    words = ["qemu-img", "convert", "-p", "-O", "vpc", "-o", "force_size=on", source, str(target.absolute())]
-    with tempfile.TemporaryFile() as errors:
-        with subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, text=True) as run:
-            try:
-                for line in run.stdout or ():
-                    if percent := re.search(r"([0-9.]+)/100%", line):
-                        progress(float(percent[1]) / 100)
-            except BaseException:
-                run.kill()
-                raise
-        if run.returncode:
-            errors.seek(0)
-            raise _failure(errors.read(HEAD_BYTES), source)
+    with closing(
+        _run(["convert", "-p", "-O", "vpc", "-o", "force_size=on"], path, source, target, disk_bytes)
+    ) as lines:
+        for line in lines:
+            if percent := re.search(r"([0-9]+\.[0-9]+)/100%", line):
+                progress(float(percent[1]) / 100)
+
+
+def _run(
+    words: Sequence[str], path: Path, source: str, target: Path | None = None, disk_bytes: int = 0
+) -> Generator[str, None, None]:
+    """The lines that qemu-img prints. It can open only these two files, and a conversion must read 1 MiB a second."""
+    time_s = INSPECT_S_MAX + ((path.stat().st_size >> 20) + 10 * (disk_bytes >> 30) if target else 0)
+    command = [shutil.which("qemu-img") or "", *words, source, *([str(target.absolute())] if target else [])]
+    command = confined(command, path, target, disk_bytes + disk_bytes // 100 + (16 << 20), time_s)
+    deadline_s = time.monotonic() + time_s
+    with (
+        tempfile.TemporaryFile() as errors,
+        subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, errors="replace"
+        ) as run,
+    ):
+        timer = threading.Timer(time_s, run.kill)
+        timer.daemon = True
+        timer.start()
+        try:
+            while run.stdout and (line := run.stdout.readline(_LINE_BYTES_MAX)):
+                yield line
+            run.wait()
+        finally:
+            timer.cancel()
+            run.kill()
+        if run.returncode in (0, _ONLY_LEAKS):
+            return
+        if time.monotonic() >= deadline_s:
+            raise BadImage(f"`qemu-img {words[0]}` did not finish with it in {time_s:.0f} s")
+        errors.seek(0)
+        raise _failure(errors.read(HEAD_BYTES) or f"qemu-img ended with status {run.returncode}".encode(), source)
 
 
 def _failure(errors: bytes, source: str) -> BadImage:
     reason = errors.decode(errors="replace").replace(f" '{source}'", "").strip().partition("\n")[0][:200]
+    if reason.startswith("the sandbox"):
+        return BadImage(f"qemu-img was not run, because {reason}")
+    if "allocate" in reason:
+        return BadImage(f"reading it takes more than {MEMORY_BYTES_MAX >> 30} GiB of memory; {_FLATTEN}")
     if "while writing" in reason:
         return BadImage(f"the converted image cannot be written ({reason}); set TMPDIR to a folder with room")
     if reason.endswith(" lock"):

@@ -17,10 +17,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
+import structlog
 import trio
 
 from scheduler.errors import SchedulerError
-from scheduler.images import formats
+from scheduler.images import formats, sandbox
 from scheduler.images.allow_list import AllowList
 from scheduler.images.download import Connected, download
 from scheduler.images.library import ImageLibrary, ImageUnreadable
@@ -32,6 +33,8 @@ PIECE_BYTES: Final = 1 << 20
 RESERVE_BYTES: Final = 256 << 20
 """Left free in the temporary folder: the controller's database may be on the same disk."""
 UNDO_S_MAX: Final = 30.0
+
+log = structlog.get_logger("scheduler.images")
 
 
 class TooLarge(SchedulerError):
@@ -183,6 +186,8 @@ def _prepare(path: Path, declared: str, bytes_max: int) -> tuple[str, Prepared]:
         trio.from_thread.check_cancelled()
         _check_room(path.parent, bytes_max)
 
+    for gap in sandbox.gaps():
+        log.warning("qemu-img is not fully confined", reason=gap)
     return declared or found, prepare(path, path.parent, declared or "auto", watch)
 
 
