@@ -2,6 +2,9 @@
 
 libvirt's error codes do not tell a dead daemon from a refusal, so a failed call asks whether the connection is alive.
 
+libvirtd has 20 workers for all its clients (`max_workers`). Calls that wait for a guest or copy its memory may take 16 of
+them, so the host answers whatever its guests do. Guest agents that have stalled wait in a queue of their own.
+
 Invariant: a call that has begun is waited for, even when its task is cancelled. Locks then outlast the work that they guard.
 """
 
@@ -21,6 +24,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, TryAgain, Unreachable, WrongState
 from scheduler.drivers.stalls import Ending
+from scheduler.libvirt.agent.connection_pool import ConnectionPool, Disconnected, connect
 from scheduler.libvirt.agent.runs import Runs
 from scheduler.libvirt.locks import Locks
 
@@ -34,7 +38,13 @@ IO_ERROR: Final = (libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_IOERROR)
 RECONNECT_S: Final = 1.0
 THREADS_MAX: Final = 200
 STALLING_MAX: Final = 2
-"""A pause hangs while the disk service does, and libvirtd serves only five calls of one connection at a time."""
+"""A pause hangs while the disk service does."""
+GUEST_CALLS_MAX: Final = 4
+STALLED_GUEST_CALLS_MAX: Final = 2
+AGENT_SHUTDOWNS_MAX: Final = 3
+MEMORY_COPIES_MAX: Final = 5
+GUEST_ANSWER_S: Final = 5
+"""How long libvirt itself waits for a guest agent's first answer."""
 _STALL_MARK: Final = "urn:ringstead:stall"
 """The namespace of an element in the metadata of a domain that this host has paused for its disks."""
 _CRASHES: Final = (libvirt.VIR_DOMAIN_EVENT_STOPPED_FAILED, libvirt.VIR_DOMAIN_EVENT_STOPPED_CRASHED)
@@ -82,9 +92,9 @@ def mark_stalled(domain: Domain, marked: bool) -> None:
 
 
 class Libvirt:
-    """One connection, opened again whenever the daemon restarts."""
+    """The daemon, connected again whenever it restarts."""
 
-    def __init__(self, uri: str, host_name: str, changed: Callable[[], None], runs: Runs) -> None:
+    def __init__(self, uri: str, host_name: str, changed: Callable[[], None], runs: Runs | None = None) -> None:
         """`changed` is called after each event in a domain's life, and when the connection comes or goes."""
         self.uri = uri
         self._host_name = host_name
@@ -93,7 +103,16 @@ class Libvirt:
         self._signalled: set[str] = set()
         """The uuids of the domains whose process has got a signal to end."""
         self._pausing, self._stalling = Locks(), trio.CapacityLimiter(STALLING_MAX)
-        self._connection: Any = None
+        self._asking = Locks()
+        self._guest_calls = trio.CapacityLimiter(GUEST_CALLS_MAX)
+        self._stalled_guest_calls = trio.CapacityLimiter(STALLED_GUEST_CALLS_MAX)
+        self.stalled_agents: set[str] = set()
+        """The uuids of the domains whose guest agent did not answer its last call in time."""
+        self.agent_shutdowns = trio.CapacityLimiter(AGENT_SHUTDOWNS_MAX)
+        """Held during a shutdown or reboot through a guest agent, for whose end libvirt waits up to a minute."""
+        self.memory_copies = trio.CapacityLimiter(MEMORY_COPIES_MAX)
+        """Held while a guest's memory is saved, restored or migrated."""
+        self._pool: ConnectionPool | None = None
         self._problem = "not connected yet"
         self._threads = trio.CapacityLimiter(THREADS_MAX)
         self.reboots: Counter[str] = Counter()
@@ -102,9 +121,12 @@ class Libvirt:
     @property
     def connection(self) -> Any:
         """The `libvirt.virConnect`. Raises Unreachable."""
-        if self._connection is None:
+        return self._connected().current
+
+    def _connected(self) -> ConnectionPool:
+        if (pool := self._pool) is None:
             raise self._silent(self._problem)
-        return self._connection
+        return pool
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Stay connected until cancelled. Started after the first attempt, whatever came of it."""
@@ -112,7 +134,7 @@ class Libvirt:
         while True:
             closed = trio.Event()
             try:
-                self._connection = await trio.to_thread.run_sync(
+                self._pool = await trio.to_thread.run_sync(
                     self._open, trio.lowlevel.current_trio_token(), closed, abandon_on_cancel=True
                 )
             except libvirt.libvirtError as error:
@@ -121,14 +143,14 @@ class Libvirt:
                 self._problem = str(error)
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
-            if self._connection is not None:
+            if self._pool is not None:
                 self._changed()
                 await closed.wait()
-                self._connection, self._problem = None, "the connection was closed"
+                self._pool, self._problem = None, "the connection was closed"
                 self._changed()
             await trio.sleep(RECONNECT_S)
 
-    def _open(self, token: trio.lowlevel.TrioToken, closed: trio.Event) -> Any:
+    def _open(self, token: trio.lowlevel.TrioToken, closed: trio.Event) -> ConnectionPool:
         def soon(function: Callable[[], None]) -> None:
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(function)
@@ -140,8 +162,7 @@ class Libvirt:
         def lived(_: Any, domain: Domain, event: int, detail: int, __: Any) -> None:
             soon(partial(self._on_lifecycle, domain.UUIDString(), event, detail))
 
-        connection = libvirt.open(self.uri)
-        connection.setKeepAlive(10, 6)
+        connection = connect(self.uri)
         connection.registerCloseCallback(lambda *_: soon(closed.set), None)
         for event, callback in (
             (libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, lived),
@@ -152,36 +173,62 @@ class Libvirt:
                 connection.domainEventRegisterAny(None, event, callback, None)
             except libvirt.libvirtError as error:
                 log.warning("libvirt does not report one kind of event", event_id=event, reason=str(error))
-        active = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
-        soon(partial(self._runs.catch_up, {domain.UUIDString() for domain in active}))
-        return connection
+        if self._runs is not None:
+            active = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
+            soon(partial(self._runs.catch_up, {domain.UUIDString() for domain in active}))
+        return ConnectionPool(self.uri, connection)
 
     def _on_lifecycle(self, uuid: str, event: int, detail: int) -> None:
+        if event == libvirt.VIR_DOMAIN_EVENT_STOPPED:
+            self.stalled_agents.discard(uuid)
+        if self._runs is not None:
+            self._note_run(self._runs, uuid, event, detail)
+        self._changed()
+
+    def _note_run(self, runs: Runs, uuid: str, event: int, detail: int) -> None:
         if event == libvirt.VIR_DOMAIN_EVENT_STARTED:
             self._signalled.discard(uuid)
-            self._runs.note(uuid, None)
+            runs.note(uuid, None)
         elif (event, detail) == (libvirt.VIR_DOMAIN_EVENT_SHUTDOWN, libvirt.VIR_DOMAIN_EVENT_SHUTDOWN_HOST):
             self._signalled.add(uuid)
         elif (event, detail) == (libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED):
-            self._runs.note_interrupted(uuid)
+            runs.note_interrupted(uuid)
         elif event == libvirt.VIR_DOMAIN_EVENT_STOPPED:
             was_killed = uuid in self._signalled and detail == libvirt.VIR_DOMAIN_EVENT_STOPPED_SHUTDOWN
             self._signalled.discard(uuid)
-            self._runs.note(uuid, Ending.FAILURE if was_killed or detail in _CRASHES else Ending.ORDERLY)
-        self._changed()
+            runs.note(uuid, Ending.FAILURE if was_killed or detail in _CRASHES else Ending.ORDERLY)
 
     async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Run a function that uses libvirt. Raises HypervisorError, whose `code` is libvirt's number."""
-        connection = self.connection
+        pool = self._connected()
         try:
-            return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
+            return await trio.to_thread.run_sync(pool.run, function, *arguments, limiter=self._threads)
+        except Disconnected as error:
+            raise self._silent(str(error)) from error
         except libvirt.libvirtError as error:
-            if connection is not self._connection or not connection.isAlive():
+            if pool is not self._pool or not pool.first.isAlive():
                 raise self._silent(str(error)) from error
             code = error.get_error_code()
             raise _ERRORS.get(code, Refused)(
                 f"host {self._host_name}: {' '.join(str(error).split())}", str(code)
             ) from error
+
+    async def call_guest(
+        self, domain: Domain, function: Callable[..., Any], *arguments: Any, answer_s: int = GUEST_ANSWER_S
+    ) -> Any:
+        """As `call`, for a function that waits for the domain's guest agent. That has `answer_s` for each command."""
+        uuid = domain.UUIDString()
+        async with self._asking[uuid], self._stalled_guest_calls if uuid in self.stalled_agents else self._guest_calls:
+            await self.call(domain.agentSetResponseTimeout, answer_s)
+            began_s, allowed_s = trio.current_time(), GUEST_ANSWER_S
+            try:
+                result = await self.call(function, *arguments)
+                allowed_s = answer_s
+                return result
+            finally:
+                self.stalled_agents.discard(uuid)
+                if trio.current_time() - began_s > 0.9 * allowed_s:
+                    self.stalled_agents.add(uuid)
 
     async def domain(self, uuid: str) -> Domain | None:
         """The domain with that uuid."""

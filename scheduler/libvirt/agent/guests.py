@@ -32,9 +32,9 @@ from scheduler.libvirt.model import Guest, Vm
 LOOK_EVERY_S: Final = 10.0
 SETTLE_S: Final = 0.5
 ASK_EVERY_S: Final = 30.0
-ANSWER_S_MAX: Final = 120
-"""For every command to a guest agent, so it is long enough for freezing file systems."""
-ASKED_AT_ONCE_MAX: Final = 16
+ASK_STALLED_EVERY_S: Final = 120.0
+ASKED_AT_ONCE_MAX: Final = 2
+"""So that a freeze or a shutdown does not queue behind these questions."""
 ADDRESSES_MAX: Final = 16
 """Of one NIC."""
 NEIGHBOURS: Final = Path("/proc/net/arp")
@@ -60,17 +60,16 @@ def usable(vm: Vm, claimed: Iterable[tuple[str, str]]) -> tuple[tuple[str, str],
     return tuple((mac, address) for mac, addresses in found.items() for address in addresses)
 
 
+def has_agent(domain: Domain) -> bool:
+    """Whether a guest agent has opened its channel. Blocks."""
+    channel = f"devices/channel/target[@name='{GUEST_AGENT}'][@state='connected']"
+    return fromstring(domain.XMLDesc(0)).find(channel) is not None
+
+
 def _ask_agent(domain: Domain, vm: Vm) -> Guest:
     """Blocks, for as long as the guest likes up to the time limit. An old agent lacks some commands."""
-    guest = Guest()
+    guest = Guest(has_agent=True)
     with suppress(libvirt.libvirtError, UnicodeError):
-        if (
-            fromstring(domain.XMLDesc()).find(f"devices/channel/target[@name='{GUEST_AGENT}'][@state='connected']")
-            is None
-        ):
-            return guest
-        guest = Guest(has_agent=True)
-        domain.agentSetResponseTimeout(ANSWER_S_MAX)
         interfaces = domain.interfaceAddresses(libvirt.VIR_DOMAIN_INTERFACE_ADDRESSES_SRC_AGENT).values()
         claimed = ((each["hwaddr"] or "", one["addr"]) for each in interfaces for one in each["addrs"] or ())
         guest = replace(guest, addresses=usable(vm, claimed))
@@ -98,7 +97,7 @@ class _Watcher:
     def __init__(self, host: Host, nursery: trio.Nursery) -> None:
         self._host = host
         self._nursery = nursery
-        self._threads = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
+        self._asking = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
         self._told: dict[tuple[str, int], Guest] = {}
         """What the agents of the running domains said, by server id and domain id."""
 
@@ -140,11 +139,18 @@ class _Watcher:
         return found
 
     async def _keep_asking(self, server_id: str, domain: Domain, key: tuple[str, int]) -> None:
+        daemon, stall_count = self._host.libvirt, 0
         while key in self._told and (vm := self._host.vms.find(server_id)) is not None:
-            guest = await trio.to_thread.run_sync(_ask_agent, domain, vm, limiter=self._threads, abandon_on_cancel=True)
+            guest = Guest()
+            with suppress(HypervisorError):
+                if await daemon.call(has_agent, domain):
+                    async with self._asking:
+                        guest = await daemon.call_guest(domain, _ask_agent, domain, vm)
             if key in self._told:
                 self._told[key] = guest
-            await trio.sleep(ASK_EVERY_S if guest.addresses else LOOK_EVERY_S)
+            stall_count = stall_count + 1 if guest.has_agent and vm.uuid in daemon.stalled_agents else 0
+            wait_s = ASK_EVERY_S if guest.addresses else LOOK_EVERY_S
+            await trio.sleep(min(wait_s * max(1, stall_count), ASK_STALLED_EVERY_S))
 
 
 def _key(vm: Vm, domain: Domain) -> tuple[str, int]:

@@ -35,6 +35,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain, is_stalled
 from scheduler.libvirt.agent.domain_xml import Platform, firmware_probe_xml, relocated
 from scheduler.libvirt.agent.files import sync
+from scheduler.libvirt.agent.guests import has_agent
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.report import memory_of, read_domains
 from scheduler.libvirt.agent.ring import renew_connections, ring_slots
@@ -106,11 +107,13 @@ async def _switch(host: Host, vm: Vm, action: PowerAction, state: PowerState, do
     if action is PowerAction.START:
         await _start(host, vm)
     elif action is PowerAction.RESUME:
-        await _resume(host, vm)
+        async with host.libvirt.memory_copies:
+            await _resume(host, vm)
     elif action is PowerAction.CUT:
         await cut(host, vm)
     elif action is PowerAction.SUSPEND:
-        await _suspend(host, vm, domain)
+        async with host.libvirt.memory_copies:
+            await _suspend(host, vm, domain)
     elif action is PowerAction.PAUSE:
         await host.libvirt.pause(domain)
     elif action is PowerAction.RESET and (await host.machine()).is_xen:  # libxl has no reset
@@ -283,11 +286,25 @@ async def _ask_guest(host: Host, vm: Vm, domain: Domain, action: PowerAction, wa
     with trio.move_on_after(wait_s):
         while not await has_obeyed():
             with suppress(Gone, WrongState):
-                await host.libvirt.call(domain.reboot if action is PowerAction.REBOOT else domain.shutdown)
+                await _signal_guest(host, domain, action)
             with trio.move_on_after(ASK_AGAIN_S):
                 await until(host, has_obeyed)
         return
     raise TryAgain(f"server {vm.name} did not {action.value} within {wait_s:.0f} s; its guest ignores the power button")
+
+
+async def _signal_guest(host: Host, domain: Domain, action: PowerAction) -> None:
+    """Through its guest agent. While too many others are asked that way, through the power button."""
+    daemon, request, button = host.libvirt, domain.shutdownFlags, libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN
+    if action is PowerAction.REBOOT:
+        request, button = domain.reboot, libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN
+    if not await daemon.call(has_agent, domain):
+        await daemon.call(request, 0)
+    elif daemon.agent_shutdowns.available_tokens:
+        async with daemon.agent_shutdowns:
+            await daemon.call(request, 0)
+    else:
+        await daemon.call(request, button)
 
 
 async def until(host: Host, condition: Callable[[], Awaitable[bool]]) -> None:

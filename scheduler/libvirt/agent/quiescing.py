@@ -12,7 +12,6 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
-from xml.etree.ElementTree import fromstring
 
 import libvirt
 import structlog
@@ -20,8 +19,8 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Unreachable, WrongState
 from scheduler.libvirt.agent.connection import Domain, mark_stalled
-from scheduler.libvirt.agent.domain_xml import GUEST_AGENT
 from scheduler.libvirt.agent.files import read_record, write_record
+from scheduler.libvirt.agent.guests import has_agent
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.model import Vm
 
@@ -57,7 +56,7 @@ async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[
             await host.libvirt.pause(domain)  # or it may be resumed at any moment
         yield False
         return
-    freeze = await _has_agent(host, domain)
+    freeze = await host.libvirt.call(has_agent, domain)
     if not freeze and not pause:
         yield False
         return
@@ -72,15 +71,9 @@ async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[
             await _try_release(host, vm)
 
 
-async def _has_agent(host: Host, domain: Domain) -> bool:
-    described = fromstring(await host.libvirt.call(domain.XMLDesc, 0))
-    return described.find(f"devices/channel/target[@name='{GUEST_AGENT}'][@state='connected']") is not None
-
-
 async def _freeze(host: Host, vm: Vm, domain: Domain) -> bool:
     try:
-        await host.libvirt.call(domain.agentSetResponseTimeout, GUEST_S_MAX)
-        return bool(await host.libvirt.call(domain.fsFreeze))
+        return bool(await host.libvirt.call_guest(domain, domain.fsFreeze, answer_s=GUEST_S_MAX))
     except Unreachable:
         raise
     except HypervisorError as error:
@@ -114,14 +107,14 @@ async def _release(host: Host, vm: Vm) -> None:
                     else:
                         await host.libvirt.call(domain.resume)
                 await trio.to_thread.run_sync(write_record, path, Stillness(note.domain_id, note.frozen, False))
-            if note.frozen and await _has_agent(host, domain):
+            if note.frozen and await host.libvirt.call(has_agent, domain):
                 await _thaw(host, domain)
     await trio.Path(path).unlink()
 
 
 async def _thaw(host: Host, domain: Domain) -> None:
     try:
-        await host.libvirt.call(domain.fsThaw)
+        await host.libvirt.call_guest(domain, domain.fsThaw, answer_s=GUEST_S_MAX)
     except HypervisorError as error:
         if "has been disabled" not in str(error):  # then the guest has not let us freeze it either
             raise
