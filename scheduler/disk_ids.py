@@ -15,6 +15,8 @@ class Companion(Enum):
 
     CONFIG_DRIVE = "config"
     ISO = "iso"
+    DRIVERS = "drivers"
+    """The ISO in the second CD drive."""
     RESCUE = "rescue"
     NEXT_ROOT = "next"
     """The root disk that a rebuild prepares."""

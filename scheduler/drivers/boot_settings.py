@@ -13,10 +13,13 @@ from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import Hardware, Hypervisor
 from scheduler.drivers.table import XENAPI
+from scheduler.records.hardware import VirtualHardware
+from scheduler.records.json_fields import CONVERTER
 from scheduler.records.types import Firmware
 
 KIND: Final = "kind"
 FIRMWARE: Final = "firmware"
+HARDWARE: Final = "hardware"
 UNNAMED_KIND: Final = XENAPI.name
 
 
@@ -37,6 +40,11 @@ def firmware_of(boot: Mapping[str, Any]) -> Firmware:
     if boot.get("HVM_boot_params", {}).get("firmware") != "uefi":
         return Firmware.DEFAULT
     return Firmware.SECURE_BOOT if boot.get("platform", {}).get("secureboot") == "true" else Firmware.UEFI
+
+
+def hardware_of(boot: Mapping[str, Any]) -> VirtualHardware:
+    """The virtual hardware in them."""
+    return CONVERTER.structure(boot.get(HARDWARE, {}), VirtualHardware)
 
 
 def is_paravirtualised(boot: Mapping[str, Any]) -> bool:

@@ -291,6 +291,8 @@ class VmFacts:
     """Why its host has paused it, or cannot start it. One that is paused like this counts as running."""
     ending: Ending = field(default=Ending.UNKNOWN, compare=False)
     """Why it is halted."""
+    machine_type: str = field(default="", compare=False)
+    """QEMU's. Empty on Xen, and for an adopted VM that has its own devices."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -405,6 +407,8 @@ class ServerSpec:
     hardware: Hardware = field(default_factory=Hardware)
     root_is_volume: bool = False
     """`root` names a volume that exists: it is attached, and stays when the server is removed."""
+    drivers_cd: DiskSpec | None = field(default=None, kw_only=True)
+    """For a second CD drive. Only for hosts with `HostFacts.machine_types`."""
 
 
 @dataclass(frozen=True, slots=True)

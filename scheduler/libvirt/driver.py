@@ -38,6 +38,7 @@ from scheduler.libvirt.verbs.changes import Changes
 from scheduler.libvirt.verbs.checks import Checks
 from scheduler.libvirt.verbs.consoles import Consoles, SerialPorts
 from scheduler.libvirt.verbs.fabric import HostFabric
+from scheduler.libvirt.verbs.hardware import HardwareChanges
 from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.migration import Migrations
 from scheduler.libvirt.verbs.networking import BridgeNetworking
@@ -76,6 +77,7 @@ class LibvirtPool:
         )
         self._building = Building(self.hosts, self.volumes)
         self.changes: ChangeVerbs = Changes(self.hosts, self.volumes)
+        self.virtual_hardware = HardwareChanges(self.hosts)
         self.disowning = Adoptions(self.hosts)
         self.fencing = self.failover = Takeover(self.hosts)
         self.backups = Backups(self.hosts, self.volumes)

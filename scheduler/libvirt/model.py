@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
+from scheduler.drivers.overhead import qemu_growth_mib
 from scheduler.drivers.replication import Replication
 from scheduler.drivers.stalls import Ending, Stall
 from scheduler.drivers.traits import DiskLimits
@@ -27,7 +28,7 @@ DISKS_MAX: Final = SLOTS_MAX - 2
 NICS_MAX: Final = 8
 FIRST_PCI_SLOT: Final = 0x03
 OVERHEAD_MIB: Final = {"kvm": 64, "xen": 16, "emulation": 128}
-"""What a VM takes beyond its own memory. Under emulation, QEMU took 104 MiB for a guest of 128 MiB."""
+"""What the smallest VM takes beyond its own memory. Under emulation, QEMU took 104 MiB for a guest of 128 MiB."""
 USER_NETWORK: Final = "user-mode-network"
 """Stands for QEMU's own network among a host's bridges."""
 
@@ -162,19 +163,41 @@ class Vm:
     system_uuid: str = ""
     """What the guest reads as its product UUID and serial number (SMBIOS). Empty: `uuid`, and no serial number."""
     hardware: VirtualHardware = PLAIN
+    machine: str = ""
+    """See `scheduler.libvirt.machine_types`."""
+    fast_io: bool = False
+    """It has an I/O thread, several queues and asynchronous I/O. VMs of earlier releases lack them."""
+    drivers_cd: Slot | None = None
+
+    @property
+    def chipset(self) -> str:
+        """`pc` or `q35`."""
+        return self.hardware.chipset(self.firmware)
+
+    @property
+    def has_ata_disks(self) -> bool:
+        """Whether its disks are on SATA or IDE, where QEMU has neither hot-plug nor read-only disks."""
+        return self.hardware.bus in ("sata", "ide")
+
+    @property
+    def cds(self) -> tuple[Slot, ...]:
+        """What is in its CD drives."""
+        return tuple(filter(None, (self.cd, self.drivers_cd)))
 
     @property
     def media(self) -> tuple[Slot, ...]:
-        """Its disks and its CD."""
-        return self.slots if self.cd is None else (*self.slots, self.cd)
+        """Its disks and its CDs."""
+        return (*self.slots, *self.cds)
 
     def slot_of(self, disk_id: str) -> Slot | None:
         """Where that disk or CD is in it."""
         return next((slot for slot in self.media if slot.disk_id == disk_id), None)
 
     def without(self, disk_ids: Collection[str]) -> Vm:
-        """Without these, whether they are disks or the CD."""
+        """Without these, whether they are disks or CDs."""
         vm = replace(self, slots=tuple(slot for slot in self.slots if slot.disk_id not in disk_ids))
+        if vm.drivers_cd is not None and vm.drivers_cd.disk_id in disk_ids:
+            vm = replace(vm, drivers_cd=None)
         return replace(vm, cd=None, cd_first=False) if vm.cd is not None and vm.cd.disk_id in disk_ids else vm
 
     def is_arriving_at(self, host: str) -> bool:
@@ -251,22 +274,35 @@ def local_sr(host: str) -> str:
 
 
 def device_name(position: int, prefix: str = "vd") -> str:
-    """What a guest calls the disk in that position."""
+    """What libvirt calls the disk in that position, on any bus."""
     return prefix + chr(ord("a") + position)
 
 
 def pci_place(vm: Vm, place: int) -> tuple[int, int]:
     """Bus and slot of a pluggable device in QEMU: NICs have the first places, then disks. On `q35` each has a root port."""
-    return (place + 1, 0) if vm.firmware is Firmware.SECURE_BOOT else (0, FIRST_PCI_SLOT + place)
+    return (place + 1, 0) if vm.chipset == "q35" else (0, FIRST_PCI_SLOT + place)
 
 
 def pci_addresses(vm: Vm) -> tuple[tuple[str, str], ...]:
     """As `VmFacts.pci_addresses`, in QEMU. libvirt chooses those of an adopted VM."""
     places = [(nic.mac, nic.position) for nic in vm.nics]
-    places += [(slot.disk_id, NICS_MAX + slot.position) for slot in vm.slots]
+    places += [(slot.disk_id, NICS_MAX + slot.position) for slot in vm.slots if vm.hardware.bus == "virtio"]
     return tuple((key, "0000:{:02x}:{:02x}.0".format(*pci_place(vm, place))) for key, place in places if not vm.adopted)
 
 
 def disk_prefix(hypervisor: str) -> str:
     """How the names of disks begin on a host with that `HostFacts.hypervisor`."""
     return "xvd" if hypervisor == "xen" else "vd"
+
+
+def guest_device(vm: Vm, slot: Slot, hypervisor: str) -> str:
+    """What a Linux guest calls a disk or CD, if it finds them in order."""
+    if slot in vm.cds:
+        return f"sr{slot.position}"
+    return device_name(slot.position, disk_prefix(hypervisor) if vm.hardware.bus == "virtio" else "sd")
+
+
+def growth_bytes(vm: Vm, hypervisor: str) -> int:
+    """What a VM takes beyond its own memory and OVERHEAD_MIB."""
+    growth_mib = qemu_growth_mib(vm.memory_bytes >> 20, vm.vcpu_count, has_tpm=vm.hardware.has_tpm)
+    return 0 if hypervisor == "xen" else growth_mib << 20

@@ -47,6 +47,7 @@ from scheduler.libvirt.losses import LossDetector
 from scheduler.libvirt.missed import Missed
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.probe import PROBE_S, machine_answers
+from scheduler.libvirt.verbs.hardware import require_fit
 from scheduler.libvirt.verbs.servers import RELEASE_S
 from scheduler.libvirt.view import Placed, View, is_on_ring
 
@@ -269,6 +270,7 @@ class Takeover:
         if any(slot.sr in view.srs and not view.srs[slot.sr].facts.shared for slot in vm.media):
             raise Refused(f"server {vm.name} has a disk on the dead host {hosts.agent(placed.host).name}")
         await hosts.require_live(host)
+        require_fit(hosts.view, vm, host)
         ends = {placed.host} if vm.move is None else {vm.move.source, vm.move.target}
         # A source whose guest has left starts none while it waits for its dead target.
         waiting = (each.host for each in hosts.view.records if each.vm.uuid == vm.uuid and is_orphan(hosts.view, each))

@@ -29,6 +29,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.definitions import Definition, in_use, newest, removed_srs
+from scheduler.libvirt.machine_types import pinned
 from scheduler.libvirt.model import (
     DISKS_MAX,
     OVERHEAD_MIB,
@@ -38,8 +39,9 @@ from scheduler.libvirt.model import (
     SrReport,
     Vm,
     VmReport,
-    device_name,
     disk_prefix,
+    growth_bytes,
+    guest_device,
     local_sr,
     pci_addresses,
 )
@@ -240,11 +242,8 @@ class View:
         """As `Hypervisor.find_server`."""
         vm, report = placed.vm, placed.report
         is_ours, is_up = vm.owner == self.owner, report.power in (PowerState.RUNNING, PowerState.PAUSED)
-        prefix = disk_prefix(self.hosts[placed.host].report.host.hypervisor)
-        disks = (
-            self._attached(slot, "sr0" if slot is vm.cd else device_name(slot.position, prefix), is_up, is_ours)
-            for slot in vm.media
-        )
+        hypervisor = self.hosts[placed.host].report.host.hypervisor
+        disks = (self._attached(slot, guest_device(vm, slot, hypervisor), is_up, is_ours) for slot in vm.media)
         bridges = {nic.mac: nic.bridge for nic in vm.nics}
         return VmFacts(
             vm.uuid,
@@ -260,10 +259,11 @@ class View:
             networks=tuple(network_uuid(nic.bridge) for nic in vm.nics),
             cards=tuple((nic.mac, network_uuid(nic.bridge)) for nic in vm.nics),
             addresses=tuple((bridges[mac], mac, ip) for mac, ip in report.guest.addresses if mac in bridges),
-            memory_overhead_bytes=report.overhead_bytes,
+            memory_overhead_bytes=report.overhead_bytes + growth_bytes(vm, hypervisor),
             home=placed.host,
             firmware=vm.firmware,
-            pci_addresses=pci_addresses(vm) if prefix == "vd" else (),
+            pci_addresses=pci_addresses(vm) if hypervisor != "xen" else (),
+            machine_type="" if vm.adopted or hypervisor == "xen" else pinned(vm) or vm.chipset,
             stall=report.stall if self.is_live(placed.host) else None,
             ending=report.ending,
         )

@@ -97,6 +97,9 @@ def revert_resize(desk: TransactionContext, name: str, project: str) -> Work:
     """Go back to the flavor before the last resize. The root disk cannot shrink."""
     server = _resized(desk, name, project)
     wanted = replace(ServerSize.of(server.resized_from), resized_from=ServerSize())
+    if wanted.options is not None:  # these may have changed since, and no flavor sets them
+        kept = {name: getattr(server.options, name) for name in ("hardware", "chosen_hardware", "drivers_iso")}
+        wanted = replace(wanted, options=replace(wanted.options, **kept))
     return _submit(desk, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=True, reverts=True))
 
 
@@ -216,6 +219,8 @@ def rebuild_server(
     # Secure boot is never switched off because an image merely needs UEFI.
     suits = image.id == server.image_id or (server.firmware, image.firmware) == (Firmware.SECURE_BOOT, Firmware.UEFI)
     chosen = firmware or (server.firmware if suits else image.firmware or server.firmware)
+    if conflict := server.options.chosen_hardware.conflict(chosen):
+        raise RequestError(conflict)
     data = RebuildData(start=_runs(server), image=image.id, firmware=chosen, drive=first_boot != FirstBoot())
     return _submit(desk, "rebuild", server, data)
 

@@ -32,6 +32,7 @@ from scheduler.lifecycle.task_data import BuildData
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX
 from scheduler.records import store
+from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.templates import data_images
 from scheduler.records.types import (
     GroupRecord,
@@ -85,6 +86,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         data_disk_bytes=tuple(each.disk_bytes for each in data_images(image)) if image else (),
         hardware=wanted.hardware,
         chosen_hardware=wanted.hardware,
+        drivers_iso=wanted.drivers_iso and ready_iso(connection, wanted.drivers_iso, wanted.project).name,
     )
     if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} is both required and forbidden")
@@ -113,7 +115,26 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         creator=desk.user,
         **wanted.notes.changes(),
     )
+    if conflict := wanted.hardware.conflict(server.firmware):
+        raise RequestError(conflict)
     return labelled(server, wanted.labels)
+
+
+def ready_iso(connection: Connection, name: str, project: str) -> ImageRecord:
+    """An image for a CD drive. RequestError, NoSuchRecord."""
+    image = ready_image(connection, name, project, lock=True)
+    if not image.is_iso:
+        raise RequestError(f"image {image.name} is a disk; a CD drive takes an ISO")
+    return image
+
+
+def _image_hardware(connection: Connection, server: ServerRecord) -> VirtualHardware:
+    if server.boots_from_volume:
+        return VirtualHardware.named(
+            inherited_metadata(connection, store.get(connection, VolumeRecord, server.disk_id))
+        )
+    image = store.find(connection, ImageRecord, server.image_id)
+    return VirtualHardware.named(image.properties) if image else PLAIN
 
 
 def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | None:
@@ -172,6 +193,8 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
     data = BuildData(
         stopped=wanted.stopped,
         volume_order=tuple(devices),
+        image_hardware=_image_hardware(desk.connection, server),
+        drivers_image=wanted.drivers_iso and ready_iso(desk.connection, wanted.drivers_iso, wanted.project).id,
         only_hosts=tuple(_only_hosts(desk, wanted)),
         plain_cards=() if wanted.no_network else None,
     )

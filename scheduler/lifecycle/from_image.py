@@ -35,11 +35,14 @@ def root_disk(images: ImageLibrary, server: ServerRecord, image: ImageRecord | N
     return disk_from(images, image, server.disk_id, f"{server.name} root", sr, server.disk_bytes)
 
 
-def cd(images: ImageLibrary, server: ServerRecord, image: ImageRecord | None, sr: str) -> DiskSpec | None:
+def cd(
+    images: ImageLibrary, server: ServerRecord, image: ImageRecord | None, sr: str, *, drivers: bool = False
+) -> DiskSpec | None:
     """An ISO as a disk of the server's own, so that no pool needs an ISO library."""
     if image is None or not image.is_iso:
         return None
-    return disk_from(images, image, Companion.ISO.of(server.disk_id), f"{server.name} CD", sr)
+    companion, name = (Companion.DRIVERS, "drivers CD") if drivers else (Companion.ISO, "CD")
+    return disk_from(images, image, companion.of(server.disk_id), f"{server.name} {name}", sr)
 
 
 def data_disks(

@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.records import store
+from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import Firmware, ImageRecord, VolumeRecord
 from scheduler.references import find_image as find_image  # released versions have these two here
 from scheduler.references import usable as usable
@@ -59,6 +60,10 @@ def firmware_properties(firmware: Firmware) -> dict[str, str]:
     }
 
 
+def _boot_properties(image: ImageRecord) -> dict[str, str]:
+    return firmware_properties(image.firmware) | VirtualHardware.named(image.properties).properties()
+
+
 def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
     """Volumes of earlier releases, and those that a server's build has made, know only their image's id."""
     return volume.image_metadata or ({"image_id": volume.image_id} if volume.image_id else {})
@@ -67,12 +72,12 @@ def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
 def inherited_metadata(connection: Connection, volume: VolumeRecord) -> dict[str, str]:
     """The image metadata for a copy or backup. Those have no image to take their firmware from, so it is named here."""
     image = store.find(connection, ImageRecord, volume.image_id)
-    return {**(firmware_properties(image.firmware) if image else {}), **image_metadata(volume)}
+    return {**(_boot_properties(image) if image else {}), **image_metadata(volume)}
 
 
 def pass_firmware_to_volumes(connection: Connection, image: ImageRecord) -> None:
     """Copy the image's firmware into the metadata of its volumes, so that they keep it once the image is removed."""
-    if not firmware_properties(image.firmware):
+    if not _boot_properties(image):
         return
     for each in store.all_of(connection, VolumeRecord, image_id=image.id):
         if volume := store.find(connection, VolumeRecord, each.id, lock=True):

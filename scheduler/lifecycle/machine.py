@@ -270,6 +270,17 @@ MACHINES: Final[Mapping[str, Machine]] = {
     ),
     "rename": _simple("rename_server", "rename server"),
     "eject": _simple("eject_iso", "eject ISO"),
+    "cd": Machine(
+        "check",
+        {
+            "check": _step("check_drive", "eject", FAILED),
+            "eject": _step("empty_drive", "insert", FAILED),
+            "insert": _step("fill_drive", DONE, "undo"),
+            "undo": _undoing("empty_drive", Go(FAILED)),
+        },
+        verb="change CD of server",
+    ),
+    "hardware": _simple("change_hardware", "change hardware of server", attempts_max=None),
     "adopt": _taking_over("adopt_server", "take over server"),
     "adopt-vm": Machine(
         "tag",

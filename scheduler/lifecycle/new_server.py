@@ -90,6 +90,8 @@ class NewServer:
     notes: ServerNotes = field(default_factory=ServerNotes)
     hardware: VirtualHardware = field(default=PLAIN, kw_only=True)
     """It outranks the image's properties."""
+    drivers_iso: str = field(default="", kw_only=True)
+    """An image for its second CD drive."""
 
     @property
     def all_volumes(self) -> Sequence[str]:

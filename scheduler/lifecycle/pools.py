@@ -381,6 +381,7 @@ def hosts_of(
                 maintenance=record.maintenance,
                 live=facts.live and not link.problem,
                 extra_overhead_mib=extra_mib,
+                runs_qemu=facts.hypervisor in ("kvm", "emulation"),
                 reserved_servers=servers,
                 disks_max=traits.disks_max,
                 storage_moves_max=traits.storage_moves_max,

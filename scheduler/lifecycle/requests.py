@@ -13,6 +13,7 @@ from typing import Final
 
 from ring.messages import short
 from scheduler.disk_ids import data_disk_id
+from scheduler.drivers.overhead import qemu_growth_mib
 from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.placement.claim import Claim
@@ -191,10 +192,12 @@ def _request(
     member = None
     if group is not None:
         member = Membership(group.id, Policy(group.policy), server.member_index)
+    claim_mib = memory_claim_mib(server.memory_mib, server.vcpus)
+    growth_mib = qemu_growth_mib(server.memory_mib, server.vcpus, has_tpm=options.hardware.has_tpm)
     return ServerRequest(
         server.id,
         server.project,
-        Flavor(server.flavor, memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus),
+        Flavor(server.flavor, claim_mib, server.vcpus),
         zone=zone,
         membership=member,
         same_host_as=options.same_host_as,
@@ -207,4 +210,5 @@ def _request(
         host_ids=hosts,
         excluded_host_ids=excluded,
         name=server.name,
+        qemu_overhead_mib=max(0, growth_mib - (claim_mib - server.memory_mib - SERVER_OVERHEAD_MIB)),
     )

@@ -92,6 +92,7 @@ def capture_image(
         "",
         desk.now_s,
         firmware=server.firmware,
+        properties=server.options.hardware.properties(),
         project=project if private else "",
         visibility=Visibility.PRIVATE if private else Visibility.PUBLIC,
     )

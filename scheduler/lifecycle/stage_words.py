@@ -78,6 +78,7 @@ STAGE_WORDS: Final[Mapping[str, Mapping[str, str]]] = {
         "restart": _AS_BEFORE,
     },
     "unrescue": {"stop": _STOP, "leave": "removing the rescue disk", "start": _AS_BEFORE},
+    "cd": {"check": "preparing", "eject": "ejecting the CD", "insert": "copying the image", "undo": _UNDO},
     "adopt": {"adopt": "registering the VM", "claim": _RESERVE},
     "adopt-vm": {
         "tag": "registering the VM",

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 import orjson
@@ -218,6 +218,7 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
     allocated = _allocated(cards)
     macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}
     others = [ServerAddress(names.get(mac, net), mac, address) for net, mac, address in reported if mac not in macs]
+    traits = seen.hosts.get(record.host_id) or next(iter(seen.hosts.values()), None) or Traits()
     return ServerSummary(
         record,
         zone=record.zone if record.left_zone else host_zone or (zone_name(pool_zone) if pool_zone else record.zone),
@@ -230,7 +231,7 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
         volumes={volume_id: bool(deleted) for _, _, volume_id, deleted in sorted(volumes)},
         work=action or kind,
         progress=float(progress),
-        traits=seen.hosts.get(record.host_id) or next(iter(seen.hosts.values()), None) or Traits(),
+        traits=traits if record.options.hardware.bus == "virtio" else replace(traits, disk_prefix="sd"),
         hostname=hostname,
     )
 

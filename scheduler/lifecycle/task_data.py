@@ -16,6 +16,7 @@ from typing import Any, Final
 from scheduler.drivers.checks import Finding
 from scheduler.drivers.hypervisor import PowerAction, PowerState
 from scheduler.exercise.scratch import Disowned
+from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.json_fields import CONVERTER, OMIT_DEFAULT, JsonFields
 from scheduler.records.types import Firmware, ServerOptions, TaskData, TaskRecord
 
@@ -82,6 +83,9 @@ class BuildData(NewDiskData):
     only_hosts: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
     plain_cards: tuple[tuple[str, str], ...] | None = None
     """(network, MAC or empty) of its cards without a port. None: one on the server's `network`, unless it has ports."""
+    image_hardware: VirtualHardware = field(default=PLAIN, metadata=OMIT_DEFAULT)
+    """What its image or boot volume asks for."""
+    drivers_image: str = field(default="", metadata=OMIT_DEFAULT)
     clone_of: str = field(default="", metadata=OMIT_DEFAULT)
     """The id of the server that is copied. The task then has `CloneData`."""
 
@@ -209,6 +213,22 @@ class RebuildData(ImageData):
     firmware: Firmware
     drive: bool
     """The request has something for a config drive."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class HardwareData(TaskData):
+    """`hardware`."""
+
+    wanted: VirtualHardware
+    newest_machine: bool
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class CdData(TaskData):
+    """`cd`. Without an image, the drive is emptied."""
+
+    image: str
+    drivers: bool
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

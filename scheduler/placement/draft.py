@@ -146,6 +146,7 @@ def _as_one(unit: Unit, away_from: frozenset[str]) -> ServerRequest:
         host_ids=frozenset.intersection(*host_ids) if host_ids else frozenset(),
         excluded_host_ids=_union([excluded, *(request.excluded_host_ids for request in requests)]),
         is_unit=True,
+        qemu_overhead_mib=sum(request.qemu_overhead_mib for request in requests),
         leaves_zone=all(request.leaves_zone for request in requests if request.zone is not None),
     )
 

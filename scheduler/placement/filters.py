@@ -56,7 +56,7 @@ def steps(inventory: Inventory, request: ServerRequest) -> Iterator[tuple[str, M
     if request.flavor.is_empty:  # claims refuse only a host that is over its limit
         yield reasons.MEMORY, inventory.memory_free >= 0
     else:
-        yield reasons.MEMORY, inventory.memory_for_one_more() >= request.flavor.memory_mib
+        yield reasons.MEMORY, inventory.memory_for_one_more(request.qemu_overhead_mib) >= request.flavor.memory_mib
     yield reasons.VCPUS, inventory.vcpus_free >= request.flavor.vcpus
     if len(request.disks) > inventory.disks_on_any_host and not request.is_unit:
         yield reasons.DISK_COUNT, inventory.disks_max >= len(request.disks)
@@ -121,7 +121,7 @@ def sentence(inventory: Inventory, request: ServerRequest, index: int, kind: str
     if kind == reasons.GROUP:
         return kind, _group_sentence(inventory, request, host)
     if kind == reasons.MEMORY:
-        free_mib = max(0, int(inventory.memory_for_one_more()[index]))
+        free_mib = max(0, int(inventory.memory_for_one_more(request.qemu_overhead_mib)[index]))
         return kind, f"needs {flavor.memory_mib} MiB of memory, {free_mib} MiB free"
     if kind == reasons.DISK_COUNT:
         return kind, f"has {len(request.disks)} disks, the limit there is {host.disks_max}"

@@ -263,7 +263,7 @@ class Inventory:
             mask = self._masks[words] = self._make_mask(*words)
         return mask
 
-    def memory_for_one_more(self) -> Amounts:
+    def memory_for_one_more(self, qemu_overhead_mib: int = 0) -> Amounts:
         """For each host the largest claim of memory that a further server can make. Don't change it."""
         if not self._with_overhead:
             return self.memory_free
@@ -271,7 +271,7 @@ class Inventory:
         for index in self._with_overhead:
             host = self.hosts[index]
             unreserved = max(0, self.members.count_by_host[host.host_id] + 1 - host.reserved_servers)
-            free[index] -= unreserved * host.extra_overhead_mib
+            free[index] -= unreserved * host.extra_overhead_mib + qemu_overhead_mib * host.runs_qemu
         return free
 
     def largest(self, volume_type: str | None) -> Amounts:

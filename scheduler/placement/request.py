@@ -181,6 +181,8 @@ class ServerRequest:
     name: str = field(default="", compare=False, repr=False)
     """For messages."""
     leaves_zone: bool = False
+    qemu_overhead_mib: int = 0
+    """What it takes on a QEMU host beyond its claim and `Host.extra_overhead_mib`."""
 
     def __post_init__(self) -> None:
         if not self.server_id:

@@ -94,6 +94,7 @@ class Host:
     reserved_servers: int = 0
     disks_max: int | None = None
     storage_moves_max: int | None = None
+    runs_qemu: bool = False
 
     def __post_init__(self) -> None:
         _check_id("host", self.host_id)

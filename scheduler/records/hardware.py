@@ -98,7 +98,19 @@ class VirtualHardware:
     @property
     def is_plain(self) -> bool:
         """Whether it asks for nothing, so that any host provides it."""
-        return self.chosen().items() <= {("os_type", "linux"), ("tpm", False)}
+        return self is PLAIN or self.chosen().items() <= {("os_type", "linux"), ("tpm", False)}
+
+    def summary(self) -> str:
+        """What differs from plain hardware, for people."""
+        model = f" ({self.scsi_model})" if self.bus == "scsi" and self.scsi_model else ""
+        parts = (
+            "Windows" * self.is_windows,
+            self.disk_bus and f"{self.disk_bus} disks{model}",
+            self.nic_model and f"{self.nic_model} NICs",
+            "TPM 2.0" * self.has_tpm,
+            "no multiqueue" * (self.multiqueue is False),
+        )
+        return ", ".join(filter(None, parts))
 
     def chipset(self, firmware: str) -> str:
         """One of CHIPSETS."""

@@ -254,7 +254,8 @@ class CaptureImage(InProject[ImageWork]):
             image, task = snapshot_operations.capture_image(
                 transaction, self.server, self.project, self.name, self.format, object_name, private=not self.public
             )
-            store.change(transaction.connection, ImageRecord, image.id, properties=self.properties)
-            return ImageWork(replace(image, properties=self.properties), task.id)
+            properties = {**image.properties, **self.properties}
+            store.change(transaction.connection, ImageRecord, image.id, properties=properties)
+            return ImageWork(replace(image, properties=properties), task.id)
 
         return await context.controller.request(work)

@@ -40,6 +40,7 @@ CHANGING: Final = frozenset({
     "upgrade rollback", "user reset-second-factor", "volume adopt", "volume extend", "volume move", "volume snapshot",
     "volume ring recover", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
     "node maintenance off", "node maintenance on",
+    "server hardware", "server insert",
     # These hand out keys or access.
     "backup cluster", "key backup", "node token", "server console",
 })  # fmt: skip

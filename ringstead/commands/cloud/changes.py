@@ -1,4 +1,4 @@
-"""`ringstead server resize`, `rename`, `rebuild`, `rescue`, `unrescue`, `eject`; options for firmware, tags and metadata."""
+"""Commands that change a server, such as `resize` and `rebuild`; options for firmware, tags and metadata."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
+from ringstead.commands.cloud.hardware import hardware_options, take_hardware
 from ringstead.commands.options import ImportedChoice
 
 if TYPE_CHECKING:
@@ -118,13 +119,45 @@ def unrescue(name: str, project: str, **options: Any) -> None:
     _run(UnrescueServer(name, project), **options)
 
 
+_drivers_option = click.option("--drivers", is_flag=True, help="The second CD drive.")
+
+
 @click.command()
+@_drivers_option
 @_of_server
-def eject(name: str, project: str, **options: Any) -> None:
-    """Take the installation ISO out of a server."""
+def eject(name: str, project: str, drivers: bool = False, **options: Any) -> None:
+    """Take an ISO out of a server's CD drive."""
     from scheduler.service.changes import EjectIso
+    from scheduler.service.hardware import ChangeCd
 
-    _run(EjectIso(name, project), **options)
+    _run(ChangeCd(name, project, drivers=True) if drivers else EjectIso(name, project), **options)
 
 
-CHANGE_COMMANDS: Final = (resize, rename, rebuild, rescue, unrescue, eject)
+@click.command()
+@_drivers_option
+@_of_server
+@click.argument("image")
+def insert(name: str, project: str, image: str, drivers: bool, **options: Any) -> None:
+    """Put an ISO into a server's CD drive, in place of what is in it."""
+    from scheduler.service.hardware import ChangeCd
+
+    if not image:
+        raise click.BadParameter("name an ISO", param_hint="IMAGE")
+    _run(ChangeCd(name, project, image, drivers), **options)
+
+
+@click.command()
+@hardware_options
+@_of_server
+def hardware(name: str, project: str, **options: Any) -> None:
+    """Change a stopped server's virtual hardware.
+
+    `--machine-type latest` gives it the newest machine type that all hosts have, and the I/O settings of new servers.
+    """
+    from scheduler.service.hardware import ChangeHardware
+
+    wanted = take_hardware(options)
+    _run(ChangeHardware(name, project, wanted), **options)
+
+
+CHANGE_COMMANDS: Final = (resize, rename, rebuild, rescue, unrescue, eject, insert, hardware)

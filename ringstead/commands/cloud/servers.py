@@ -42,6 +42,7 @@ from ringstead.commands.cloud.client import (
 from ringstead.commands.cloud.clone import clone
 from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
+from ringstead.commands.cloud.hardware import hardware_options, take_hardware
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
 from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
@@ -116,7 +117,7 @@ def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
         "Create and inspect": "create list show stats delete",
         "Log in": "ssh console log",
         "Power": "start stop reboot pause suspend resume",
-        "Change": "set rename resize nic eject",
+        "Change": "set rename resize nic hardware insert eject",
         "Snapshots and repair": "snapshot revert rebuild rescue unrescue",
         "Placement": "place migrate group",
         "Existing VMs": "adopt disown",
@@ -149,6 +150,8 @@ server.add_command(server_stats)
 )
 @first_boot_options
 @firmware_option
+@hardware_options
+@click.option("--drivers", "drivers_iso", metavar="ISO", help="An image for its second CD drive.")
 @label_options
 @owner_option
 @click.option("--stopped", is_flag=True, help="Do not start it.")
@@ -168,8 +171,10 @@ def create(
     """Create a server."""
     controller = Controller(data, config)
     first_boot = take_first_boot_fields(controller, options["project"], options)
+    hardware = take_hardware(options).chosen()
     wanted = _new_server(
         options,
+        hardware=hardware,
         id=str(uuid.uuid4()),
         first_boot=filled(**first_boot),
         firmware=firmware,
@@ -284,7 +289,10 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("image", found["image"]),
             ("template", found["template"]),
             ("firmware", found.get("firmware")),
+            ("hardware", found.get("hardware")),
+            ("machine type", found.get("machine_type")),
             ("ISO", found.get("iso")),
+            ("drivers ISO", found.get("options", {}).get("drivers_iso")),
             ("in rescue", found.get("rescue_image")),
             ("tags", ", ".join(found.get("tags", ()))),
             *(("metadata", f"{key}={value}") for key, value in found.get("metadata", {}).items()),

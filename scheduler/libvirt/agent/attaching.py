@@ -56,6 +56,11 @@ async def _plugged(host: Host, domain: Domain, slot: Slot) -> Element | None:
     return find_disk(fromstring(xml), device_name(slot.position, disk_prefix((await host.machine()).hypervisor)))
 
 
+def _require_hot_plug(vm: Vm, domain: Domain | None) -> None:
+    if domain is not None and vm.has_ata_disks:
+        raise WrongState(f"server {vm.name} has {vm.hardware.bus} disks, which cannot be hot-plugged; stop it first")
+
+
 async def attach(host: Host, call: Attach, channel: Channel) -> None:
     """See `Attach`."""
     async with host.locked_vm(call.server_id) as before:
@@ -64,10 +69,13 @@ async def attach(host: Host, call: Attach, channel: Channel) -> None:
         if slot is None:
             if state is PowerState.SUSPENDED:
                 raise WrongState(f"server {vm.name} is suspended; resume or stop it first")
+            _require_hot_plug(vm, domain)
+            if vm.has_ata_disks and call.read_only:
+                raise Refused(f"server {vm.name} has {vm.hardware.bus} disks, which cannot be read-only")
             slot = Slot(free_position(vm), call.disk_id, call.sr, call.read_only)
             await holding.take(host, vm, call.sr, call.disk_id)
             vm = await host.vms.save(with_slot(vm, slot))
-        if domain is None or slot is vm.cd or await _plugged(host, domain, slot) is not None:
+        if domain is None or slot in vm.cds or await _plugged(host, domain, slot) is not None:
             return
         try:
             medium, machine = await holding.medium(host, vm, slot), await host.machine()
@@ -94,6 +102,7 @@ async def detach(host: Host, call: Detach, channel: Channel) -> None:
             state, domain = await state_of(host, vm)
             if state in (PowerState.PAUSED, PowerState.SUSPENDED):
                 raise WrongState(f"server {vm.name} is {state.value}, so its guest cannot release the disk")
+            _require_hot_plug(vm, domain)
             plugged = partial(_plugged, host, domain, slot)
             if domain is not None and (reason := await unplug(host, domain, plugged, call.wait_s)):
                 raise TryAgain(f"server {vm.name} has not released the disk ({reason}); unmount it, or stop the server")

@@ -6,14 +6,14 @@ from dataclasses import replace
 from typing import Final
 from xml.etree.ElementTree import fromstring
 
-import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
-from scheduler.libvirt.agent import holding, xen_xml
+from scheduler.libvirt.agent import holding
 from scheduler.libvirt.agent.attaching import free_position, with_slot
 from scheduler.libvirt.agent.channel import Channel, Handlers
-from scheduler.libvirt.agent.domain_xml import cd_element, machine_type, text_of
+from scheduler.libvirt.agent.domain_xml import machine_type
+from scheduler.libvirt.agent.hardware import load_drive
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.calls.servers import (
@@ -85,13 +85,8 @@ async def remove_own_disk(host: Host, call: RemoveOwnDisk, channel: Channel) -> 
             if disk.server_id != vm.server_id:
                 raise Refused(f"disk {disk.name} is not the own disk of server {vm.name}")
         if (slot := vm.slot_of(call.disk_id)) is not None:
-            if slot is vm.cd and (domain := await host.domain(vm)) is not None:
-                empty, flags = cd_element(vm, None), libvirt.VIR_DOMAIN_DEVICE_MODIFY_FORCE
-                if (await host.machine()).is_xen:
-                    empty, flags = xen_xml.cd_element(None), 0
-                await host.libvirt.call(
-                    domain.updateDeviceFlags, text_of(empty), flags | libvirt.VIR_DOMAIN_AFFECT_LIVE
-                )
+            if slot in vm.cds and (domain := await host.domain(vm)) is not None:
+                await load_drive(host, vm, domain, None, drivers=slot is vm.drivers_cd)
             else:
                 await host.require_halted(vm)
             await host.vms.save(vm.without({call.disk_id}))

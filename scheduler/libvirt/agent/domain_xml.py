@@ -3,7 +3,7 @@
 A domain is made anew at each start, and a guest names its NICs and disks after their PCI addresses. So every device has a
 fixed address, which follows from its position.
 
-The machine is `pc`, which hot-plugs into any slot. Secure boot needs `q35`, where each such device has a root port.
+The usual machine is `pc`, which hot-plugs into any slot. Secure boot needs `q35`, where each such device has a root port.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from typing import Final
 from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
 
 from scheduler.drivers.traits import DiskLimits
+from scheduler.libvirt.agent import buses
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.calls.networks import SWITCHED, tap_name
+from scheduler.libvirt.machine_types import to_boot
 from scheduler.libvirt.model import (
     FIRST_PCI_SLOT,
     NICS_MAX,
@@ -40,6 +42,12 @@ EMULATED_CPU: Final = "Westmere"
 """The oldest model that has all of x86-64-v2, which current distributions need, and AES."""
 CD_DEVICES: Final = ("hdc", "sdc", "hdd")
 """On `pc`, on `q35` and on Xen."""
+SECOND_CD_DEVICES: Final = ("hdd", "sdd")
+"""On `pc` and on `q35`."""
+QUEUES_MAX: Final = 8
+"""For a disk or a NIC. Each queue takes an interrupt, and for a NIC a thread of the host."""
+_ENLIGHTENMENTS: Final = ("relaxed", "vapic", "vpindex", "runtime", "synic", "stimer", "frequencies", "tlbflush", "ipi")
+"""From those that QEMU recommends (docs/system/i386/hyperv.rst). None depends on the host's CPU or hinders a migration."""
 _QEMU: Final = "{http://libvirt.org/schemas/domain/qemu/1.0}"
 _SOCKET_PATH_BYTES_MAX: Final = 107
 _VIDEO, _SERIAL, _RANDOM, _USB, _BALLOON = 0x02, 0x1B, 0x1C, 0x1D, 0x1E
@@ -57,6 +65,7 @@ class Platform:
     """Whether guests on USER_NETWORK may open connections."""
     qemu_ids: tuple[int, int] | None = None
     """QEMU's user and group, if libvirt is to leave the owners of files alone."""
+    machine_types: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -98,18 +107,24 @@ def new_domain(vm: Vm, hypervisor: str) -> Element:
 def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
     """For QEMU. `media` has each of the VM's disks by its id."""
     domain = new_domain(vm, platform.hypervisor)
-    _add_firmware(domain, vm, platform.files)
+    _add_firmware(domain, vm, platform)
     _add_cpu(domain, vm, platform)
-    clock = add(domain, "clock", offset="utc")
+    clock = add(domain, "clock", offset="localtime" if vm.hardware.is_windows else "utc")
     add(clock, "timer", name="rtc", tickpolicy="catchup")
     add(clock, "timer", name="pit", tickpolicy="delay")
+    if vm.hardware.is_windows and platform.hypervisor == "kvm":
+        _add_enlightenments(domain, clock)
+    if vm.fast_io:
+        add(domain, "iothreads", 1)
     sleep_states = add(domain, "pm")  # nothing would wake a guest that sleeps
     add(sleep_states, "suspend-to-mem", enabled="no")
     add(sleep_states, "suspend-to-disk", enabled="no")
     devices = add(domain, "devices")
     devices.extend(disk_element(vm, slot, media[slot.disk_id]) for slot in vm.slots)
-    if vm.cd is not None:
-        devices.append(cd_element(vm, media[vm.cd.disk_id]))
+    for drivers, cd in ((False, vm.cd), (True, vm.drivers_cd)):
+        if cd is not None or vm.hardware.is_windows:
+            devices.append(cd_element(vm, None if cd is None else media[cd.disk_id], drivers=drivers))
+    _add_disk_controllers(devices, vm)
     devices.extend(nic_element(vm, nic) for nic in vm.nics if nic.bridge != USER_NETWORK)
     _add_user_mode_nics(domain, vm, platform.outbound)
     if vm.system_uuid:  # libvirt's <sysinfo> takes no UUID but the domain's, which differs with each build
@@ -127,15 +142,41 @@ def firmware_probe_xml(vm: Vm, platform: Platform, uuid: str) -> str:
     add(domain, "name", f"ringstead-firmware-{uuid}")
     add(domain, "uuid", uuid)
     add(domain, "memory", 32, unit="MiB")
-    _add_firmware(domain, vm, platform.files)
+    _add_firmware(domain, vm, platform)
     for nvram in domain.findall("os/nvram"):
         nvram.text = str(platform.files.folder / "nvram-probe")
     return text_of(domain)
 
 
-def _add_firmware(domain: Element, vm: Vm, files: VmFiles) -> None:
-    system = add(domain, "os")
-    add(system, "type", "hvm", arch="x86_64", machine=machine_type(vm.firmware))
+def _add_enlightenments(domain: Element, clock: Element) -> None:
+    """KVM implements them, so an emulated guest has none."""
+    (features,) = domain.findall("features")
+    hyperv = add(features, "hyperv")
+    for name in _ENLIGHTENMENTS:
+        add(hyperv, name, state="on")
+    add(hyperv, "spinlocks", state="on", retries=8191)
+    add(clock, "timer", name="hypervclock", present="yes")
+    add(clock, "timer", name="hpet", present="no")
+
+
+def _add_disk_controllers(devices: Element, vm: Vm) -> None:
+    """They take the PCI places that virtio disks would have."""
+    for kind, index in buses.controllers(vm):
+        controller = add(devices, "controller", type=kind, index=index)
+        if kind == "scsi":
+            controller.set("model", vm.hardware.scsi_model or "virtio-scsi")
+        if controller.get("model") == "virtio-scsi" and vm.fast_io:
+            add(controller, "driver", **_queue_settings(vm))
+        _pci(controller, FIRST_PCI_SLOT + NICS_MAX + index)
+
+
+def _queue_settings(vm: Vm) -> dict[str, str]:
+    return {"iothread": "1", "queues": str(min(vm.vcpu_count, QUEUES_MAX))}
+
+
+def _add_firmware(domain: Element, vm: Vm, platform: Platform) -> None:
+    system, files = add(domain, "os"), platform.files
+    add(system, "type", "hvm", arch="x86_64", machine=to_boot(vm, platform.machine_types))
     features = add(domain, "features")
     add(features, "acpi")
     add(features, "apic")
@@ -164,7 +205,7 @@ def _add_cpu(domain: Element, vm: Vm, platform: Platform) -> None:
 
 def _add_fixed_devices(devices: Element, vm: Vm, platform: Platform) -> None:
     files = platform.files
-    if machine_type(vm.firmware) == "q35":
+    if vm.chipset == "q35":
         add(devices, "controller", type="pci", index=0, model="pcie-root")
         for place in range(NICS_MAX + SLOTS_MAX):
             port = add(devices, "controller", type="pci", index=place + 1, model="pcie-root-port")
@@ -207,7 +248,8 @@ def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
     """The serial number is the disk's id. A guest sees its first 20 characters, as on OpenStack."""
     disk = deepcopy(medium.element)
     disk.set("device", "disk")
-    add(disk, "target", dev=device_name(slot.position), bus="virtio")
+    address = buses.disk_address(vm, slot.position)
+    add(disk, "target", dev=device_name(slot.position), bus=address.kind if address else "virtio")
     add(disk, "serial", slot.disk_id[:20])
     if slot.read_only:
         add(disk, "readonly")
@@ -217,8 +259,17 @@ def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
         add(limits, "total_bytes_sec", medium.limits.bytes_per_s)
     if slot.position == 0:
         add(disk, "boot", order=2 if vm.cd_first else 1)
+    if address is not None:
+        _add_drive_address(disk, address)
+        return disk
     _pluggable(disk, vm, NICS_MAX + slot.position)
+    if vm.fast_io and (driver := disk.find("driver")) is not None:
+        driver.attrib |= _queue_settings(vm)
     return disk
+
+
+def _add_drive_address(disk: Element, at: buses.Address) -> None:
+    add(disk, "address", type="drive", controller=at.controller, bus=at.bus, target=at.target, unit=at.unit)
 
 
 def _adopted_machine(vm: Vm) -> str:
@@ -226,15 +277,33 @@ def _adopted_machine(vm: Vm) -> str:
     return "" if system is None else system.get("machine", "")
 
 
-def cd_element(vm: Vm, medium: Medium | None) -> Element:
-    """The drive, with that disk in it or empty."""
+def cd_element(vm: Vm, medium: Medium | None, *, drivers: bool = False) -> Element:
+    """The first drive or the second, with that disk in it or empty."""
     drive = Element("disk", type="file") if medium is None else deepcopy(medium.element)
     drive.set("device", "cdrom")
-    is_q35 = "q35" in (_adopted_machine(vm) or machine_type(vm.firmware))
-    add(drive, "target", dev=CD_DEVICES[is_q35], bus="sata" if is_q35 else "ide")
+    is_q35 = "q35" in (_adopted_machine(vm) or vm.chipset)
+    address = buses.second_drive_address(vm) if drivers else None
+    device = (SECOND_CD_DEVICES if drivers else CD_DEVICES)[is_q35]
+    add(drive, "target", dev=device, bus="sata" if is_q35 or address else "ide")
     add(drive, "readonly")
-    add(drive, "boot", order=1 if vm.cd_first else 2)
+    if not drivers:
+        add(drive, "boot", order=1 if vm.cd_first else 2)
+    if address is not None:
+        _add_drive_address(drive, address)
     return drive
+
+
+def nic_queues(vm: Vm) -> int:
+    """How many queues each of its NICs has."""
+    is_wanted = vm.fast_io if vm.hardware.multiqueue is None else vm.hardware.multiqueue
+    return min(vm.vcpu_count, QUEUES_MAX) if is_wanted and vm.hardware.nic_model in ("", "virtio") else 1
+
+
+def multiqueue_macs(element: Element) -> tuple[str, ...]:
+    """Of the NICs in a domain or `<interface>` that need a tap with several queues from the network agent."""
+    nics = (nic for nic in element.iter("interface") if nic.get("type") == "ethernet")
+    several = (nic for nic in nics if any(int(each.get("queues", 1)) > 1 for each in nic.findall("driver")))
+    return tuple(mac.attrib["address"] for nic in several for mac in nic.findall("mac"))
 
 
 def nic_element(vm: Vm, nic: Nic) -> Element:
@@ -246,7 +315,9 @@ def nic_element(vm: Vm, nic: Nic) -> Element:
         interface = Element("interface", type="bridge")
         add(interface, "source", bridge=nic.bridge)
     add(interface, "mac", address=nic.mac)
-    add(interface, "model", type="virtio")
+    add(interface, "model", type=vm.hardware.nic_model or "virtio")
+    if nic_queues(vm) > 1:
+        add(interface, "driver", queues=nic_queues(vm))
     add(interface, "rom", enabled="no")
     _pluggable(interface, vm, nic.position)
     return interface
@@ -254,8 +325,9 @@ def nic_element(vm: Vm, nic: Nic) -> Element:
 
 def _add_user_mode_nics(domain: Element, vm: Vm, outbound: bool) -> None:
     """See `scheduler.libvirt.agent.user_network`."""
+    model = "virtio-net-pci" if vm.hardware.nic_model in ("", "virtio") else vm.hardware.nic_model
     for nic in (each for each in vm.nics if each.bridge == USER_NETWORK):
-        name, is_q35 = f"user{nic.position}", machine_type(vm.firmware) == "q35"
+        name, is_q35 = f"user{nic.position}", vm.chipset == "q35"
         network = f"user,id={name},restrict={'off' if outbound else 'on'},hostfwd=tcp:127.0.0.1:0-:22"
         place = (
             {"bus": f"pci.{nic.position + 1}"}
@@ -263,7 +335,7 @@ def _add_user_mode_nics(domain: Element, vm: Vm, outbound: bool) -> None:
             else {"bus": "pci.0", "addr": f"{FIRST_PCI_SLOT + nic.position:#x}"}
         )
         # As JSON, like libvirt's own devices: QEMU makes those last, and a root port must be there first.
-        device = json.dumps({"driver": "virtio-net-pci", "netdev": name, "mac": nic.mac, "romfile": "", **place})
+        device = json.dumps({"driver": model, "netdev": name, "mac": nic.mac, "romfile": "", **place})
         _add_arguments(domain, "-netdev", network, "-device", device)
 
 
@@ -292,15 +364,20 @@ def relocated(xml: str, vm: Vm, files: VmFiles, media: Mapping[str, Medium]) -> 
     domain = fromstring(xml)
     prefix = disk_prefix(domain.get("type", ""))
     places = {device_name(slot.position, prefix): slot for slot in vm.slots}
-    places |= dict.fromkeys(CD_DEVICES, vm.cd) if vm.cd is not None else {}
+    if vm.cd is not None:
+        places |= dict.fromkeys(CD_DEVICES if domain.get("type") == "xen" else CD_DEVICES[:2], vm.cd)
+    if vm.drivers_cd is not None:
+        places |= dict.fromkeys(SECOND_CD_DEVICES, vm.drivers_cd)
     for device, slot in places.items():
         if (disk := find_disk(domain, device)) is not None:
-            new = media[slot.disk_id].element
+            new = deepcopy(media[slot.disk_id].element)
+            for driver, before in zip(new.findall("driver"), disk.findall("driver"), strict=False):
+                driver.attrib |= {key: value for key, value in before.items() if key in ("iothread", "queues")}
             for tag in ("driver", "source", "backingStore", "auth"):
                 for old in disk.findall(tag):
                     disk.remove(old)
             disk.set("type", new.get("type", "file"))
-            disk.extend(deepcopy(child) for child in new)
+            disk.extend(new)
     for log in domain.findall("devices/*/log"):
         log.set("file", str(files.console_log))
     for source in domain.findall("devices/serial[@type='unix']/source") + domain.findall(

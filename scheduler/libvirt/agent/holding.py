@@ -50,7 +50,24 @@ async def medium(host: Host, vm: Vm, slot: Slot) -> Medium:
     disk = await host.disk(slot.sr, slot.disk_id)
     if (disk.holder, disk.attached_to) != (host.uuid, vm.server_id) or disk.unfinished:
         raise Refused(f"disk {disk.name} belongs to another host or server now; `ringstead reconcile` says more")
-    return Medium(await host.storage(slot.sr).element(disk), disk.limits)
+    return await described(host, vm, disk)
+
+
+async def described(host: Host, vm: Vm, disk: Disk) -> Medium:
+    """A disk as this host's QEMU opens it.
+
+    Only files have a choice of I/O. io_uring is for local ones, because Proxmox found it unreliable on CIFS. Native I/O
+    needs O_DIRECT. A CD gets neither: libvirt cannot change a drive's I/O with its medium.
+    """
+    storage, machine = host.storage(disk.sr), await host.machine()
+    element = await storage.element(disk)
+    if vm.fast_io and not machine.is_xen and element.get("type") == "file" and vm.slot_of(disk.disk_id) not in vm.cds:
+        for driver in element.findall("driver"):
+            if machine.has_io_uring and not storage.shared:
+                driver.set("io", "io_uring")
+            elif driver.get("cache") == "none":
+                driver.set("io", "native")
+    return Medium(element, disk.limits)
 
 
 async def media(host: Host, vm: Vm) -> dict[str, Medium]:

@@ -247,7 +247,7 @@ class Host:
         """The domain that has this disk open as a disk. None for a CD, which is never written."""
         vm = self.vms.find(disk.attached_to)
         slot = None if vm is None else vm.slot_of(disk.disk_id)
-        if vm is None or slot is None or slot is vm.cd or (domain := await self.domain(vm)) is None:
+        if vm is None or slot is None or slot in vm.cds or (domain := await self.domain(vm)) is None:
             return None
         machine = await self.machine()
         return Running(

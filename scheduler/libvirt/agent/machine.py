@@ -27,6 +27,8 @@ class Machine:
     qemu_ids: tuple[int, int] | None = None
     has_hvm: bool = True
     """False on a Xen host that can run only paravirtualized guests."""
+    machine_types: tuple[str, ...] = ()
+    has_io_uring: bool = False
     libvirt_version: int = 0
 
     @property

@@ -16,7 +16,7 @@ from scheduler.libvirt.agent import ports, xen_xml
 from scheduler.libvirt.agent.attaching import unplug
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
-from scheduler.libvirt.agent.domain_xml import find_nic, nic_element, text_of
+from scheduler.libvirt.agent.domain_xml import find_nic, multiqueue_macs, nic_element, text_of
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.power import require_bridges, state_of
 from scheduler.libvirt.agent.user_network import require_pluggable
@@ -71,8 +71,9 @@ async def _add(host: Host, vm: Vm, mac: str, bridge: str) -> Vm:
         await host.vms.save(vm)
     if domain is not None and bridge != USER_NETWORK and await _plugged(host, domain, mac) is None:
         try:
-            await ports.plug(host, vm)
-            xml = text_of(xen_xml.nic_element(nic) if (await host.machine()).is_xen else nic_element(vm, nic))
+            element = nic_element(await ports.with_possible_queues(host, vm), nic)
+            await ports.plug(host, vm, multiqueue_macs(element))
+            xml = text_of(xen_xml.nic_element(nic) if (await host.machine()).is_xen else element)
             await host.libvirt.call(domain.attachDeviceFlags, xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
         except Unreachable:
             raise

@@ -25,12 +25,14 @@ import libvirt_qemu
 import structlog
 import trio
 
-from scheduler.drivers.hypervisor import HypervisorError, NextHost, TryAgain, Unreachable
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain, Unreachable
 from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.domain_xml import multiqueue_macs, nic_queues
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.calls.networks import (
     SWITCHED,
     ApplyPlan,
+    CheckMultiqueue,
     CheckTunnels,
     Connection,
     ExportConnections,
@@ -86,17 +88,46 @@ def switched_macs(vm: Vm) -> tuple[str, ...]:
     return tuple(nic.mac for nic in vm.nics if nic.bridge == SWITCHED)
 
 
-async def plug(host: Host, vm: Vm) -> None:
-    """Make the VM's taps. The caller holds its lock. Raises TryAgain, NextHost, Refused."""
+async def plug(host: Host, vm: Vm, multiqueue: tuple[str, ...] = ()) -> None:
+    """Make the VM's missing taps. The caller holds its lock. Raises TryAgain, NextHost, Refused."""
+    if macs := switched_macs(vm):
+        await _ask_patiently(host, PlugPorts(vm.server_id, macs, multiqueue))
+
+
+async def plug_domain(host: Host, vm: Vm, xml: str) -> None:
+    """`plug` for a domain that is about to be made. A tap's queue mode is fixed, so those of an earlier run go first."""
+    multiqueue = multiqueue_macs(fromstring(xml))
+    if multiqueue and not await _makes_multiqueue(host):
+        raise NextHost(f"the network agent of host {host.name} is of an earlier version; restart or upgrade it")
+    if switched_macs(vm) and vm.server_id in await _ask_patiently(host, ListPlugged()):
+        await unplug(host, vm)
+    await plug(host, vm, multiqueue)
+
+
+async def with_possible_queues(host: Host, vm: Vm) -> Vm:
+    """The VM without multiqueue, if that is only the default and an earlier network agent makes its taps."""
+    if switched_macs(vm) and nic_queues(vm) > 1 and not vm.hardware.multiqueue and not await _makes_multiqueue(host):
+        return replace(vm, hardware=replace(vm.hardware, multiqueue=False))
+    return vm
+
+
+async def _makes_multiqueue(host: Host) -> bool:
+    try:
+        await _ask_patiently(host, CheckMultiqueue())
+    except Refused:
+        return False
+    return True
+
+
+async def _ask_patiently(host: Host, call: Call[A]) -> A:
     deadline = trio.current_time() + PLUG_S_MAX
-    while macs := switched_macs(vm):
+    while True:
         try:
-            return await ask(host, PlugPorts(vm.server_id, macs))
+            return await ask(host, call)
         except (TryAgain, NextHost):
             if trio.current_time() >= deadline:
                 raise
         await trio.sleep(RETRY_S)
-    return None
 
 
 async def unplug(host: Host, vm: Vm) -> None:

@@ -173,14 +173,23 @@ async def require_room(host: Host, vm: Vm) -> None:
 async def _platform(host: Host, vm: Vm) -> Platform:
     machine, settings, files = await host.machine(), host.settings, host.vms.files(vm.server_id)
     qemu_ids = None if host.group is None else machine.qemu_ids
-    return Platform(machine.hypervisor, settings.cpu_model, files, settings.user_mode_outbound, qemu_ids)
+    return Platform(
+        machine.hypervisor,
+        settings.cpu_model,
+        files,
+        settings.user_mode_outbound,
+        qemu_ids,
+        machine_types=machine.machine_types,
+    )
 
 
 async def xml_of(host: Host, vm: Vm) -> str:
     """The domain that a start would make now."""
     if (machine := await host.machine()).is_xen:
         return xen_xml.domain_xml(vm, machine.has_hvm, host.vms.files(vm.server_id), await holding.media(host, vm))
-    return description(vm, await _platform(host, vm), await holding.media(host, vm))
+    return description(
+        await ports.with_possible_queues(host, vm), await _platform(host, vm), await holding.media(host, vm)
+    )
 
 
 async def _start(host: Host, vm: Vm) -> None:
@@ -194,7 +203,7 @@ async def _start(host: Host, vm: Vm) -> None:
     if platform.qemu_ids is not None and vm.firmware is not Firmware.BIOS and not await trio.Path(nvram).exists():
         probe = firmware_probe_xml(vm, platform, str(uuid.uuid4()))
         await host.libvirt.call(create_nvram, host.libvirt.connection, probe, nvram)
-    await ports.plug(host, vm)
+    await ports.plug_domain(host, vm, xml)
     async with tpm.attached(host, vm, xml) as xml:
         await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
     await ports.announce(host, vm)
@@ -255,7 +264,7 @@ async def _resume(host: Host, vm: Vm) -> None:
         await _start(host, vm)
         return
     xml = relocated(saved, vm, files, await holding.media(host, vm))
-    await ports.plug(host, vm)
+    await ports.plug_domain(host, vm, xml)
     async with tpm.attached(host, vm, xml) as xml:
         await _restore(host, files.memory, xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
     await ports.announce(host, vm)

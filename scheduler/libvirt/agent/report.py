@@ -103,6 +103,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         booted_s=host.identity.booted_s,
         zone=settings.zone,
         hypervisor=machine.hypervisor,
+        machine_types=machine.machine_types,
     )
     reports = await trio.to_thread.run_sync(lambda: [_vm_report(host, vm, domains, overhead_bytes) for vm in vms])
     foreign, srs = await with_devices(

@@ -81,6 +81,15 @@ class PlugPorts(Call[None]):
 
     server_id: str
     macs: tuple[str, ...]
+    multiqueue: tuple[str, ...] = ()
+    """Those whose tap, if it is new, gets several queues."""
+
+
+@dataclass(frozen=True)
+class CheckMultiqueue(Call[None]):
+    """An agent that would ignore `PlugPorts.multiqueue` refuses this call."""
+
+    changes = False
 
 
 @dataclass(frozen=True)

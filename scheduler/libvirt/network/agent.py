@@ -16,6 +16,7 @@ from scheduler.drivers.network_plan import Change, Plan, Port, check_ids, check_
 from scheduler.libvirt.agent.channel import Channel, Handler
 from scheduler.libvirt.calls.networks import (
     ApplyPlan,
+    CheckMultiqueue,
     CheckTunnels,
     Connection,
     ExportConnections,
@@ -141,13 +142,17 @@ async def plug_ports(agent: NetworkAgent, call: PlugPorts, channel: Channel) -> 
                 raise TryAgain(f"another server on host {agent.name} still has the MAC {mac}")
         await taps.remove_taps(gone)
         switch.taps = {mac: owner_id for mac, owner_id in switch.taps.items() if mac not in gone}
-        await taps.add_taps(server_id, call.macs)
+        await taps.add_taps(server_id, call.macs, call.multiqueue)
         switch.taps |= dict.fromkeys(new, server_id)
     networks = [found[0].id for mac in call.macs if (found := switch.port_of(mac, server_id))]
     await switch.converge(networks)
     for key in ("", *networks) if networks else ():
         if problem := switch.problems.get(key):
             raise NextHost(f"host {agent.name} cannot set up the server's network: {problem}")
+
+
+async def check_multiqueue(agent: NetworkAgent, call: CheckMultiqueue, channel: Channel) -> None:
+    """See `CheckMultiqueue`."""
 
 
 async def list_plugged(agent: NetworkAgent, call: ListPlugged, channel: Channel) -> Mapping[str, tuple[str, ...]]:
@@ -190,6 +195,7 @@ def _filtered_ports(switch: Switch, server_id: str) -> list[tuple[Namespace, Por
 HANDLERS: Final[Mapping[type[Call[Any]], Handler[NetworkAgent]]] = {
     ApplyPlan: apply_plan,
     PlugPorts: plug_ports,
+    CheckMultiqueue: check_multiqueue,
     ListPlugged: list_plugged,
     CheckTunnels: check_tunnels,
     ExportConnections: export_connections,

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from scheduler.backups.vhd import BLOCK_BYTES
-from scheduler.drivers.boot_settings import FIRMWARE, KIND, firmware_of, kind_of
+from scheduler.drivers.boot_settings import FIRMWARE, HARDWARE, KIND, firmware_of, hardware_of, kind_of
 from scheduler.drivers.capabilities import Consistency, ReadAt
 from scheduler.drivers.hypervisor import Gone, WrongState
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
@@ -16,6 +16,7 @@ from scheduler.libvirt.calls.disks import DeleteDisk
 from scheduler.libvirt.calls.servers import ReplaceDisk, SetFirmware
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.verbs.hardware import HardwareChanges
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.records.types import Firmware
 
@@ -96,6 +97,9 @@ class Backups:
             raise Gone(f"server {placed.vm.name} has no snapshot {snapshot_id}")
         return {
             KIND: LIBVIRT,
+            HARDWARE: placed.vm.hardware.chosen(),
+            "machine": placed.vm.machine,
+            "fast_io": placed.vm.fast_io,
             FIRMWARE: (snapshot or placed.vm).firmware.value,
             "nvram": base64.b64encode((snapshot or placed.report).nvram).decode(),
         }
@@ -106,3 +110,5 @@ class Backups:
             nvram = base64.b64decode(settings["nvram"]) if kind_of(settings) == LIBVIRT else b""
             call = SetFirmware(server_id, firmware_of(settings) or Firmware.BIOS, nvram)
             await self._hosts.call((await self._hosts.vm(server_id)).host, call)
+            saved = settings.get("machine", ""), settings.get("fast_io", False)
+            await HardwareChanges(self._hosts).change(server_id, hardware_of(settings), saved=saved)

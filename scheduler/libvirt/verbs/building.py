@@ -23,6 +23,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.libvirt.calls.servers import BeginVm, DestroyVm, FinishVm
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Slot, Vm
+from scheduler.libvirt.verbs.hardware import modernized, require_fit
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.libvirt.view import View
 from scheduler.records.hardware import PLAIN
@@ -60,6 +61,7 @@ def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:
         nics=tuple(Nic(position, bridge_of(view, nic.network), nic.mac) for position, nic in enumerate(spec.nics)),
         system_uuid=spec.server_id if _UUID.fullmatch(spec.server_id) else "",
         hardware=spec.hardware.virtual or PLAIN,
+        drivers_cd=spec.drivers_cd and Slot(1, spec.drivers_cd.disk_id, spec.drivers_cd.sr, read_only=True),
     )
 
 
@@ -84,7 +86,8 @@ class Building:
             raise NextHost(f"the pool has no host {host}")
         await hosts.require_live(host)
         root_sr = (await hosts.disk(spec.root.disk_id)).sr if spec.root_is_volume else spec.root.sr
-        vm = new_vm(hosts.view, spec, root_sr)
+        vm = modernized(hosts.view, new_vm(hosts.view, spec, root_sr))
+        require_fit(hosts.view, vm, host)
         if await self._begin(host, vm):
             try:
                 await self._make_disks(spec, host, progress)
@@ -110,7 +113,11 @@ class Building:
 
     async def _make_disks(self, spec: ServerSpec, host: str, progress: Progress) -> None:
         """All at once. A failure waits for the others, so that no disk appears after the VM has been removed."""
-        own: list[DiskSpec] = [*([] if spec.root_is_volume else [spec.root]), *spec.disks, *filter(None, [spec.cd])]
+        own: list[DiskSpec] = [
+            *([] if spec.root_is_volume else [spec.root]),
+            *spec.disks,
+            *filter(None, [spec.cd, spec.drivers_cd]),
+        ]
         weights = [1 + (disk.image.size_bytes if disk.image else 0) for disk in own]
         shares, errors = [0.0] * len(own), list[Exception]()
 

@@ -17,6 +17,7 @@ from scheduler.libvirt.calls.servers import (
 )
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.verbs.hardware import HardwareChanges, require_fit
 from scheduler.libvirt.verbs.volumes import Volumes
 
 
@@ -43,6 +44,9 @@ class Changes:
     async def check_hardware(self, hardware: Hardware, server_id: str = "") -> None:
         """See `ChangeVerbs.check_hardware`. Without a server, one host that has the firmware is enough."""
         view = self._hosts.view if server_id else await self._hosts.refresh_all()
+        if server_id and hardware.virtual is not None:
+            placed = await self._hosts.vm(server_id)
+            require_fit(self._hosts.view, replace(placed.vm, hardware=hardware.virtual), placed.host)
         refusal = NextHost("the pool has no host")
         for host in [await self._home(server_id)] if server_id else filter(view.is_live, view.hosts):
             try:
@@ -56,6 +60,8 @@ class Changes:
         placed = await self._hosts.vm(server_id)
         nvram = None if hardware.nvram is None else b""
         await self._hosts.call(placed.host, SetFirmware(server_id, hardware.firmware or placed.vm.firmware, nvram))
+        if hardware.virtual is not None:
+            await HardwareChanges(self._hosts).change(server_id, hardware.virtual)
 
     async def make_disk(self, server_id: str, spec: DiskSpec, progress: Progress = lambda done: None) -> None:
         """See `ChangeVerbs.make_disk`."""

@@ -15,6 +15,7 @@ from scheduler.drivers.hypervisor import (
     MigrationTicket,
     NextHost,
     NextSr,
+    PowerState,
     Progress,
     TryAgain,
     WrongState,
@@ -23,6 +24,7 @@ from scheduler.libvirt.calls.moves import MoveVm
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Move, Vm
 from scheduler.libvirt.verbs.fabric import HostFabric
+from scheduler.libvirt.verbs.hardware import require_fit
 from scheduler.libvirt.view import POOL_UUID, Placed, View, is_on_ring
 
 CANCEL_S_MAX: Final = 30.0
@@ -92,6 +94,9 @@ class Migrations:
             if copied:
                 raise NextHost(f"the disks of server {vm.name} move to other storage only together with the server")
             return
+        # Xen's agent says itself why it takes no guest's memory.
+        is_qemu = hosts.view.hosts[target].report.host.hypervisor != "xen"
+        require_fit(hosts.view, vm, target, has_memory=is_qemu and placed.report.power is not PowerState.HALTED)
         await self._fabric.confirm_for(vm, target)
         here, there = hosts.agent(placed.host), hosts.agent(target)
         agents, stores = ((here.name, here.address), (there.name, there.address)), tuple(migration.copies.items())

@@ -13,7 +13,7 @@ from scheduler.drivers.networking import Card, CardFacts, GuestDisk, GuestFacts,
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.hosts import Hosts
-from scheduler.libvirt.model import device_name, disk_prefix
+from scheduler.libvirt.model import guest_device
 from scheduler.libvirt.verbs.fabric import HostFabric
 from scheduler.libvirt.verbs.servers import RELEASE_S
 from scheduler.libvirt.view import Placed, View
@@ -29,7 +29,7 @@ def guest_facts(view: View, placed: Placed) -> GuestFacts:
     """Pure."""
     vm, report = placed.vm, placed.report
     is_up = report.power in (PowerState.RUNNING, PowerState.PAUSED)
-    prefix = disk_prefix(view.hosts[placed.host].report.host.hypervisor)
+    hypervisor = view.hosts[placed.host].report.host.hypervisor
     cards = (
         CardFacts(
             nic.mac,
@@ -41,7 +41,7 @@ def guest_facts(view: View, placed: Placed) -> GuestFacts:
         for nic in vm.nics
     )
     disks = (
-        GuestDisk(device_name(slot.position, prefix), disk.name, disk.size_bytes, view.srs[disk.sr].facts.name)
+        GuestDisk(guest_device(vm, slot, hypervisor), disk.name, disk.size_bytes, view.srs[disk.sr].facts.name)
         for slot in vm.slots
         if (disk := view.disks.get(slot.disk_id)) is not None
     )

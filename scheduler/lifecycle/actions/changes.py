@@ -20,7 +20,7 @@ from sqlalchemy import Connection
 
 from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import ChangeVerbs, change_verbs
-from scheduler.drivers.hypervisor import DiskFacts, Gone, Hypervisor, HypervisorError, PowerAction, VmFacts
+from scheduler.drivers.hypervisor import DiskFacts, Gone, Hardware, Hypervisor, HypervisorError, PowerAction, VmFacts
 from scheduler.first_boot import servers as first_boot
 from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle import from_image
@@ -28,18 +28,20 @@ from scheduler.lifecycle.actions.drive import present_guest
 from scheduler.lifecycle.actions.servers import read_server, start_again
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
+from scheduler.lifecycle.hardware_choice import combined, firmware_for
 from scheduler.lifecycle.task_data import ImageData, RebuildData, RestoreData, StartData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.types import ServerRecord, ServerState
+from scheduler.records.hardware import PLAIN, VirtualHardware
+from scheduler.records.types import ImageRecord, ServerRecord, ServerState, VolumeRecord
 
 SHUTDOWN_S_MAX: Final = 60.0
 """A guest that needs a rescue or a rebuild may not react; then its power is cut."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Subject:
+class Subject:
     """The server that a job is about, and the way to its pool."""
 
     job: Job
@@ -47,7 +49,7 @@ class _Subject:
     hypervisor: Hypervisor
 
     @classmethod
-    async def of(cls, job: Job) -> _Subject:
+    async def of(cls, job: Job) -> Subject:
         server, _, _ = await read_server(job)
         return cls(job, server, job.tools.pools.hypervisor(server.pool_id))
 
@@ -72,6 +74,19 @@ class _Subject:
         """As it is now."""
         return vm_of(self.server, await self.job.tools.pools.look(self.server.pool_id, fresh=True))
 
+    async def hardware_changes(self, hardware: VirtualHardware, chosen: VirtualHardware) -> list[Change]:
+        """Record the hardware that its VM has been given. Another bus renames its volumes."""
+        options = replace(self.server.options, hardware=hardware, chosen_hardware=chosen)
+        disks = (await self.vm()).disks if hardware.bus != self.server.options.hardware.bus else ()
+        devices = {each.disk_id: each.device for each in disks}
+
+        def rename(connection: Connection) -> None:
+            for volume in store.all_of(connection, VolumeRecord, server_id=self.server.id):
+                if volume.id in devices:
+                    store.change(connection, VolumeRecord, volume.id, device=devices[volume.id])
+
+        return [self.change(options=options), rename]
+
     async def has_drive(self) -> bool:
         """Whether a config drive is in its VM."""
         return any(each.disk_id == self.disk(Companion.CONFIG_DRIVE) for each in (await self.vm()).disks)
@@ -95,21 +110,21 @@ class _Subject:
 
 async def rename_server(job: Job) -> Outcome:
     """Give the VM the name that is recorded."""
-    subject = await _Subject.of(job)
+    subject = await Subject.of(job)
     await subject.hypervisor.set_name(subject.server.id, subject.server.name)
     return Outcome()
 
 
 async def eject_iso(job: Job) -> Outcome:
     """Empty its drive, and delete its copy of the ISO."""
-    subject = await _Subject.of(job)
+    subject = await Subject.of(job)
     await subject.remove(Companion.ISO)
     return Outcome(changes=[subject.change(iso="")])
 
 
 async def halt_server(job: Job) -> Outcome:
     """Cleanly if the guest obeys in time."""
-    subject = await _Subject.of(job)
+    subject = await Subject.of(job)
     with trio.move_on_after(SHUTDOWN_S_MAX), contextlib.suppress(HypervisorError):
         await subject.hypervisor.power(subject.server.id, PowerAction.SHUT_DOWN)
     await subject.hypervisor.power(subject.server.id, PowerAction.CUT)
@@ -123,7 +138,7 @@ async def start_if_it_ran(job: Job) -> Outcome:
 
 async def discard_prepared(job: Job) -> Outcome:
     """Remove what was made for a rebuild or rescue that does not take place."""
-    subject = await _Subject.of(job)
+    subject = await Subject.of(job)
     await subject.remove(Companion.NEXT_ROOT, Companion.RESCUE, Companion.ISO)
     return Outcome(changes=[lambda connection: first_boot.forget_pending(connection, subject.server.id)])
 
@@ -131,11 +146,20 @@ async def discard_prepared(job: Job) -> Outcome:
 # ------------------------------------------------------------------------------------------------------------ rebuilding
 
 
+def _rebuilt_hardware(subject: Subject, image: ImageRecord) -> Hardware:
+    """What its owner chose stays. The rest follows the new image."""
+    server, named = subject.server, subject.job.data(RebuildData).firmware
+    host = subject.job.tools.pools.host(server.host_id)
+    virtual = combined(server.options.chosen_hardware, VirtualHardware.named(image.properties), named, host)
+    hardware = from_image.hardware(firmware_for(virtual, named, installs=image.is_iso), image)
+    return replace(hardware, virtual=virtual) if host.machine_types else hardware
+
+
 async def prepare_root(job: Job) -> Outcome:
     """Make the next root disk, and the CD if the image is an ISO."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
+    subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, old = subject.server, await subject.root()
-    await subject.verbs.check_hardware(from_image.hardware(job.data(RebuildData).firmware, image), server.id)
+    await subject.verbs.check_hardware(_rebuilt_hardware(subject, image), server.id)
     root = replace(from_image.root_disk(job.tools.images, server, image, old.sr), copies=old.copies)
     await subject.verbs.make_disk(server.id, replace(root, disk_id=subject.disk(Companion.NEXT_ROOT)), job.progress)
     if cd := from_image.cd(job.tools.images, server, image, old.sr):
@@ -145,7 +169,7 @@ async def prepare_root(job: Job) -> Outcome:
 
 async def swap_root(job: Job) -> Outcome:
     """The next root disk takes the old one's place."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
+    subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server = subject.server
     await subject.verbs.replace_disk(server.id, server.disk_id, subject.disk(Companion.NEXT_ROOT))
     await subject.verbs.boot_from(server.id, server.disk_id)
@@ -154,15 +178,16 @@ async def swap_root(job: Job) -> Outcome:
 
 async def configure_rebuilt(job: Job) -> Outcome:
     """Firmware, CD and config drive for the new system."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
-    server, firmware = subject.server, job.data(RebuildData).firmware
-    await subject.verbs.set_hardware(server.id, from_image.hardware(firmware, image))
+    subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
+    server, hardware = subject.server, _rebuilt_hardware(subject, image)
+    await subject.verbs.set_hardware(server.id, hardware)
     if image.is_iso:
         await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO))
     has_drive = job.data(RebuildData).drive or await subject.guest() is not None
     await subject.write_drive(await subject.guest(pending=True) if has_drive else None)
     settle = first_boot.commit_pending if has_drive else first_boot.forget_pending
-    return Outcome(changes=[subject.change(firmware=firmware), lambda connection: settle(connection, server.id)])
+    changes = await subject.hardware_changes(hardware.virtual or PLAIN, server.options.chosen_hardware)
+    return Outcome(changes=[*changes, subject.change(firmware=hardware.firmware), lambda c: settle(c, server.id)])
 
 
 async def configure_restored(job: Job) -> Outcome:
@@ -173,7 +198,7 @@ async def configure_restored(job: Job) -> Outcome:
     """
     if not job.data(RestoreData).fields:  # the root disk has stayed
         return Outcome()
-    subject, manifest, transact = await _Subject.of(job), await read_manifest(job), job.tools.database.transact
+    subject, manifest, transact = await Subject.of(job), await read_manifest(job), job.tools.database.transact
     saved = saved_first_boot(manifest, subject.server.id)
     if saved is None and not await subject.has_drive():
         return Outcome()
@@ -197,7 +222,7 @@ async def configure_restored(job: Job) -> Outcome:
 
 async def prepare_rescue(job: Job) -> Outcome:
     """Make the disk or CD that it boots from."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
+    subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, root, images = subject.server, await subject.root(), job.tools.images
     disk = from_image.disk_from(images, image, subject.disk(Companion.RESCUE), f"{server.name} rescue", root.sr)
     disk = replace(from_image.cd(images, server, image, root.sr) or disk, copies=root.copies)
@@ -210,7 +235,7 @@ async def prepare_rescue(job: Job) -> Outcome:
 
 async def enter_rescue(job: Job) -> Outcome:
     """It boots the rescue system from now on."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
+    subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server = subject.server
     if image.is_iso:
         await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO), cd_first=True)
@@ -222,7 +247,7 @@ async def enter_rescue(job: Job) -> Outcome:
 
 async def leave_rescue(job: Job) -> Outcome:
     """It is as it was before the rescue, however far that had come."""
-    subject = await _Subject.of(job)
+    subject = await Subject.of(job)
     discarded = await discard_prepared(job)
     await subject.verbs.boot_from(subject.server.id, subject.server.disk_id)
     had_drive = await job.tools.database.transact(lambda c: store.find(c, FirstBootRecord, subject.server.id))

@@ -14,6 +14,7 @@ from sqlalchemy import Connection
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, PowerState, VmFacts
 from scheduler.drivers.networking import Card, networking_of
+from scheduler.lifecycle.hardware_choice import hosts_without_hardware
 from scheduler.lifecycle.networking import hosts, router_kinds
 from scheduler.lifecycle.networking.subnets import forget_network
 from scheduler.lifecycle.task_data import CardData, VlanData
@@ -29,24 +30,27 @@ log = structlog.get_logger("scheduler.networks")
 
 
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
-    """For each server, the hosts that cannot take its cards, with the reasons."""
+    """For each server, the hosts that cannot take its cards or provide its hardware, with the reasons."""
     server_ids = list(server_ids)
     read = tools.database.look_up if len(server_ids) == 1 else tools.database.transact
 
-    def needs_of(connection: Connection) -> dict[str, tuple[list[NetworkRecord], str]]:
+    def needs_of(connection: Connection) -> dict[str, tuple[list[NetworkRecord], str, ServerRecord | None]]:
         ports.lock(connection)
         is_mixed = xcp_limits.pool_kinds(connection).is_mixed
         return {
             each: (
                 [store.get(connection, NetworkRecord, port.network_id) for port in ports.ports_of(connection, each)],
                 xcp_limits.server_obstacle(connection, each) if is_mixed else "",
+                store.find(connection, ServerRecord, each),
             )
             for each in server_ids
         }
 
     unfit = {
-        each: hosts.without_xcp(tools.pools, obstacle) | await hosts.unfit_hosts(tools.pools, networks)
-        for each, (networks, obstacle) in (await read(needs_of)).items()
+        each: hosts.without_xcp(tools.pools, obstacle)
+        | await hosts.unfit_hosts(tools.pools, networks)
+        | (hosts_without_hardware(tools.pools, server.options) if server else {})
+        for each, (networks, obstacle, server) in (await read(needs_of)).items()
     }
     if libvirt_hosts := router_kinds.hosts_for(tools.pools, on_hosts=True):
         for router in await tools.database.transact(lambda connection: store.all_of(connection, RouterRecord)):

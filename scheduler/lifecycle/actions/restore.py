@@ -18,8 +18,10 @@ from sqlalchemy import Connection
 from scheduler.drivers.boot_settings import (
     UNNAMED_KIND,
     firmware_of,
+    hardware_of,
     is_paravirtualised,
     kind_of,
+    kind_of_pool,
     restore_boot_settings,
 )
 from scheduler.drivers.capabilities import backup_verbs
@@ -27,7 +29,7 @@ from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, Hypervisor, NextSr, PowerAction, Refused
 from scheduler.errors import RequestError
 from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr, take_room_beside
-from scheduler.lifecycle.actions.changes import configure_restored
+from scheduler.lifecycle.actions.changes import Subject, configure_restored
 from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
@@ -82,7 +84,8 @@ async def _check_firmware(hypervisor: Hypervisor, server_id: str, boot: Mapping[
     present = await backup_verbs(hypervisor).boot_settings(server_id)
     kinds = {kind_of(boot), kind_of(present)}
     if firmware is Firmware.DEFAULT or kinds != {UNNAMED_KIND}:
-        await change_verbs(hypervisor).check_hardware(Hardware(firmware or Firmware.BIOS), server_id)
+        virtual = None if UNNAMED_KIND in kinds else hardware_of(boot)
+        await change_verbs(hypervisor).check_hardware(Hardware(firmware or Firmware.BIOS, virtual=virtual), server_id)
     if len(kinds) > 1 and is_paravirtualised(present):
         raise RequestError("the server is paravirtualised (PV) and the backup is not; restore it as a new server")
 
@@ -106,13 +109,17 @@ async def exchange_server_disks(job: Job) -> Outcome:
     hypervisor, server_id = job.tools.pools.hypervisor(job.task.data.pool), job.task.subject
     await hypervisor.power(server_id, PowerAction.CUT if job.task.attempt else PowerAction.SHUT_DOWN)
     await exchange_disks(job)
-    notices = await restore_boot_settings(hypervisor, server_id, job.data(RestoreData).boot)
+    boot, subject, changes = job.data(RestoreData).boot, await Subject.of(job), []
+    notices = await restore_boot_settings(hypervisor, server_id, boot)
+    if boot and kind_of(boot) == kind_of_pool(hypervisor) and hardware_of(boot) != subject.server.options.hardware:
+        changes = await subject.hardware_changes(hardware_of(boot), hardware_of(boot))
     return Outcome(
         data=RestoreProgress(boot={}, notices=(*job.task.data.notices, *notices)),
         changes=[
+            *changes,
             lambda c: store.change(
                 c, ServerRecord, server_id, state=ServerState.STOPPED, **job.data(RestoreData).fields
-            )
+            ),
         ],
     )
 

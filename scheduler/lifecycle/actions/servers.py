@@ -45,6 +45,7 @@ from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.networks import match_cards, put_cards, read_ports_to_build, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.clones import steps as clones
+from scheduler.lifecycle.hardware_choice import combined, firmware_for
 from scheduler.lifecycle.machine import MACHINES, Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
 from scheduler.lifecycle.observed.adoption import identified
@@ -69,6 +70,7 @@ from scheduler.networks import ports
 from scheduler.networks.guest_services import read_services
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
+from scheduler.records.hardware import PLAIN
 from scheduler.records.types import (
     GroupRecord,
     ImageRecord,
@@ -177,6 +179,11 @@ async def create_server(job: Job) -> Outcome:
         return replace(disk, copies=copies.get(disk.disk_id, copies.get(server.disk_id, ())))
 
     cd = from_image.cd(images, server, image, root.sr)
+    data, host = job.data(BuildData), job.tools.pools.host(held.host.host_id)
+    drivers = await from_image.read_image(job, data.drivers_image) if data.drivers_image else None
+    drivers_cd = from_image.cd(images, server, drivers, root.sr, drivers=True)
+    hardware = combined(server.options.hardware, data.image_hardware, server.firmware, host)
+    firmware = firmware_for(hardware, server.firmware, installs=cd is not None)
     spec = ServerSpec(
         server.id,
         server.name,
@@ -187,10 +194,8 @@ async def create_server(job: Job) -> Outcome:
         server.template,
         disks=tuple(map(with_copies, (*further, *drive))),
         cd=cd and with_copies(cd),
-        hardware=replace(
-            from_image.hardware(server.firmware, image),
-            virtual=None if server.options.hardware.is_plain else server.options.hardware,
-        ),
+        hardware=replace(from_image.hardware(firmware, image), virtual=None if hardware == PLAIN else hardware),
+        drivers_cd=drivers_cd and with_copies(drivers_cd),
         nics=nics,
         root_is_volume=server.boots_from_volume,
     )
@@ -206,7 +211,8 @@ async def create_server(job: Job) -> Outcome:
         await put_cards(job.tools, server.id, pool_id)
     # Without volumes the attach stage is skipped, because even an empty stage writes a task mark to the pool.
     event = Event.OK if volumes else Event.ARRIVED
-    return Outcome(event, changes=[lambda c: store.change(c, ServerRecord, server.id, vm_uuid=vm.uuid)])
+    fields = {"vm_uuid": vm.uuid, "firmware": firmware, "options": replace(server.options, hardware=hardware)}
+    return Outcome(event, changes=[lambda c: store.change(c, ServerRecord, server.id, **fields)])
 
 
 async def _new_disk(job: Job, volume: VolumeRecord) -> DiskSpec:

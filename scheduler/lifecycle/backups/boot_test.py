@@ -19,7 +19,7 @@ import trio
 
 from scheduler.backups import signs
 from scheduler.backups.manifest import BlockMap, Manifest
-from scheduler.drivers.boot_settings import firmware_of, kind_of, kind_of_pool, restore_boot_settings
+from scheduler.drivers.boot_settings import firmware_of, hardware_of, kind_of, kind_of_pool, restore_boot_settings
 from scheduler.drivers.capabilities import scratch_server_id, serial_verbs
 from scheduler.drivers.hypervisor import (
     DiskSpec,
@@ -34,6 +34,7 @@ from scheduler.drivers.hypervisor import (
     ServerSpec,
 )
 from scheduler.drivers.networking import networking_of
+from scheduler.drivers.virtual_hardware import why_unfit
 from scheduler.errors import NoValidHost
 from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest
@@ -127,6 +128,7 @@ async def _book(job: Job, manifest: Manifest) -> Claim:
         for link in job.tools.pools.links.values()
         if link.inventory is not None and kind_of_pool(link.hypervisor) == kind_of(manifest.server["boot"])
         for host in link.inventory.hosts
+        if not why_unfit(host, hardware_of(manifest.server["boot"]))
     )
     flavor = Flavor(fields["flavor"], memory_claim_mib(fields["memory_mib"], fields["vcpus"]), fields["vcpus"])
     sizes = enumerate(disk.size_bytes for disk in manifest.record.disks)

@@ -111,7 +111,9 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     has_drive = any(each.disk_id == config_drive_id(server) for each in vm.disks)
     before_drive = takewhile(lambda each: each.disk_id != config_drive_id(server), vm.disks)
     # These options name other servers, or disks that a restore arranges differently.
-    options = replace(server.options, same_host_as=(), different_host_from=(), data_disk_bytes=(), boot_volume="")
+    options = replace(
+        server.options, same_host_as=(), different_host_from=(), data_disk_bytes=(), boot_volume="", drivers_iso=""
+    )
     return {
         "disks_before_drive": sum(is_data_disk(server, each.disk_id) for each in before_drive),
         "fields": {name: getattr(server, name) for name in _FIELDS},

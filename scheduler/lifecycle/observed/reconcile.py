@@ -387,6 +387,7 @@ def _srs(claim: Claim | None) -> str:
 def _disks(picture: Picture) -> Iterable[Difference]:
     known = {server.disk_id for server in picture.servers.values()} | set(picture.volumes) | picture.snapshots
     known |= {Companion.ISO.of(server.disk_id) for server in picture.servers.values() if server.iso}
+    known |= {Companion.DRIVERS.of(each.disk_id) for each in picture.servers.values() if each.options.drivers_iso}
     for pool_id, inventory in picture.pools.items():
         in_vms = {attached.disk for vm in inventory.vms for attached in vm.disks}
         for disk in inventory.disks:

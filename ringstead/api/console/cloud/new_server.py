@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.hardware import chosen_hardware, hardware_fields, iso_field
 from ringstead.api.console.cloud.placement import placement
 from ringstead.api.console.cloud.things import select
 from ringstead.api.console.frame.routes import Routes, cloud
@@ -105,6 +106,8 @@ async def _form(visit: Visit) -> Form:
         Field("security_groups", "Security groups", "checkboxes", choices=filters, advanced=True),
         select("group", "Server group", {"": "None"} | groups, advanced=True),
         select("firmware", "Firmware", things.FIRMWARES, advanced=True),
+        *hardware_fields("As the image says", advanced=True),
+        await iso_field(visit, "drivers_iso", "Drivers CD", advanced=True),
         Field("tags", "Tags", help="Separated by commas.", advanced=True),
         Field("stopped", "Do not start it", "checkbox", advanced=True),
     ]
@@ -132,6 +135,8 @@ def _wanted(visit: Visit) -> NewServer:
         id=visit.text("id", ""),
         first_boot=first_boot(visit),
         firmware=things.member_of(visit, "firmware", Firmware),
+        hardware=chosen_hardware(visit),
+        drivers_iso=visit.text("drivers_iso", ""),
         labels=Labels(words(visit, "tags"), leave_zone(visit)),
         cards=(NewCard(network, addresses),) if network else (),
         security_groups=tuple(visit.all("security_groups")),

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.hardware import chosen_hardware, hardware_fields, iso_field
 from ringstead.api.console.cloud.new_server import (
     CONVERSIONS,
     STORAGES,
@@ -30,6 +31,7 @@ from scheduler.public_names import zone_label
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
 from scheduler.service import adoption, changes, networks, security_groups, servers
 from scheduler.service.clones import CloneServer
+from scheduler.service.hardware import LATEST, ChangeCd, ChangeHardware
 from scheduler.service.hosts import ListHosts
 from scheduler.service.images import CaptureImage
 from scheduler.service.server_details import ServerDetails
@@ -53,7 +55,18 @@ _CHANGES: Final = (
 )
 ACTIONS: Final = tuple(
     f"/servers/{verb}"
-    for verb in ("console", *_POWER, *_CHANGES.split(), "rename", "lock", "unlock", "disown", "delete")
+    for verb in (
+        "console",
+        *_POWER,
+        *_CHANGES.split(),
+        "cd",
+        "hardware",
+        "rename",
+        "lock",
+        "unlock",
+        "disown",
+        "delete",
+    )
 )
 RESTARTS: Final = {"after-failure": "After a failure", "always": "Whenever it is off", "never": "Never"}
 
@@ -74,6 +87,7 @@ def offers(server: ServerRecord, path: str, *, busy: bool, admin: bool) -> bool:
     needs = {
         "unrescue": server.rescue_image,
         "eject": server.iso,
+        "hardware": server.state is ServerState.STOPPED and not server.rescue_image,
         "confirm-resize": server.resized_from,
         "revert-resize": server.resized_from,
     }
@@ -106,6 +120,28 @@ async def unrescue(visit: Visit) -> Done:
 @routes.action("/servers/eject", "Eject ISO", cloud("server.eject"))
 async def eject(visit: Visit) -> Done:
     return await _begin(visit, "Eject the ISO of", changes.EjectIso(*target(visit)))
+
+
+async def _cd_form(visit: Visit) -> Form:
+    fields = [await iso_field(visit, "image", "ISO"), Field("drivers", "In the second drive, for drivers", "checkbox")]
+    return Form(fields, "The CD that is in the drive is ejected.")
+
+
+@routes.action("/servers/cd", "Change CD", cloud(ChangeCd.action), form=_cd_form)
+async def change_cd(visit: Visit) -> Done:
+    operation = ChangeCd(*target(visit), visit.text("image", ""), visit.flag("drivers"))
+    return await _begin(visit, "Change the CD of", operation)
+
+
+_HARDWARE: Final = Form(
+    [*hardware_fields("As it is"), select("machine_type", "Machine type", {"": "As it is", LATEST: "The newest"})],
+    "The guest needs drivers for the new devices. If it does not boot, change them back.",
+)
+
+
+@routes.action("/servers/hardware", "Change hardware", cloud(ChangeHardware.action), form=_HARDWARE)
+async def change_hardware(visit: Visit) -> Done:
+    return await _begin(visit, "Change the hardware of", ChangeHardware(*target(visit), chosen_hardware(visit)))
 
 
 @routes.action("/servers/revert-resize", "Revert resize", cloud("server.resize-revert"))

@@ -281,11 +281,18 @@ def _limits_text(policy: QosPolicyDetails) -> str:
 def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
     record = server.record
     host = Link(f"{server.host} in pool {server.pool}", "/hosts/show", {"name": record.host_id})
+    devices = {
+        "Hardware": record.options.hardware.summary(),
+        "Machine type": server.machine_type,
+        "CD": record.iso,
+        "Drivers CD": record.options.drivers_iso,
+    }
     machine: dict[str, Cell] = {
         "Flavor": f"{record.flavor} ({things.hardware(record.vcpus, record.memory_mib)})",
         "Root disk": "a volume" if record.boots_from_volume else Size(record.disk_bytes),
         HEADING: safety_fact(worst(server.disk_safety), named=len({disk.text for disk in server.disk_safety}) > 1),
         "Image": server.image or record.template,
+        **{label: text for label, text in devices.items() if text},
         "Zone": zone_label(server.zone),
         **({"Host": server.host and host} if visit.admin else {}),
         "Guest": status.guest_system,

@@ -53,6 +53,7 @@ def as_arrived(vm: Vm, move: Move) -> Vm:
         move=move,
         slots=tuple(map(moved, vm.slots)),
         cd=None if vm.cd is None else moved(vm.cd),
+        drivers_cd=None if vm.drivers_cd is None else moved(vm.drivers_cd),
         snapshots=tuple(
             replace(each, disks=tuple((moved(slot), frozen) for slot, frozen in each.disks)) for each in vm.snapshots
         ),

@@ -14,11 +14,11 @@ import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerState, Refused, TryAgain, Unreachable
-from scheduler.libvirt.agent import ports, tpm
+from scheduler.libvirt.agent import holding, ports, tpm
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.copying import discard, finish
-from scheduler.libvirt.agent.domain_xml import Medium, relocated, text_of
+from scheduler.libvirt.agent.domain_xml import relocated, text_of
 from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
@@ -118,11 +118,11 @@ async def prepare_target(host: Host, call: PrepareTarget, channel: Channel) -> P
         devices, shallow = await copy_disks(host, vm, move, channel.progress)
         if not move.is_live:
             return Prepared()
-        await ports.plug(host, vm)
+        await ports.plug_domain(host, vm, call.domain)
         media = {}
         for slot in vm.media:
             disk = await host.disk(slot.sr, slot.disk_id)
-            media[slot.disk_id] = Medium(await host.storage(slot.sr).element(disk), disk.limits)
+            media[slot.disk_id] = await holding.described(host, vm, disk)
         await trio.Path(files.console_log).touch(0o640)
         folder = await make_sockets_folder(host, sockets_folder(host, move))
         xml = await tpm.attach(host, vm, relocated(call.domain, vm, files, media), folder)

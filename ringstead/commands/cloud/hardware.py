@@ -1,0 +1,38 @@
+"""The options that choose a server's virtual hardware."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import click
+
+from ringstead.commands.cloud.client import F
+from scheduler.records.hardware import CHOICES, PROPERTIES, VirtualHardware
+
+
+def _choice(name: str, help_text: str) -> Any:
+    choice = click.Choice(CHOICES[name], case_sensitive=False)
+    return click.option(f"--{name.replace('_', '-')}", type=choice, help=help_text)
+
+
+_OPTIONS: Final = (
+    _choice("os_type", "Windows gets a TPM, two CD drives, Hyper-V enlightenments and local time."),
+    _choice("disk_bus", "The bus of all its disks."),
+    _choice("scsi_model", "The controller for --disk-bus scsi."),
+    _choice("nic_model", "The model of all its NICs."),
+    click.option("--machine-type", metavar="TYPE", help="pc, q35, or a version such as pc-q35-7.2."),
+    click.option("--tpm/--no-tpm", default=None, help="Whether it has a TPM 2.0."),
+    click.option("--multiqueue/--no-multiqueue", default=None, help="Whether virtio NICs have a queue for each vCPU."),
+)
+
+
+def hardware_options(function: F) -> F:
+    """One for each field of `VirtualHardware`."""
+    for option in reversed(_OPTIONS):
+        function = option(function)
+    return function
+
+
+def take_hardware(options: dict[str, Any]) -> VirtualHardware:
+    """Remove those options, and return what they choose."""
+    return VirtualHardware(**{name: value for name in PROPERTIES if (value := options.pop(name, None)) is not None})

@@ -1,0 +1,42 @@
+"""Which hosts can provide a server's virtual hardware, and the verbs that change it."""
+
+from __future__ import annotations
+
+from typing import Protocol, cast
+
+from scheduler.drivers.hypervisor import HostFacts, Hypervisor, Refused
+from scheduler.records.hardware import VERSIONED_MACHINE, VirtualHardware
+
+
+class HardwareVerbs(Protocol):
+    """Of a pool whose hosts have `HostFacts.machine_types`. Every verb can be repeated."""
+
+    async def change(self, server_id: str, hardware: VirtualHardware, *, newest_machine: bool = False) -> None:
+        """Give it to a halted server. Its machine type keeps its version, unless another or the newest is asked for."""
+        ...
+
+    async def check_drive(self, server_id: str, *, drivers: bool) -> None:
+        """Raises WrongState if the server runs without that CD drive."""
+        ...
+
+    async def insert_cd(self, server_id: str, disk_id: str, *, drivers: bool) -> None:
+        """Put a disk from `ChangeVerbs.make_disk` into the first drive, or the second. The server may be running."""
+        ...
+
+
+def hardware_verbs(hypervisor: Hypervisor) -> HardwareVerbs:
+    """Raises Refused for a driver without them."""
+    if (verbs := getattr(hypervisor, "virtual_hardware", None)) is None:
+        raise Refused(f"pool {hypervisor.name} cannot change virtual hardware or CDs; only QEMU hosts can")
+    return cast("HardwareVerbs", verbs)
+
+
+def why_unfit(host: HostFacts, hardware: VirtualHardware, *, needs_choice: bool = False) -> str:
+    """Empty if the host can provide it. With `needs_choice`, plain hardware needs a host that offers a choice, too."""
+    if not host.machine_types and (needs_choice or not hardware.is_plain):
+        if host.hypervisor in ("", "xen"):
+            return f"host {host.name} runs Xen, and only QEMU hosts offer a choice of virtual hardware and CDs"
+        return f"host {host.name} runs an earlier version of Ringstead, which lacks this virtual hardware; upgrade it"
+    if VERSIONED_MACHINE.fullmatch(hardware.machine_type) and hardware.machine_type not in host.machine_types:
+        return f"the QEMU of host {host.name} lacks the machine type {hardware.machine_type}; choose another"
+    return ""

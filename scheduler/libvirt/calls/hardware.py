@@ -1,0 +1,28 @@
+"""Calls that change a VM's virtual hardware and its CDs. An agent that lacks them refuses them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from scheduler.libvirt.model import Slot
+from scheduler.libvirt.wire import Call
+from scheduler.records.hardware import VirtualHardware
+
+
+@dataclass(frozen=True)
+class SetHardware(Call[None]):
+    """Set these fields of a halted `Vm`. An adopted VM whose hardware changes loses its own devices."""
+
+    server_id: str
+    hardware: VirtualHardware
+    machine: str
+    fast_io: bool
+
+
+@dataclass(frozen=True)
+class InsertCd(Call[None]):
+    """As `HardwareVerbs.insert_cd`. Without a CD, as `HardwareVerbs.check_drive`."""
+
+    server_id: str
+    drivers: bool
+    cd: Slot | None = None
