@@ -178,6 +178,9 @@ build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/gu
 	@mkdir -p $(@D)
 	$(PYTHON) -m scheduler.images.demo.build $@
 
+build/drivers.qcow2: tests/guests/drivers_image.py build/demo.qcow2 | $(DEV_STAMP)
+	$(BIN)/python -m tests.guests.drivers_image $@
+
 build/xen/root.raw: tests/guests/xen/build.py | $(DEV_STAMP)
 	$(BIN)/python -m tests.guests.xen.build $(@D)
 

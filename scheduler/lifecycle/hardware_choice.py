@@ -13,7 +13,7 @@ from dataclasses import replace
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.virtual_hardware import why_unfit
 from scheduler.lifecycle.pools import Pools
-from scheduler.records.hardware import VirtualHardware, chipset_of
+from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import Firmware, ServerOptions
 
 
@@ -21,8 +21,8 @@ def combined(chosen: VirtualHardware, image: VirtualHardware, firmware: Firmware
     """Where the image's wishes conflict, it loses its machine type first, and then gets SATA, which every guest drives."""
     if not host.machine_types:
         return chosen
-    if image.machine_type not in ("", *host.machine_types):
-        image = replace(image, machine_type=chipset_of(image.machine_type))
+    if image.machine_type not in host.machine_types:
+        image = image.unversioned()
     wishes = (image, replace(image, machine_type=""), replace(image, machine_type="", disk_bus="sata", scsi_model=""))
     return next((each for each in map(chosen.over, wishes) if not each.conflict(firmware)), chosen)
 

@@ -100,6 +100,10 @@ class VirtualHardware:
         """Whether it asks for nothing, so that any host provides it."""
         return self is PLAIN or self.chosen().items() <= {("os_type", "linux"), ("tpm", False)}
 
+    def unversioned(self) -> VirtualHardware:
+        """With only the chipset of its machine type. Images and backups outlive QEMU's versions."""
+        return replace(self, machine_type=self.machine_type and chipset_of(self.machine_type))
+
     def summary(self) -> str:
         """What differs from plain hardware, for people."""
         model = f" ({self.scsi_model})" if self.bus == "scsi" and self.scsi_model else ""

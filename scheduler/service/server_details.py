@@ -66,6 +66,8 @@ class ServerDetails:
     """The last one. Only `ShowServer` has this and the next."""
     not_restarted: str = field(default="", compare=False, kw_only=True)
     """Why it stays on its lost host."""
+    machine_type: str = field(default="", compare=False, kw_only=True)
+    """See `VmFacts.machine_type`. Only `ShowServer` has it."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
@@ -146,6 +148,13 @@ def stall_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> Stall | Non
     """See `ServerDetails.stall`."""
     link = links.get(server.pool_id)
     return link.stalls.get(server.id) if link is not None and server.state is ServerState.ACTIVE else None
+
+
+def machine_type_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
+    """See `ServerDetails.machine_type`."""
+    link = links.get(server.pool_id)
+    vms = link.inventory.vms if link is not None and link.inventory is not None else ()
+    return next((vm.machine_type for vm in vms if vm.uuid == server.vm_uuid), "")
 
 
 def down_state(link: PoolLink, host: HostFacts) -> str:

@@ -28,6 +28,7 @@ from scheduler.lifecycle import (
 )
 from scheduler.lifecycle.change_operations import label_server, note_server
 from scheduler.lifecycle.failover.history import failovers
+from scheduler.lifecycle.hardware_choice import hosts_without_hardware
 from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
@@ -45,6 +46,7 @@ from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
     HostRecord,
+    ServerOptions,
     ServerRecord,
     SnapshotRecord,
     SrRecord,
@@ -55,7 +57,14 @@ from scheduler.service.defaults import with_defaults, with_keys
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.host_names import IDS, with_names
-from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of, stall_of
+from scheduler.service.server_details import (
+    ServerDetails,
+    details_of_servers,
+    machine_type_of,
+    server_details,
+    silence_of,
+    stall_of,
+)
 from scheduler.service.service import Context, InProject, Request, Resource
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -159,6 +168,7 @@ async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str]
         lambda c: (network_hosts.networks_wanted(c, pools, wanted), network_hosts.wanted_obstacle(c, wanted))
     )
     unfit = network_hosts.without_xcp(pools, obstacle) | await network_hosts.unfit_hosts(pools, networks)
+    unfit |= hosts_without_hardware(pools, ServerOptions(hardware=wanted.hardware, drivers_iso=wanted.drivers_iso))
     return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit), unfit
 
 
@@ -341,6 +351,7 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
             details = replace(
                 details,
                 failover=next(reversed(failovers(connection, server_id=server.id)), None),
+                machine_type=machine_type_of(server, context.controller.tools.pools.links),
                 not_restarted=context.readable(context.controller.failover.stranded.get(server.id, "")),
             )
             return _observed(context, connection, details, layout, guests, safety), tuple(snapshots)

@@ -29,6 +29,7 @@ from ringstead.commands.cloud.client import (
     storage_option,
     wait_option,
 )
+from ringstead.commands.cloud.hardware import hardware_options, take_hardware
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
@@ -253,6 +254,7 @@ def image() -> None:
 )
 @click.option("--checksum", metavar="sha256:HEX", help="Published checksum of FILE; required with a URL.")
 @firmware_option
+@hardware_options
 @owner_option
 @wait_option
 @cloud_command
@@ -268,13 +270,18 @@ def image_create(
     wait: bool,
     checksum: str | None = None,
     firmware: str | None = None,
+    **options: Any,
 ) -> None:
     """Import FILE as an image, or save a server's disk as one.
 
     FILE is a path or URL of a disk, an ISO or an exported VM (XVA), and may be compressed.
+    The options for hardware set the defaults of the image's servers.
     """
     if (file is None) == (server is None):
         raise UsageError("give a FILE, or --server")
+    hardware = take_hardware(options)
+    if conflict := hardware.conflict(firmware or ""):
+        raise UsageError(conflict)
     controller = Controller(data, config)
     if server is not None:
         if checksum or firmware or image_format not in ("auto", "raw", "vhd"):
@@ -282,13 +289,17 @@ def image_create(
         from scheduler.service.images import CaptureImage
 
         wanted = given(format=None if image_format == "auto" else image_format)
-        answer = controller.send(CaptureImage(name, project, server, public=True, **wanted))
+        answer = controller.send(
+            CaptureImage(name, project, server, public=True, properties=hardware.properties(), **wanted)
+        )
         finish(controller, answer, "image", wait=wait, as_json=as_json)
         return
     from ringstead.commands.cloud.image_upload import Upload, upload
 
     assert file is not None
-    answer = upload(Upload(name, file, image_format, checksum, firmware or ""), data, config, quiet=as_json)
+    answer = upload(
+        Upload(name, file, image_format, checksum, firmware or "", hardware.properties()), data, config, quiet=as_json
+    )
     finish(controller, answer, "image", wait=True, as_json=as_json)
 
 

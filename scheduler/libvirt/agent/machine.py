@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any, Final
 from xml.etree import ElementTree
 
 from scheduler.drivers.hypervisor import Refused
+from scheduler.libvirt.machine_types import listed_in
 
 MIB: Final = 1 << 20
 DOMAIN_TYPES: Final = {"kvm": "kvm", "xen": "xen", "emulation": "qemu"}
@@ -88,7 +90,21 @@ def read_machine(connection: Any, wanted: str) -> Machine:
         qemu_ids(capabilities),
         has_hvm,
         libvirt_version=connection.getLibVersion(),
+        machine_types=() if hypervisor == "xen" else listed_in(capabilities),
+        has_io_uring=hypervisor != "xen" and _has_io_uring(),
     )
+
+
+def _has_io_uring() -> bool:
+    """Whether QEMU was built with it, and the kernel lets every user have it. libvirt reports neither. Blocks."""
+    with suppress(OSError):
+        if Path("/proc/sys/kernel/io_uring_disabled").read_text().strip() != "0":
+            return False
+    probe = ("qemu-img", "info", "--image-opts", "driver=file,filename=/proc/self/exe,aio=io_uring,locking=off")
+    try:
+        return subprocess.run(probe, capture_output=True, timeout=30, check=False).returncode == 0
+    except (OSError, subprocess.TimeoutExpired):
+        return False
 
 
 def _dotted(version: int) -> str:

@@ -15,6 +15,7 @@ from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, Tra
 from scheduler.libvirt.calls.disks import DeleteDisk
 from scheduler.libvirt.calls.servers import ReplaceDisk, SetFirmware
 from scheduler.libvirt.hosts import Hosts
+from scheduler.libvirt.machine_types import pinned
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.verbs.hardware import HardwareChanges
 from scheduler.libvirt.verbs.volumes import Volumes
@@ -97,8 +98,8 @@ class Backups:
             raise Gone(f"server {placed.vm.name} has no snapshot {snapshot_id}")
         return {
             KIND: LIBVIRT,
-            HARDWARE: placed.vm.hardware.chosen(),
-            "machine": placed.vm.machine,
+            HARDWARE: placed.vm.hardware.unversioned().chosen(),
+            "machine": pinned(placed.vm),
             "fast_io": placed.vm.fast_io,
             FIRMWARE: (snapshot or placed.vm).firmware.value,
             "nvram": base64.b64encode((snapshot or placed.report).nvram).decode(),

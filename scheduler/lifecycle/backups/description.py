@@ -114,6 +114,9 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     options = replace(
         server.options, same_host_as=(), different_host_from=(), data_disk_bytes=(), boot_volume="", drivers_iso=""
     )
+    options = replace(
+        options, hardware=options.hardware.unversioned(), chosen_hardware=options.chosen_hardware.unversioned()
+    )
     return {
         "disks_before_drive": sum(is_data_disk(server, each.disk_id) for each in before_drive),
         "fields": {name: getattr(server, name) for name in _FIELDS},

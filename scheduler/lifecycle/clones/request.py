@@ -111,6 +111,7 @@ def _add_server(
     further = [key for key in disks if key != source.disk_id and key not in volumes]
     options = replace(
         source.options,
+        drivers_iso="",
         same_host_as=(),
         different_host_from=(),
         boot_volume=boot.name if boot else "",

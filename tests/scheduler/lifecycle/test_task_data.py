@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import fields, replace
+from dataclasses import asdict, fields, replace
 from typing import Any
 
 import pytest
@@ -13,6 +13,7 @@ from scheduler.drivers.hypervisor import PowerAction, PowerState
 from scheduler.lifecycle import task_data as kinds
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.records import store
+from scheduler.records.hardware import VirtualHardware
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
 from tests.scheduler.lifecycle.world import World
@@ -34,6 +35,8 @@ RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
     ("resize", kinds.ResizeData, {"start": True, "wanted": {"disk_bytes": 1 << 30, "resized_from": {}}}),
     ("rebuild", kinds.RebuildData, {"start": False, "image": "i", "firmware": "", "drive": False}),
     ("rescue", kinds.ImageData, {"start": False, "image": "i"}),
+    ("cd", kinds.CdData, {"image": "i", "drivers": False}),
+    ("hardware", kinds.HardwareData, {"wanted": asdict(VirtualHardware(disk_bus="sata")), "newest_machine": False}),
     ("unrescue", kinds.StartData, {"start": False}),
     ("capture", kinds.CaptureData, {"image": "i", "object": "o", "frozen": "f", "format": "vhd", "pool": "p1"}),
     ("adopt", kinds.AdoptData, {"pool": "p1", "vm": "uuid"}),

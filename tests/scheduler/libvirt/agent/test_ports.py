@@ -37,7 +37,7 @@ async def pool(hosts):
     """With the server s1 on the first host."""
     pool = hosts.pool()
     uuid, sr = await place_of(pool, hosts[0])
-    await pool.create_server(idle_spec("s1", sr, nics=()), uuid)
+    await pool.create_server(idle_spec("s1", sr, nics=(), vcpu_count=2), uuid)
     await hosts[0].agent.call(SetNics("s1", ((FIRST, SWITCHED),), "", 0))
     await pool.power("s1", PowerAction.START)
     yield pool
@@ -63,7 +63,7 @@ async def await_taps(host, *macs):
 
 
 async def test_taps_follow_a_server(hosts, pool):
-    """Through a hot plug, a suspension, a live migration and its end."""
+    """Through a hot plug, a suspension, a live migration, a resize to one queue, and its end."""
     assert taps_of(hosts[0]) == {tap_name(FIRST)}
     await hosts[0].agent.call(SetNics("s1", ((FIRST, SWITCHED), (SECOND, SWITCHED)), "", 0))
     assert tap_name(SECOND) in hosts[0].virsh("domiflist", "ringstead-s1")
@@ -73,6 +73,11 @@ async def test_taps_follow_a_server(hosts, pool):
     uuid, sr = await place_of(pool, hosts[1])
     await pool.migrate("s1", Migration(uuid, {"s1-root": sr}))
     assert [taps_of(host) for host in hosts.hosts] == [set(), {tap_name(FIRST), tap_name(SECOND)}]
+    assert hosts[1].run("ip", "tuntap").stdout.count("multi_queue") == 2
+    await pool.power("s1", PowerAction.CUT)
+    await pool.changes.resize("s1", 32 << 20, 1)
+    await pool.power("s1", PowerAction.START)
+    assert "multi_queue" not in hosts[1].run("ip", "tuntap").stdout
     await pool.destroy_server("s1")
     await await_taps(hosts[1])
 
