@@ -16,7 +16,7 @@ from tests.support.hosts import TestHosts, needs_hosts
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
-DOMAIN = "<domain type='{}'><name>{}</name><memory>32768</memory><os><type>hvm</type></os></domain>"
+DOMAIN = "<domain type='qemu'><name>{}</name><memory>32768</memory><os><type>hvm</type></os></domain>"
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +29,7 @@ async def test_a_host_answers_during_sixteen_slow_calls(root, nursery):
     """They wait for named pipes. A domain from the first connection works on a later one."""
     daemon = connection.Libvirt(f"qemu+unix:///system?socket={root}/run/libvirt/libvirt-sock", "h", lambda: None)
     await nursery.start(daemon.run)
-    domain = await daemon.call(daemon.connection.defineXML, DOMAIN.format("qemu", "web"))
+    domain = await daemon.call(daemon.connection.defineXML, DOMAIN.format("web"))
 
     async def slow(pipe):
         with suppress(HypervisorError):
@@ -51,10 +51,10 @@ async def test_a_host_answers_during_sixteen_slow_calls(root, nursery):
 
 
 async def test_stalled_guest_agents_do_not_delay_the_others(root, nursery, mock_clock):
-    """They share a short queue until they answer in time again. libvirt's test driver has the domains."""
-    daemon = connection.Libvirt(f"test+unix:///default?socket={root}/run/libvirt/libvirt-sock", "h", lambda: None)
+    """They share a short queue until they answer in time again."""
+    daemon = connection.Libvirt(f"qemu+unix:///system?socket={root}/run/libvirt/libvirt-sock", "h", lambda: None)
     await nursery.start(daemon.run)
-    healthy, *stalled = [await daemon.call(daemon.connection.createXML, DOMAIN.format("test", n), 0) for n in range(9)]
+    healthy, *stalled = [await daemon.call(daemon.connection.defineXML, DOMAIN.format(f"s{n}")) for n in range(9)]
     for domain in stalled:
         await daemon.call_guest(domain, trio.from_thread.run_sync, mock_clock.jump, connection.GUEST_ANSWER_S)
     assert daemon.stalled_agents == {each.UUIDString() for each in stalled}
