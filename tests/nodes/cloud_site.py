@@ -115,6 +115,16 @@ class CloudSite:
         self.hosts = hosts
         self.nodes = [CloudNode(host, number) for number, host in enumerate(hosts.hosts, 1)]
         self.key = hosts.folder / "key"
+        options = ("-Fnone", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null")
+        self.ssh = (
+            "ssh",
+            *options,
+            "-oConnectTimeout=20",
+            "-oServerAliveInterval=40",
+            "-i",
+            self.key,
+            f"root@{FLOATING}",
+        )
 
     def form(self) -> None:
         """Found the cluster, and join the others."""
@@ -130,14 +140,18 @@ class CloudSite:
         one("node apply --yes --wait")
         until(lambda: "ring" in one("volume storage list", None).split(), "the hosts have the ring", poll_s=2)
 
-    def add_guest(self) -> None:
+    def add_guest(self, options: str = "", memory: str = "128M") -> None:
         """The manual's private network, with SERVER at FLOATING."""
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key], check=True)
         one = self.nodes[0]
         one(f"image create demo {demo_image()} --wait")
-        one("flavor create demo --memory 128M --vcpus 1 --disk 128M")
+        one(f"flavor create demo --memory {memory} --vcpus 1 --disk 128M")
         for line in lines_of("docs/start/first-server.md", "A private network")[:-1]:
-            one(line.removeprefix("ringstead ").replace("--flavor tiny", f"--flavor demo --ssh-key {self.key}.pub"))
+            one(
+                line.removeprefix("ringstead ").replace(
+                    "--flavor tiny", f"--flavor demo --ssh-key {self.key}.pub {options}"
+                )
+            )
 
     def credentials(self) -> dict[str, str]:
         """Of the user admin."""
@@ -157,10 +171,12 @@ class CloudSite:
     @contextmanager
     def session(self) -> Iterator[Session]:
         """One shell in the guest, over one SSH connection to FLOATING. Entering waits for the guest."""
-        options = ("-Fnone", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null")
-        ssh = ("ssh", *options, "-oConnectTimeout=20", "-oServerAliveInterval=40", "-i", self.key, f"root@{FLOATING}")
-        until(lambda: not self.hosts.run_in_switch(*ssh, "true", check=False).returncode, "the guest answers", poll_s=1)
-        command = self.hosts.switch_command(*ssh, "sh")
+        until(
+            lambda: not self.hosts.run_in_switch(*self.ssh, "true", check=False).returncode,
+            "the guest answers",
+            poll_s=1,
+        )
+        command = self.hosts.switch_command(*self.ssh, "sh")
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             try:
                 yield Session(process)

@@ -159,6 +159,7 @@ def _add_kernel(tree: Unpacked, root: Path, initramfs: Path) -> None:
     copy_modules(
         [each for each in module_files(tree, version, OTHER_MODULES) if each not in early], root / "usr/lib/modules"
     )
+    copy_modules(module_files(tree, version, ["efivarfs"]), root / "usr/lib/efi-modules")  # they fail to load on a BIOS
     (root / "boot/initrd").write_bytes(pack_initramfs(tree, initramfs, (GUEST_FILES / "init").read_text()))
 
 
