@@ -92,7 +92,7 @@ def await_stored(node: CloudNode, number: int) -> None:
     """Until the active controller on that node has stored the secret, without being asked for anything."""
 
     def is_stored() -> bool:
-        with closing(sqlite3.connect(f"file:{next(node.state.rglob('DBNAME'))}?mode=ro", uri=True)) as database:
+        with closing(sqlite3.connect(f"file:{next(node.state.rglob('controller.db'))}?mode=ro", uri=True)) as database:
             rows = database.execute("SELECT value FROM pool_notes WHERE key LIKE 'host/%'").fetchall()
         vms = (vm for (value,) in rows for vm in unpack(zlib.decompress(value), Note).report.vms)
         return any(f"sealed {number}".encode() in Nvram.unpack(vm.nvram).tpm for vm in vms)
@@ -138,9 +138,9 @@ def test_secrets_and_variables_follow_the_server() -> None:
         power_on(lost)
         await_repair(site)
 
-        lost("backup restore first --in-place --yes --wait")
+        lost(f"backup restore first --into-server {SERVER} --wait")
         assert_kept(site, 1)
-        lost(f"server delete {SERVER} --yes --wait")
-        lost(f"backup restore first --name {SERVER} --wait")
+        lost(f"server delete {SERVER} --wait")
+        lost(f"backup restore first --new-server {SERVER} --wait")
         lost(f"floating-ip attach {FLOATING} {SERVER}")
         assert_kept(site, 1)
