@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.changes import change_verbs
-from scheduler.drivers.hypervisor import Hardware, Hypervisor
+from scheduler.drivers.hypervisor import Hardware, Hypervisor, Refused
 from scheduler.drivers.table import XENAPI
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.json_fields import CONVERTER
@@ -20,6 +20,8 @@ from scheduler.records.types import Firmware
 KIND: Final = "kind"
 FIRMWARE: Final = "firmware"
 HARDWARE: Final = "hardware"
+PROBLEM: Final = "problem"
+"""Present if a part of the settings is lost. It says which."""
 UNNAMED_KIND: Final = XENAPI.name
 
 
@@ -47,6 +49,12 @@ def hardware_of(boot: Mapping[str, Any]) -> VirtualHardware:
     return CONVERTER.structure(boot.get(HARDWARE, {}), VirtualHardware)
 
 
+def require_whole(boot: Mapping[str, Any]) -> None:
+    """Before they are saved or copied. Raises Refused."""
+    if PROBLEM in boot:
+        raise Refused(boot[PROBLEM])
+
+
 def is_paravirtualised(boot: Mapping[str, Any]) -> bool:
     """Whether they are of a Xen guest that boots without firmware."""
     return KIND not in boot and not boot.get("HVM_boot_policy") and boot.get("domain_type") != "hvm"
@@ -67,6 +75,8 @@ async def restore_boot_settings(hypervisor: Hypervisor, server_id: str, boot: Ma
     notices = [f"{change}: the guest needs drivers for other disks and NICs, and its first disk is {device}"]
     if firmware is not Firmware.DEFAULT:
         notices.append(r"UEFI variables do not carry over, so the guest must boot from \EFI\BOOT\BOOTX64.EFI")
+    if hardware_of(boot).has_tpm:
+        notices.append("the TPM does not carry over, so an encrypted disk needs its recovery key")
     if is_paravirtualised(boot):
         notices.append("the guest was paravirtualised (PV); it boots here only if its disk has a boot loader")
     return tuple(notices)

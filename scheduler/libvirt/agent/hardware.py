@@ -8,10 +8,11 @@ from typing import Final
 from xml.etree.ElementTree import Element, fromstring
 
 import libvirt
+import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, PowerState, Refused, WrongState
 from scheduler.libvirt import machine_types
-from scheduler.libvirt.agent import holding, xen_xml
+from scheduler.libvirt.agent import holding, tpm, xen_xml
 from scheduler.libvirt.agent.adopted_xml import attribute
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
@@ -28,7 +29,11 @@ async def set_hardware(host: Host, call: SetHardware, channel: Channel) -> None:
         await host.require_halted(vm)
         if not vm.adopted or call.hardware != vm.hardware:
             changed = replace(vm, hardware=call.hardware, machine=call.machine, fast_io=call.fast_io, adopted="")
+            if changed.hardware.has_tpm and not vm.hardware.has_tpm:
+                await tpm.create(host, changed)
             await host.vms.save(changed)
+            if changed.hardware.tpm is False:  # a TPM that only goes with Windows or an image can come back
+                await trio.to_thread.run_sync(host.vms.files(vm.server_id).tpm.remove)
 
 
 async def insert_cd(host: Host, call: InsertCd, channel: Channel) -> None:

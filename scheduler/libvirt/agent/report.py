@@ -21,7 +21,6 @@ from scheduler.libvirt.agent.machine import MIB
 from scheduler.libvirt.agent.ring import ring_of, service_address
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
 from scheduler.libvirt.model import Guest, Report, SrReport, Vm, VmReport
-from scheduler.records.types import Firmware
 
 _POWER: Final = {
     libvirt.VIR_DOMAIN_PAUSED: PowerState.PAUSED,
@@ -133,7 +132,7 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
     else:
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
     guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()
-    nvram = b"" if vm.firmware is Firmware.BIOS and not vm.hardware.has_tpm else host.vms.read_nvram(vm.server_id)
+    nvram = host.vms.read_nvram(vm.server_id)
     return VmReport(vm, power, overhead_bytes, nvram, guest)
 
 

@@ -67,8 +67,11 @@ async def require(host: Host, vm: Vm) -> None:
 
 
 async def create(host: Host, vm: Vm) -> None:
-    """Make a new TPM with endorsement keys, for a VM that is getting one. Raises NextHost."""
+    """For a VM that is getting a TPM: make its state, unless one was kept or restored. Raises NextHost."""
     await require(host, vm)
+    files = host.vms.files(vm.server_id).tpm
+    if await trio.to_thread.run_sync(files.read):
+        return
     with tempfile.TemporaryDirectory() as folder:
         options = ("--tpm2", "--createek", "--pcr-banks", "sha256", "--config", os.devnull, "--tpmstate", folder)
         done = await trio.run_process(["swtpm_setup", *options], capture_stdout=True, capture_stderr=True, check=False)
@@ -76,7 +79,7 @@ async def create(host: Host, vm: Vm) -> None:
             said = " ".join(done.stderr.decode(errors="replace").split())
             raise NextHost(f"swtpm_setup fails on host {host.name}: {said[:300]}")
         state = await trio.Path(folder, tpm_launcher.STATE_NAME).read_bytes()
-    await trio.to_thread.run_sync(host.vms.files(vm.server_id).tpm.write, state)
+    await trio.to_thread.run_sync(files.write, state)
 
 
 @asynccontextmanager

@@ -52,6 +52,8 @@ class TpmFiles:
 
     def read(self) -> bytes:
         """The newest whole state; empty if there is none. Raises nothing, so that one VM cannot silence its host."""
+        if not self.folder.exists():
+            return b""
         with _LOCK:
             state = copied = self._read_copy()
             # A guest may have broken into its swtpm, and left a link or a pipe.

@@ -141,10 +141,10 @@ class Vms:
 
     def read_nvram(self, server_id: str) -> bytes:
         """Its packed `Nvram`, which is then durable here. Each report has it, and it seldom changes. Blocks."""
-        files, vm, known = self.files(server_id), self.find(server_id), self._nvram.get(server_id)
+        files, known = self.files(server_id), self._nvram.get(server_id)
         if (variables := files.read_variables()) is None:
             variables = Nvram.unpack(known[1]).variables if known else files.nvram.read_bytes()
-        nvram = Nvram(variables, files.tpm.read() if vm is not None and vm.hardware.has_tpm else b"")
+        nvram = Nvram(variables, files.tpm.read())
         digest = xxhash.xxh3_128_digest(nvram.variables) + xxhash.xxh3_128_digest(nvram.tpm)
         if known is None or known[0] != digest:
             with suppress(OSError):

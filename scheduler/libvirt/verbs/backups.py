@@ -8,7 +8,16 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from scheduler.backups.vhd import BLOCK_BYTES
-from scheduler.drivers.boot_settings import FIRMWARE, HARDWARE, KIND, firmware_of, hardware_of, kind_of
+from scheduler.drivers.boot_settings import (
+    FIRMWARE,
+    HARDWARE,
+    KIND,
+    PROBLEM,
+    firmware_of,
+    hardware_of,
+    kind_of,
+    require_whole,
+)
 from scheduler.drivers.capabilities import Consistency, ReadAt
 from scheduler.drivers.hypervisor import Gone, WrongState
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
@@ -17,6 +26,7 @@ from scheduler.libvirt.calls.servers import ReplaceDisk, SetFirmware
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.machine_types import pinned
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 from scheduler.libvirt.verbs.hardware import HardwareChanges
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.records.types import Firmware
@@ -96,7 +106,9 @@ class Backups:
         snapshot = next((each for each in placed.vm.snapshots if each.snapshot_id == snapshot_id), None)
         if snapshot_id and snapshot is None:
             raise Gone(f"server {placed.vm.name} has no snapshot {snapshot_id}")
+        is_lost = snapshot is None and placed.vm.hardware.has_tpm and not holds_tpm(placed.report.nvram)
         return {
+            **({PROBLEM: str(lost_tpm(placed.vm.name))} if is_lost else {}),
             KIND: LIBVIRT,
             HARDWARE: placed.vm.hardware.unversioned().chosen(),
             "machine": pinned(placed.vm),
@@ -108,6 +120,7 @@ class Backups:
     async def set_boot_settings(self, server_id: str, settings: Mapping[str, Any]) -> None:
         """See `BackupVerbs.set_boot_settings`."""
         if settings:
+            require_whole(settings)
             nvram = base64.b64decode(settings["nvram"]) if kind_of(settings) == LIBVIRT else b""
             call = SetFirmware(server_id, firmware_of(settings) or Firmware.BIOS, nvram)
             await self._hosts.call((await self._hosts.vm(server_id)).host, call)

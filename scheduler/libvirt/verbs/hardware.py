@@ -10,6 +10,7 @@ from scheduler.libvirt import machine_types
 from scheduler.libvirt.calls.hardware import InsertCd, SetHardware
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Slot, Vm
+from scheduler.libvirt.nvram import holds_tpm
 from scheduler.libvirt.view import View
 from scheduler.records.hardware import VirtualHardware
 
@@ -17,6 +18,7 @@ from scheduler.records.hardware import VirtualHardware
 def require_fit(view: View, vm: Vm, host: str, *, has_memory: bool = False) -> None:
     """Raises NextHost, Refused. An earlier agent ignores the fields that it lacks, so it must not get such a record."""
     needs_choice = vm.drivers_cd is not None or (has_memory and vm.fast_io)
+    needs_choice |= vm.server_id in view.vms and holds_tpm(view.vms[vm.server_id].report.nvram)
     if reason := why_unfit(view.hosts[host].report.host, vm.hardware, needs_choice=needs_choice):
         raise NextHost(reason)
     if vm.has_ata_disks and any(slot.read_only for slot in vm.slots):

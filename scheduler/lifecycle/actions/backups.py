@@ -19,6 +19,7 @@ from scheduler.backups import policy
 from scheduler.backups.manifest import BlockMap, Damaged, Manifest
 from scheduler.backups.repository import Repository, Written, block_map
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks, exported
+from scheduler.drivers.boot_settings import require_whole
 from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import (
     DiskFacts,
@@ -83,7 +84,6 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     described: dict[str, Any] = {}
     if isinstance(source, ServerRecord):
         described = await job.tools.database.transact(lambda c: description.describe(c, source, inventory))
-        described["boot"] = await verbs.boot_settings(source.id)
         described[boot_test.SIGN] = await boot_test.sign_of_life(hypervisor, source.id)
     untracked = []
     for index, disk in enumerate(disks):
@@ -98,6 +98,9 @@ async def snapshot_for_backup(job: Job) -> Outcome:
             await hypervisor.snapshot_disk(*each)
     elif note := _CONSISTENCY_NOTES.get(await instant.snapshot_together(wanted)):
         notes.append(note)
+    if isinstance(source, ServerRecord):  # after the disks, so that a TPM has every key that they depend on
+        described["boot"] = await verbs.boot_settings(source.id)
+        require_whole(described["boot"])
     return Outcome(
         data=BackupProgress(pool=source.pool_id, described=described, untracked=tuple(untracked), notices=tuple(notes)),
         changes=[_change(backup.id, contents=[asdict(disk) for disk in disks], created_s=taken_s)],

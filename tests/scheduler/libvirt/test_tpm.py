@@ -7,6 +7,7 @@ import shutil
 import pytest
 import trio
 
+from scheduler.drivers.boot_settings import require_whole
 from scheduler.drivers.hypervisor import Hardware, HypervisorError, Migration, NextHost, PowerAction, Refused
 from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.nvram import Nvram
@@ -92,9 +93,29 @@ async def test_a_lost_state_never_becomes_a_new_tpm(hosts, pool):
         await pool.power("s1", PowerAction.START)
     with pytest.raises(Refused, match=r"TPM state of server .* is missing"):
         await pool.snapshot_server("s1", "after", "after")
+    with pytest.raises(Refused, match=r"TPM state of server .* is missing"):
+        require_whole(await pool.backups.boot_settings("s1"))
     await pool.snapshots.revert("s1", "before", trio.lowlevel.checkpoint)
     await pool.power("s1", PowerAction.START)
     assert endorsement_key(await state_of(pool)) == endorsement_key(state)
+
+
+@full_size_only
+async def test_only_an_explicit_removal_deletes_the_state(hosts, pool):
+    """A rebuild without a TPM keeps it, and boot settings bring it back to a server that has none."""
+    uuid, sr = await place_of(pool, hosts[0])
+    await pool.create_server(idle_spec("s1", sr, hardware=WITH_TPM), uuid)
+    state, saved = await state_of(pool), await pool.backups.boot_settings("s1")
+    await pool.changes.set_hardware("s1", Hardware(nvram={}, virtual=VirtualHardware()))
+    await move(pool, hosts[1])
+    await pool.changes.set_hardware("s1", WITH_TPM)
+    assert await state_of(pool) == state
+    await pool.virtual_hardware.change("s1", VirtualHardware(tpm=False))
+    await pool.changes.set_hardware("s1", WITH_TPM)
+    assert endorsement_key(await state_of(pool)) != endorsement_key(state)
+    await pool.virtual_hardware.change("s1", VirtualHardware(tpm=False))
+    await pool.backups.set_boot_settings("s1", saved)
+    assert await state_of(pool) == state
 
 
 async def test_a_host_without_swtpm_takes_no_such_server(hosts, pool):
