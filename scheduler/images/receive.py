@@ -186,8 +186,8 @@ def _prepare(path: Path, declared: str, bytes_max: int) -> tuple[str, Prepared]:
         trio.from_thread.check_cancelled()
         _check_room(path.parent, bytes_max)
 
-    for gap in sandbox.gaps():
-        log.warning("qemu-img is not fully confined", reason=gap)
+    for gap, remedy in sandbox.gaps():
+        log.warning("qemu-img is not fully confined", can=gap, remedy=remedy)
     return declared or found, prepare(path, path.parent, declared or "auto", watch)
 
 

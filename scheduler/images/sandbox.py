@@ -72,10 +72,10 @@ def confined(
     return [sys.executable, "-I", "-S", __file__, *files, str(bytes_max), str(int(cpu_s_max) + 1), *words]
 
 
-def gaps() -> list[str]:
-    """What a confined program can still do on this machine, and the remedy."""
-    found = [] if _has_landlock() else ["it can read the node's files; use Linux 5.13 or later with Landlock enabled"]
-    return found if _libseccomp() else [*found, "it can use the network; install libseccomp2"]
+def gaps() -> list[tuple[str, str]]:
+    """What a confined program can still do on this machine, each with its remedy."""
+    found = [] if _has_landlock() else [("read and change the node's files", "Use Linux 5.13 or later with Landlock.")]
+    return found if _libseccomp() else [*found, ("use the network", "Install libseccomp2.")]
 
 
 def _has_landlock() -> bool:

@@ -18,6 +18,7 @@ from scheduler.drivers.checks import CONNECTION, Finding, Status, check_verbs
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.exercise.steps import AREA
+from scheduler.images import sandbox
 from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.actions.pool_check import KIND, subject_of
 from scheduler.lifecycle.operations import TransactionContext
@@ -62,6 +63,9 @@ class CheckPool(Request[PoolCheck]):
         finally:
             with trio.move_on_after(5, shield=True):
                 await pool.close()
+        for gap, remedy in sandbox.gaps():
+            seen = f"qemu-img can {gap} while it parses uploads"
+            findings += (Finding("images", "the controller's machine", Status.WARNING, seen, remedy),)
         usable = any(each.area == CONNECTION and each.status is Status.OK for each in findings)
         return PoolCheck(record.name, usable, findings)
 

@@ -123,7 +123,8 @@ async def unplug(host: Host, domain: Domain, plugged: Callable[[], Awaitable[Ele
     with trio.move_on_after(wait_s):
         while (element := await plugged()) is not None:
             try:
-                await host.libvirt.call(domain.detachDeviceFlags, text_of(element), libvirt.VIR_DOMAIN_AFFECT_LIVE)
+                async with host.libvirt.workers.device_changes:
+                    await host.libvirt.call(domain.detachDeviceFlags, text_of(element), libvirt.VIR_DOMAIN_AFFECT_LIVE)
             except (Gone, WrongState, Refused) as error:  # also while an earlier request is open
                 reason = str(error)
             with trio.move_on_after(RELEASE_AGAIN_S):

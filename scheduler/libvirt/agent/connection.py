@@ -2,9 +2,6 @@
 
 libvirt's error codes do not tell a dead daemon from a refusal, so a failed call asks whether the connection is alive.
 
-libvirtd has 20 workers for all its clients (`max_workers`). Calls that wait for a guest or copy its memory may take 16 of
-them, so the host answers whatever its guests do. Guest agents that have stalled wait in a queue of their own.
-
 Invariant: a call that has begun is waited for, even when its task is cancelled. Locks then outlast the work that they guard.
 """
 
@@ -26,6 +23,7 @@ from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, TryAgai
 from scheduler.drivers.stalls import Ending
 from scheduler.libvirt.agent.connection_pool import ConnectionPool, Disconnected, connect
 from scheduler.libvirt.agent.runs import Runs
+from scheduler.libvirt.agent.workers import GUEST_ANSWER_S, Workers
 from scheduler.libvirt.locks import Locks
 
 Domain: TypeAlias = Any
@@ -37,14 +35,6 @@ IO_ERROR: Final = (libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_IOERROR)
 """State and reason of a domain that QEMU has paused because a request to a disk failed."""
 RECONNECT_S: Final = 1.0
 THREADS_MAX: Final = 200
-STALLING_MAX: Final = 2
-"""A pause hangs while the disk service does."""
-GUEST_CALLS_MAX: Final = 4
-STALLED_GUEST_CALLS_MAX: Final = 2
-AGENT_SHUTDOWNS_MAX: Final = 3
-MEMORY_COPIES_MAX: Final = 5
-GUEST_ANSWER_S: Final = 5
-"""How long libvirt itself waits for a guest agent's first answer."""
 _STALL_MARK: Final = "urn:ringstead:stall"
 """The namespace of an element in the metadata of a domain that this host has paused for its disks."""
 _CRASHES: Final = (libvirt.VIR_DOMAIN_EVENT_STOPPED_FAILED, libvirt.VIR_DOMAIN_EVENT_STOPPED_CRASHED)
@@ -102,16 +92,8 @@ class Libvirt:
         self._runs = runs
         self._signalled: set[str] = set()
         """The uuids of the domains whose process has got a signal to end."""
-        self._pausing, self._stalling = Locks(), trio.CapacityLimiter(STALLING_MAX)
-        self._asking = Locks()
-        self._guest_calls = trio.CapacityLimiter(GUEST_CALLS_MAX)
-        self._stalled_guest_calls = trio.CapacityLimiter(STALLED_GUEST_CALLS_MAX)
-        self.stalled_agents: set[str] = set()
-        """The uuids of the domains whose guest agent did not answer its last call in time."""
-        self.agent_shutdowns = trio.CapacityLimiter(AGENT_SHUTDOWNS_MAX)
-        """Held during a shutdown or reboot through a guest agent, for whose end libvirt waits up to a minute."""
-        self.memory_copies = trio.CapacityLimiter(MEMORY_COPIES_MAX)
-        """Held while a guest's memory is saved, restored or migrated."""
+        self._pausing = Locks()
+        self.workers = Workers()
         self._pool: ConnectionPool | None = None
         self._problem = "not connected yet"
         self._threads = trio.CapacityLimiter(THREADS_MAX)
@@ -180,7 +162,7 @@ class Libvirt:
 
     def _on_lifecycle(self, uuid: str, event: int, detail: int) -> None:
         if event == libvirt.VIR_DOMAIN_EVENT_STOPPED:
-            self.stalled_agents.discard(uuid)
+            self.workers.stalled.discard(uuid)
         if self._runs is not None:
             self._note_run(self._runs, uuid, event, detail)
         self._changed()
@@ -218,17 +200,10 @@ class Libvirt:
     ) -> Any:
         """As `call`, for a function that waits for the domain's guest agent. That has `answer_s` for each command."""
         uuid = domain.UUIDString()
-        async with self._asking[uuid], self._stalled_guest_calls if uuid in self.stalled_agents else self._guest_calls:
+        async with self.workers.guest_agent(uuid):
             await self.call(domain.agentSetResponseTimeout, answer_s)
-            began_s, allowed_s = trio.current_time(), GUEST_ANSWER_S
-            try:
-                result = await self.call(function, *arguments)
-                allowed_s = answer_s
-                return result
-            finally:
-                self.stalled_agents.discard(uuid)
-                if trio.current_time() - began_s > 0.9 * allowed_s:
-                    self.stalled_agents.add(uuid)
+            with self.workers.timed(uuid, answer_s):
+                return await self.call(function, *arguments)
 
     async def domain(self, uuid: str) -> Domain | None:
         """The domain with that uuid."""
@@ -248,7 +223,7 @@ class Libvirt:
 
     async def stall(self, domain: Domain) -> None:
         """Pause a running domain for its disks."""
-        async with self._pausing[domain.UUIDString()], self._stalling:
+        async with self._pausing[domain.UUIDString()], self.workers.pauses:
             if (await self.call(domain.state))[0] == libvirt.VIR_DOMAIN_RUNNING:
                 await self.call(mark_stalled, domain, True)
                 await self.call(domain.suspend)

@@ -97,7 +97,7 @@ class _Watcher:
     def __init__(self, host: Host, nursery: trio.Nursery) -> None:
         self._host = host
         self._nursery = nursery
-        self._asking = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
+        self._asking, self._asking_stalled = trio.CapacityLimiter(ASKED_AT_ONCE_MAX), trio.CapacityLimiter(1)
         self._told: dict[tuple[str, int], Guest] = {}
         """What the agents of the running domains said, by server id and domain id."""
 
@@ -144,11 +144,11 @@ class _Watcher:
             guest = Guest()
             with suppress(HypervisorError):
                 if await daemon.call(has_agent, domain):
-                    async with self._asking:
+                    async with self._asking_stalled if vm.uuid in daemon.workers.stalled else self._asking:
                         guest = await daemon.call_guest(domain, _ask_agent, domain, vm)
             if key in self._told:
                 self._told[key] = guest
-            stall_count = stall_count + 1 if guest.has_agent and vm.uuid in daemon.stalled_agents else 0
+            stall_count = stall_count + 1 if guest.has_agent and vm.uuid in daemon.workers.stalled else 0
             wait_s = ASK_EVERY_S if guest.addresses else LOOK_EVERY_S
             await trio.sleep(min(wait_s * max(1, stall_count), ASK_STALLED_EVERY_S))
 

@@ -69,7 +69,8 @@ async def load_drive(host: Host, vm: Vm, domain: Domain, medium: Medium | None, 
             return
         for driver, before in zip(new.findall("driver"), old.findall("driver"), strict=False):
             driver.attrib = before.attrib | {"type": driver.attrib["type"]}  # libvirt lets only the format change
-    await host.libvirt.call(domain.updateDeviceFlags, text_of(new), flags | libvirt.VIR_DOMAIN_AFFECT_LIVE)
+    async with host.libvirt.workers.device_changes:
+        await host.libvirt.call(domain.updateDeviceFlags, text_of(new), flags | libvirt.VIR_DOMAIN_AFFECT_LIVE)
 
 
 async def pin_machine_types(host: Host) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -96,8 +96,12 @@ async def power(host: Host, call: Power, channel: Channel) -> None:
         if state not in _FROM[action]:
             raise WrongState(f"server {vm.name} is {state.value}: cannot {action.value} it")
         if action not in (PowerAction.SHUT_DOWN, PowerAction.REBOOT):
-            with trio.CancelScope(shield=True):
-                await _switch(host, vm, action, state, domain)
+            async with AsyncExitStack() as turn:
+                if action in (PowerAction.SUSPEND, PowerAction.RESUME):
+                    with host.giving_way(vm.server_id):
+                        await turn.enter_async_context(host.libvirt.workers.saves)
+                with trio.CancelScope(shield=True):
+                    await _switch(host, vm, action, state, domain)
             return
     # Without the lock, so that its power can be cut meanwhile.
     await _ask_guest(host, vm, domain, action, call.wait_s)
@@ -107,13 +111,11 @@ async def _switch(host: Host, vm: Vm, action: PowerAction, state: PowerState, do
     if action is PowerAction.START:
         await _start(host, vm)
     elif action is PowerAction.RESUME:
-        async with host.libvirt.memory_copies:
-            await _resume(host, vm)
+        await _resume(host, vm)
     elif action is PowerAction.CUT:
         await cut(host, vm)
     elif action is PowerAction.SUSPEND:
-        async with host.libvirt.memory_copies:
-            await _suspend(host, vm, domain)
+        await _suspend(host, vm, domain)
     elif action is PowerAction.PAUSE:
         await host.libvirt.pause(domain)
     elif action is PowerAction.RESET and (await host.machine()).is_xen:  # libxl has no reset
@@ -303,14 +305,14 @@ async def _ask_guest(host: Host, vm: Vm, domain: Domain, action: PowerAction, wa
 
 
 async def _signal_guest(host: Host, domain: Domain, action: PowerAction) -> None:
-    """Through its guest agent. While too many others are asked that way, through the power button."""
+    """Through its guest agent. If that has stalled, or too many others are asked that way, through the power button."""
     daemon, request, button = host.libvirt, domain.shutdownFlags, libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN
     if action is PowerAction.REBOOT:
         request, button = domain.reboot, libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN
     if not await daemon.call(has_agent, domain):
         await daemon.call(request, 0)
-    elif daemon.agent_shutdowns.available_tokens:
-        async with daemon.agent_shutdowns:
+    elif daemon.workers.shutdowns.available_tokens and domain.UUIDString() not in daemon.workers.stalled:
+        async with daemon.workers.shutdowns:
             await daemon.call(request, 0)
     else:
         await daemon.call(request, button)

@@ -8,7 +8,7 @@ Idea: a file in the VM's folder is written first and removed last. Whatever such
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -60,15 +60,18 @@ async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[
     if not freeze and not pause:
         yield False
         return
-    try:
-        await trio.to_thread.run_sync(write_record, _note(host, vm.server_id), Stillness(domain.ID(), freeze, pause))
-        is_frozen = freeze and await _freeze(host, vm, domain)
-        if pause:
-            await host.libvirt.pause(domain)
-        yield is_frozen
-    finally:
-        with trio.CancelScope(shield=True):
-            await _try_release(host, vm)
+    async with host.libvirt.workers.guest_agent(vm.uuid) if freeze else nullcontext():  # so the thaw never queues
+        try:
+            await trio.to_thread.run_sync(
+                write_record, _note(host, vm.server_id), Stillness(domain.ID(), freeze, pause)
+            )
+            is_frozen = freeze and await _freeze(host, vm, domain)
+            if pause:
+                await host.libvirt.pause(domain)
+            yield is_frozen
+        finally:
+            with trio.CancelScope(shield=True):
+                await _try_release(host, vm)
 
 
 async def _freeze(host: Host, vm: Vm, domain: Domain) -> bool:

@@ -25,7 +25,7 @@ def root():
         yield f"/proc/{hosts[0].local.namespaces.pid}/root"
 
 
-async def test_a_host_answers_during_sixteen_slow_calls(root, nursery):
+async def test_a_host_answers_during_seventeen_slow_calls(root, nursery):
     """They wait for named pipes. A domain from the first connection works on a later one."""
     daemon = connection.Libvirt(f"qemu+unix:///system?socket={root}/run/libvirt/libvirt-sock", "h", lambda: None)
     await nursery.start(daemon.run)
@@ -37,14 +37,14 @@ async def test_a_host_answers_during_sixteen_slow_calls(root, nursery):
 
     async with trio.open_nursery() as calls:
         writers = []
-        for pipe in (f"/run/pipe-{number}" for number in range(16)):
+        for pipe in (f"/run/pipe-{number}" for number in range(17)):
             os.mkfifo(root + pipe)
             calls.start_soon(slow, pipe)
             writers.append(await trio.to_thread.run_sync(os.open, root + pipe, os.O_WRONLY))  # libvirtd has opened it
         try:
             assert "<name>web</name>" in await daemon.call(domain.XMLDesc, 0)
             assert await daemon.call(lambda each: each.connect(), domain) is not daemon.connection
-            assert len(calls.child_tasks) == 16
+            assert len(calls.child_tasks) == 17
         finally:
             for writer in writers:
                 os.close(writer)
@@ -57,13 +57,14 @@ async def test_stalled_guest_agents_do_not_delay_the_others(root, nursery, mock_
     healthy, *stalled = [await daemon.call(daemon.connection.defineXML, DOMAIN.format(f"s{n}")) for n in range(9)]
     for domain in stalled:
         await daemon.call_guest(domain, trio.from_thread.run_sync, mock_clock.jump, connection.GUEST_ANSWER_S)
-    assert daemon.stalled_agents == {each.UUIDString() for each in stalled}
+    assert daemon.workers.stalled == {each.UUIDString() for each in stalled}
     answer = threading.Event()
     async with trio.open_nursery() as calls:
         for domain in stalled:
             calls.start_soon(daemon.call_guest, domain, answer.wait, 30)
         await trio.testing.wait_all_tasks_blocked()
-        await daemon.call_guest(healthy, healthy.name)
+        async with daemon.workers.guest_agent(healthy.UUIDString()):
+            await daemon.call_guest(healthy, healthy.name)
         assert len(calls.child_tasks) == len(stalled)
         answer.set()
-    assert not daemon.stalled_agents
+    assert not daemon.workers.stalled
