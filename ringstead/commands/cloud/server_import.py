@@ -1,0 +1,114 @@
+"""`ringstead server import`. See `scheduler.service.server_imports`."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ringstead.commands.cloud.cards import security_group_option
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    filled,
+    finish,
+    owner_option,
+    show_pairs,
+    storage_option,
+)
+from ringstead.errors import RingsteadError, UsageError
+from scheduler.records.hardware import CHOICES
+
+
+def _networks(_context: click.Context, _option: click.Parameter, written: tuple[str, ...]) -> dict[str, str]:
+    found = {source: target for source, _, target in (each.rpartition("=") for each in written)}
+    if len(found) < len(written) or not all(found.values()):
+        raise UsageError("give --network SOURCE=NAME once for each network; --dry-run shows the sources")
+    return found
+
+
+@click.command(name="import")
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--name", metavar="NAME", help="The server's name.  [the VM's]")
+@click.option(
+    "--network",
+    "networks",
+    multiple=True,
+    callback=_networks,
+    metavar="[SOURCE=]NAME",
+    help="Put the NICs of that network, or all others, on this one; `none` leaves them out. May be repeated.",
+)
+@click.option("--keep-macs", is_flag=True, help="Keep the MAC addresses.")
+@security_group_option
+@click.option("--flavor", metavar="NAME", help="Take vCPUs and memory from this flavor.  [the VM's]")
+@click.option("--disk-bus", type=click.Choice(CHOICES["disk_bus"]), help="The bus of all disks.  [the boot disk's]")
+@click.option("--nic-model", type=click.Choice(CHOICES["nic_model"]), help="The model of all NICs.  [the first one's]")
+@click.option("--zone", metavar="ZONE", help="Availability zone, z2.  [any]")
+@storage_option
+@click.option("--start", is_flag=True, help="Start it afterwards.")
+@click.option("--dry-run", is_flag=True, help="Only show the plan, and what can't be carried over.")
+@owner_option
+@cloud_command
+def import_(
+    file: Path, start: bool, dry_run: bool, data: Path, config: Path | None, as_json: bool, **options: Any
+) -> None:
+    """Import a VM from VMware, VirtualBox or Proxmox.
+
+    FILE is an .ova, an .ovf beside its disks, or a .vma, .vma.zst or .vma.gz. After an interruption, repeat the command.
+    """
+    from scheduler.server_import.local_files import chunks, parts_of
+    from scheduler.server_import.machine import BadFile
+    from scheduler.server_import.reading import HEAD_BYTES, describe
+    from scheduler.server_import.stream import Reader
+
+    try:
+        parts = parts_of(file)
+        machine = describe(Reader(chunks(parts), "").peek(HEAD_BYTES))
+    except BadFile as error:
+        raise RingsteadError(f"{file}: {error}") from None
+    except OSError as error:
+        raise RingsteadError(f"{error.filename or file}: {error.strerror}") from None
+    controller, wanted = Controller(data, config), {"name": machine.server_name} | filled(**options)
+    if dry_run:
+        _show_plan(controller.send_fields("PlanImport", wanted=wanted, machine=asdict(machine))["answer"], as_json)
+        return
+    begun = controller.send_fields("BeginImport", wanted=wanted, machine=asdict(machine))["answer"]
+    for note in begun["notes"]:
+        click.echo(f"not carried over: {note}", err=True)
+    server, advice = {"name": begun["server_id"], "project": wanted["project"]}, _advice(wanted["name"])
+    try:
+        from ringstead.commands.cloud.import_upload import Upload  # slow, so it runs while the server is built
+
+        upload = Upload(parts, data, config, quiet=as_json)
+        if begun["task_id"]:
+            controller.follow(begun["task_id"], quiet=True)
+        host, address = controller.send_fields("FindImportHost", **server)["answer"]
+        damage = upload.send(host, address, begun["server_id"], machine.fingerprint)
+        answer = controller.send_fields("EndImport", **server, start=start)
+    except RingsteadError as error:
+        raise RingsteadError(f"{error}; {advice}") from None
+    except KeyboardInterrupt:
+        click.echo(advice, err=True)
+        raise
+    if damage:
+        controller.follow(answer["task"], quiet=True)
+        raise RingsteadError(f"{file}: {damage}")
+    finish(controller, answer | {"task": answer["task"] or None}, "server", wait=True, as_json=as_json)
+
+
+def _advice(name: str) -> str:
+    return f"repeat the command to finish server {name}, or delete it"
+
+
+def _show_plan(plan: dict[str, Any], as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps(plan))
+    else:
+        show_pairs(plan["lines"])
+        if plan["notes"]:
+            click.echo("\n  ".join(["\nNot carried over:", *plan["notes"]]))
+    if plan["problem"]:
+        raise RingsteadError(plan["problem"])

@@ -1,0 +1,47 @@
+"""What a driver offers that can fill a new server's disks from an export (`scheduler.server_import`)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable
+from enum import StrEnum
+from typing import Protocol, cast
+
+from scheduler.drivers.hypervisor import Hypervisor
+
+
+class ImportState(StrEnum):
+    """The pool keeps it with the VM, because the controller's database can go back in time. It only moves down this list."""
+
+    NONE = ""
+    """The VM was not built with `ServerSpec.awaits_import`, so no import writes to it."""
+    BLANK = "blank"
+    PARTIAL = "partial"
+    DONE = "done"
+    DAMAGED = "damaged"
+    """Its file was refused. Like DONE, this is final."""
+
+    @property
+    def may_start(self) -> bool:
+        """Whether the VM's disks are whole."""
+        return self in (ImportState.NONE, ImportState.DONE)
+
+
+class ImportVerbs(Protocol):
+    """Each raises Gone."""
+
+    async def state(self, server_id: str) -> ImportState:
+        """As the server's host has it now."""
+        ...
+
+    async def agent(self, server_id: str) -> tuple[str, str]:
+        """Name and address of the host to which a command sends the file itself."""
+        ...
+
+    async def fill(self, server_id: str, fingerprint: str, size_bytes: int, pieces: AsyncIterable[bytes]) -> str:
+        """Send the file. Returns why it was refused, or nothing. A server that is DONE is left as it is."""
+        ...
+
+
+def import_verbs(hypervisor: Hypervisor) -> ImportVerbs | None:
+    """None for a driver without them."""
+    return cast("ImportVerbs | None", getattr(hypervisor, "imports", None))

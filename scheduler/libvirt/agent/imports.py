@@ -1,0 +1,162 @@
+"""Filling a new server's disks from an export, as the file streams by.
+
+Problem: a Proxmox backup mixes the clusters of all disks, so they must be open together, on any kind of storage. The file
+can break off, and its sender can come again, even twice at once.
+
+Idea: each disk gets a `qemu-nbd`, and `scheduler.server_import.worker` joins them to the caller. The file travels compressed.
+Without TLS the worker reads the caller's socket itself. A later call ends an earlier one, zeroes the disks and begins again.
+
+Rejected: resuming in the middle. Checksums and compression need the whole file read again, and two files could be mixed.
+
+Invariants, under the server's lock:
+- Only a VM that is BLANK or PARTIAL is written to. It has never run.
+- It is PARTIAL before the first write, and DONE only when one whole file is durable.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import asdict, replace
+from typing import Final
+
+import trio
+
+from scheduler.disk_ids import is_companion
+from scheduler.drivers.hypervisor import Refused, TryAgain, WrongState
+from scheduler.drivers.imports import ImportState
+from scheduler.drivers.nbd import ALLOCATION, READS_AS_ZEROS, NbdClient
+from scheduler.libvirt import nvram
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.storage import qemu
+from scheduler.libvirt.agent.storage.base import opened
+from scheduler.libvirt.calls.imports import ImportDisks
+from scheduler.libvirt.model import Disk, Vm
+from scheduler.libvirt.wire import BROKEN, PIECE_BYTES, first_error
+from scheduler.server_import import worker
+from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES
+
+_ZEROED_BYTES: Final = 64 << 20
+_MALLOC: Final = {"MALLOC_MMAP_THRESHOLD_": str(16 << 20), "MALLOC_TRIM_THRESHOLD_": str(64 << 20)}
+"""Otherwise glibc returns each buffer to the kernel, and the next one faults all its pages in."""
+
+
+async def import_disks(host: Host, call: ImportDisks, channel: Channel) -> str:
+    """See `ImportDisks`."""
+    source = channel.unframed()
+    if host.vms.get(call.server_id).import_state is ImportState.PARTIAL:
+        host.interrupt(call.server_id)
+    async with host.locked_vm(call.server_id) as vm:
+        if vm.import_state is ImportState.NONE:
+            raise WrongState(f"server {vm.name} was not built for an import; delete it, and import the file again")
+        if vm.import_state is ImportState.DONE:
+            return ""
+        if vm.import_state is ImportState.DAMAGED:
+            return "an earlier attempt found the file damaged; copy or export it again"
+        with host.giving_way(vm.server_id):
+            with trio.CancelScope(shield=True):
+                await host.vms.save(replace(vm, import_state=ImportState.PARTIAL))
+            result = await _fill(host, vm, call, source)
+        damage = result.damage or await _keep_firmware_state(host, vm, result)
+        await host.vms.save(replace(vm, import_state=ImportState.DAMAGED if damage else ImportState.DONE))
+        return damage
+
+
+async def _fill(host: Host, vm: Vm, call: ImportDisks, source: trio.abc.Stream) -> worker.Result:
+    async with AsyncExitStack() as stack:
+        targets: dict[int, NbdClient] = {}
+        for slot in (each for each in vm.slots if not is_companion(each.disk_id)):
+            host.require_holder(disk := await host.disk(slot.sr, slot.disk_id))
+            if disk.server_id != vm.server_id:
+                raise WrongState(f"disk {disk.name} is not the own disk of server {vm.name}")
+            if vm.import_state is ImportState.PARTIAL:
+                await _zero(host, disk)
+            descriptor, targets[descriptor] = await stack.enter_async_context(_writable(host, disk))
+        async with _socket_of(source) as plain:
+            job = worker.Job(plain, call.size_bytes, call.fingerprint, list(targets), nvram.IMPORT_BYTES_MAX)
+            result = await _run(job)
+        if result.failure:
+            raise TryAgain(f"host {host.name}: {result.failure}")
+        for target in () if result.damage else targets.values():
+            await target.flush()
+        return result
+
+
+@asynccontextmanager
+async def _writable(host: Host, disk: Disk, *contexts: str) -> AsyncIterator[tuple[int, NbdClient]]:
+    """With its socket. It sends no disconnect request, which could land inside a write that the worker had begun."""
+    async with opened(host.storage(disk.sr), disk) as image, qemu.served(image, writable=True) as stream:
+        client = NbdClient(stream, f"disk {disk.name}")
+        await client.handshake("", None, contexts)
+        yield stream.socket.fileno(), client
+
+
+async def _zero(host: Host, disk: Disk) -> None:
+    async with _writable(host, disk, ALLOCATION) as (_, client):
+        for index in await client.blocks_with(ALLOCATION, READS_AS_ZEROS, _ZEROED_BYTES, is_set=False):
+            await client.zero(index * _ZEROED_BYTES, min(_ZEROED_BYTES, client.size_bytes - index * _ZEROED_BYTES))
+        await client.flush()
+
+
+@asynccontextmanager
+async def _socket_of(source: trio.abc.Stream) -> AsyncIterator[int]:
+    """The descriptor of a socket from which the stream's bytes can be read."""
+    if isinstance(source, trio.SocketStream):
+        yield source.socket.fileno()
+        return
+
+    async def decrypt(target: trio.SocketStream) -> None:
+        with suppress(*BROKEN):
+            async with target:
+                while data := await source.receive_some(PIECE_BYTES):
+                    await target.send_all(data)
+
+    ours, theirs = trio.socket.socketpair()
+    with ours, theirs, first_error():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(decrypt, trio.SocketStream(ours))
+            yield theirs.fileno()
+            nursery.cancel_scope.cancel()
+
+
+async def _run(job: worker.Job) -> worker.Result:
+    command = [sys.executable, "-P", "-m", worker.__name__, json.dumps(asdict(job))]
+    ours, lifeline = socket.socketpair()
+    with ours, lifeline:
+        done = await trio.run_process(
+            command,
+            stdin=lifeline.fileno(),
+            capture_stdout=True,
+            check=False,
+            pass_fds=(job.source, *job.disks),
+            env={**os.environ, **_MALLOC},
+        )
+    for descriptor in job.disks:
+        os.set_blocking(descriptor, False)
+    if done.returncode:
+        return worker.Result(failure=f"the import's process ended with status {done.returncode}; see the agent's log")
+    return worker.Result(**json.loads(done.stdout))
+
+
+async def _keep_firmware_state(host: Host, vm: Vm, result: worker.Result) -> str:
+    """Returns why it cannot be used, or nothing."""
+    if not result.firmware_state:
+        return ""
+    variables, tpm = (
+        bytes.fromhex(result.firmware_state.get(key, "")).ljust(nvram.IMPORT_BYTES_MAX, b"\0")
+        for key in (UEFI_VARIABLES, TPM_STATE)
+    )
+    try:
+        state = nvram.Nvram(nvram.imported_variables(variables), nvram.imported_tpm(tpm))
+    except Refused as error:
+        return f"{error}; remove that disk from the VM, and back it up again"
+    await trio.to_thread.run_sync(host.vms.files(vm.server_id).write_nvram, state.pack())
+    return ""
+
+
+HANDLERS: Final[Handlers] = {ImportDisks: import_disks}

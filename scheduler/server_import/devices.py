@@ -1,0 +1,47 @@
+"""The virtual hardware that comes closest to an exported machine's. Pure.
+
+A guest boots only from a controller for which it has a driver, so the boot disk decides the bus of all disks. Where QEMU
+lacks a device, the guest gets SATA or an e1000: nearly every system has drivers for those.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from scheduler.errors import RequestError
+from scheduler.records.hardware import CHOICES, VirtualHardware
+from scheduler.server_import.machine import Machine
+
+
+def hardware_for(machine: Machine, disk_bus: str, nic_model: str) -> VirtualHardware:
+    """`disk_bus` and `nic_model` are the user's choices, or empty. RequestError."""
+    model = machine.nics[0].model if machine.nics else ""
+    hardware = VirtualHardware(
+        os_type="windows" if machine.is_windows else "",
+        disk_bus=disk_bus or "sata",
+        nic_model=nic_model or (model if model in CHOICES["nic_model"] else "e1000"),
+        machine_type="q35" if machine.is_q35 and disk_bus != "ide" else "",
+        tpm=machine.has_tpm,
+    )
+    if conflict := hardware.conflict(machine.firmware):
+        raise RequestError(conflict)
+    bus = machine.disks[0].bus
+    same = replace(hardware, disk_bus=bus)
+    if bus in CHOICES["scsi_model"]:
+        same = replace(hardware, disk_bus="scsi", scsi_model=bus)
+    return hardware if disk_bus or same.conflict(machine.firmware) else same
+
+
+def bus_of(hardware: VirtualHardware) -> str:
+    """In the words of `Disk.bus`."""
+    return hardware.scsi_model or hardware.bus.replace("scsi", "virtio-scsi")
+
+
+def changes(machine: Machine, hardware: VirtualHardware) -> list[str]:
+    """A note for each kind of device that is replaced by another."""
+    buses = sorted({disk.bus for disk in machine.disks} - {bus_of(hardware)})
+    models = sorted({nic.model for nic in machine.nics} - {hardware.nic_model})
+    return [
+        *(f"the {bus} controller: its disks are on {bus_of(hardware)}" for bus in buses),
+        *(f"the NIC model {model}: the guest gets {hardware.nic_model}" for model in models),
+    ]

@@ -1,0 +1,166 @@
+"""An OVA: a tar archive of the descriptor, a manifest of checksums, and the disks. Nothing of it is unpacked to a file.
+
+VirtualBox puts the manifest last. Until it has come, files are hashed with every algorithm that it may name.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import tarfile
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import Final
+from urllib.parse import unquote
+
+from scheduler.server_import import ovf, vmdk
+from scheduler.server_import.machine import BadFile, damaged, printable
+from scheduler.server_import.stream import Batch, Piece, Reader, uncompressed
+
+MEMBERS_MAX: Final = 20_000
+_ALGORITHMS: Final = ("sha1", "sha256", "sha512")
+_CHECKSUM: Final = re.compile(r"(?i)SHA(?:2?-)?(1|256|512) ?\((.{1,999})\) ?= *([0-9a-f]+)")
+_EXTENSIONS: Final = (tarfile.XHDTYPE, tarfile.XGLTYPE, tarfile.GNUTYPE_LONGNAME)
+_EXTENSION_BYTES_MAX: Final = 1 << 16
+
+
+def is_tar(start: bytes) -> bool:
+    """Whether a file that begins so is a tar archive."""
+    return start[257:262] == b"ustar"
+
+
+def members(file: Reader) -> Iterator[tuple[str, int]]:
+    """Name and size of each file, with the reader at its first byte. Raises BadFile.
+
+    `tarfile` decodes the headers. Its own loop would copy all data, and read an extended header of any size.
+    """
+    extended: dict[bytes, bytes] = {}
+    for _ in range(MEMBERS_MAX):
+        if not any(header := bytes(file.take(tarfile.BLOCKSIZE))):
+            return
+        try:
+            info = tarfile.TarInfo.frombuf(header, "utf-8", "replace")
+            size_bytes = int(extended.pop(b"size", info.size))
+        except (tarfile.HeaderError, ValueError):
+            raise damaged(f"the archive has no valid header at byte {file.position - len(header):,}") from None
+        end = file.position + size_bytes + -size_bytes % tarfile.BLOCKSIZE
+        if info.type in _EXTENSIONS and 0 <= size_bytes <= _EXTENSION_BYTES_MAX:
+            data = bytes(file.take(size_bytes)).rstrip(b"\0")
+            is_name = info.type == tarfile.GNUTYPE_LONGNAME
+            extended = {b"path": data} if is_name else dict(re.findall(rb"(?m)^\d+ (path|size)=(.*)$", data))
+        elif name := _plain_name(extended.pop(b"path", b"").decode(errors="replace") or info.name, info):
+            yield name, size_bytes
+        file.skip_to(end)
+        if not file.peek(1):  # some writers leave the end mark out
+            return
+    raise BadFile(f"the archive has more than {MEMBERS_MAX:,} files, so it is no OVA")
+
+
+def _plain_name(path: str, info: tarfile.TarInfo) -> str:
+    """Empty for folders, and for the attributes that macOS adds."""
+    if "etc/vzdump" in path:
+        raise BadFile("this is the backup of a container; only virtual machines can be imported")
+    if path.startswith("/") or ".." in path.split("/") or info.issym() or info.islnk():
+        raise BadFile(
+            f"the archive's entry {printable(path)!r} is a link or a path to the outside; export the VM again"
+        )
+    if info.type not in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE):
+        raise BadFile(f"the archive's entry {printable(path)!r} is not a plain file; export the VM again")
+    name = path.rpartition("/")[2]
+    return "" if info.isdir() or name.startswith("._") else name
+
+
+def read_small(file: Reader, name: str, size_bytes: int) -> bytes:
+    """A descriptor or manifest. Raises BadFile."""
+    if size_bytes > ovf.BYTES_MAX:
+        raise BadFile(f"{printable(name)} is larger than {ovf.BYTES_MAX >> 20} MiB")
+    return b"".join(file.pieces(size_bytes))
+
+
+def require_files(descriptor: ovf.Descriptor, names: Iterable[str]) -> None:
+    """Raises BadFile unless each disk's file is among these."""
+    if missing := descriptor.files.keys() - map(descriptor.file_of, names):
+        raise BadFile(f"the disk {printable(min(missing))} is missing; copy all files of the export")
+
+
+class Ova:
+    """An `Export`. Raises BadFile."""
+
+    def __init__(self, file: Reader) -> None:
+        self._file = file
+        self._manifest: dict[tuple[str, str], str] | None = None
+        self._digests: dict[tuple[str, str], str] = {}
+        """Like the manifest, by file and algorithm."""
+        self._members = self._without_manifest()
+        name, size_bytes = next(self._members, ("", 0))
+        if not name.lower().endswith(".ovf"):
+            raise BadFile("the archive does not begin with an OVF descriptor; unpack it, and import the .ovf file")
+        content = Reader(self._verified(name, size_bytes), name)
+        self._descriptor = ovf.parse(read_small(content, name, size_bytes))
+        content.drain()
+        self.machine = self._descriptor.machine
+
+    def batches(self) -> Iterator[Batch]:
+        """See `Export.batches`."""
+        done: set[str] = set()
+        for name, chunks in groupby(self._members, lambda member: self._descriptor.file_of(member[0])):
+            if name in done:
+                raise damaged(f"the archive has {printable(name)} twice")
+            if name:
+                content = uncompressed(Reader(self._joined(name, chunks), printable(name)))
+                yield from vmdk.batches(content, self._descriptor.files[name])
+                content.drain()
+                done.add(name)
+        require_files(self._descriptor, done)
+        self._file.drain()
+
+    def _without_manifest(self) -> Iterator[tuple[str, int]]:
+        for name, size_bytes in members(self._file):
+            if not name.lower().endswith(".mf"):
+                yield name, size_bytes
+            elif self._manifest is None:
+                self._manifest = _checksums(read_small(self._file, name, size_bytes))
+                self._compare(self._digests)
+
+    def _joined(self, name: str, chunks: Iterable[tuple[str, int]]) -> Iterator[Piece]:
+        def pieces() -> Iterator[Piece]:
+            for index, (chunk, size_bytes) in enumerate(chunks):
+                if unquote(chunk) == name and not index:
+                    yield from self._file.pieces(size_bytes)
+                elif chunk.endswith(f".{index:09}"):
+                    yield from self._verified(chunk, size_bytes)
+                else:
+                    raise damaged(f"a part of {printable(name)} is missing or repeated")
+
+        return self._hashed(name, pieces())
+
+    def _verified(self, name: str, size_bytes: int) -> Iterator[Piece]:
+        return self._hashed(unquote(name), self._file.pieces(size_bytes))
+
+    def _hashed(self, name: str, pieces: Iterable[Piece]) -> Iterator[Piece]:
+        needed = [each for each in _ALGORITHMS if self._manifest is None or (name, each) in self._manifest]
+        hashes = [hashlib.new(each, usedforsecurity=False) for each in needed]
+        for piece in pieces:
+            for each in hashes:
+                each.update(piece)
+            yield piece
+        digests = {(name, each.name): each.hexdigest() for each in hashes}
+        self._digests |= digests
+        self._compare(digests)
+
+    def _compare(self, digests: dict[tuple[str, str], str]) -> None:
+        for key, digest in digests.items():
+            if self._manifest and self._manifest.get(key, digest) != digest:
+                raise BadFile(
+                    f"{printable(key[0])} does not match its checksum in the manifest; copy it again, or delete the .mf "
+                    "file if you have edited it"
+                )
+
+
+def _checksums(manifest: bytes) -> dict[tuple[str, str], str]:
+    found = {}
+    for line in filter(None, map(str.strip, ovf.decode(manifest).rstrip("\0").splitlines())):
+        if (match := _CHECKSUM.fullmatch(line)) is None:
+            raise damaged(f"the manifest's line {printable(line)!r} is no checksum")
+        found[unquote(match[2]).rpartition("/")[2], f"sha{match[1]}"] = match[3].lower()
+    return found

@@ -1,0 +1,54 @@
+"""Recognizes an export by its content, whatever its name."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Final, Protocol
+
+from scheduler.server_import import ova, vma
+from scheduler.server_import.machine import BadFile, Machine
+from scheduler.server_import.stream import Batch, Piece, Reader, uncompressed
+
+HEAD_BYTES: Final = 4 << 20
+"""The beginning of a file, which holds its whole description."""
+_HEAD_CONTENT_BYTES_MAX: Final = 4 * HEAD_BYTES
+
+
+class Export(Protocol):
+    """A file whose description has been read."""
+
+    machine: Machine
+
+    def batches(self) -> Iterator[Batch]:
+        """The disks' data without most zeros. The file is known to be whole once all batches have run. Raises BadFile."""
+        ...
+
+
+def open_export(chunks: Iterable[Piece]) -> Export:
+    """Reads the description. Raises BadFile."""
+    return _export(uncompressed(Reader(chunks, "the file")))
+
+
+def describe(head: bytes) -> Machine:
+    """The machine in the file whose first HEAD_BYTES these are. Raises BadFile."""
+    content = uncompressed(Reader([head[:HEAD_BYTES]], "the file"))
+    bounded = iter(lambda: content.read(_HEAD_CONTENT_BYTES_MAX - content.position), b"")
+    return replace(_export(Reader(bounded, content.name)).machine, fingerprint=fingerprint(head))
+
+
+def fingerprint(head: bytes) -> str:
+    """See `Machine.fingerprint`."""
+    return hashlib.sha256(head[:HEAD_BYTES]).hexdigest()
+
+
+def _export(file: Reader) -> Export:
+    start = file.peek(512)
+    if start.startswith(vma.MAGIC):
+        return vma.Vma(file)
+    if ova.is_tar(start):
+        return ova.Ova(file)
+    if start.startswith(b"\x89LZO"):
+        raise BadFile("LZO is not supported; unpack the file with `lzop -d`, or back up with `--compress zstd`")
+    raise BadFile("this is no OVA, OVF or Proxmox backup (VMA); for a disk image use `ringstead image create`")

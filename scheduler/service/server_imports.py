@@ -1,0 +1,304 @@
+"""Importing a server from VMware, VirtualBox or Proxmox. See `scheduler.lifecycle.import_operations`.
+
+The command sends its file straight to the host: `BeginImport`, `FindImportHost`, `EndImport`. A browser's file passes
+through the controller: `UploadImport`.
+
+Invariant: only the host's word, never the client's, finishes or deletes an imported server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from typing import ClassVar, Final, TypeVar
+
+import trio
+
+from scheduler import references
+from scheduler.claims.check import check_project_quota
+from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.imports import ImportState, ImportVerbs, import_verbs
+from scheduler.drivers.network_plan import SERVICE_MAC
+from scheduler.errors import NoValidHost, RequestError, SchedulerError
+from scheduler.lifecycle import import_operations, server_operations, tasks
+from scheduler.lifecycle.backups.description import macs_in_use
+from scheduler.lifecycle.import_operations import NO_NETWORK, target_of
+from scheduler.lifecycle.import_operations import NewImport as NewImport
+from scheduler.lifecycle.networking import hosts as network_hosts
+from scheduler.lifecycle.operations import NewServer, TransactionContext, WrongStateForThis
+from scheduler.lifecycle.requests import request_of
+from scheduler.lifecycle.task_data import BuildData
+from scheduler.networks import ports
+from scheduler.networks.addresses import parse_mac
+from scheduler.networks.errors import MacTaken
+from scheduler.records import store
+from scheduler.records.networks import NetworkRecord, PortRecord
+from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.server_import import devices
+from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES, BadFile, Machine
+from scheduler.server_import.reading import HEAD_BYTES, describe
+from scheduler.service.defaults import with_defaults
+from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.server_details import ServerDetails, server_details
+from scheduler.service.servers import ServerWork
+from scheduler.service.service import Context, InProject, Request, Resource
+from scheduler.service.tasks import WAIT_S_MAX, await_claim
+
+A = TypeVar("A", covariant=True)
+
+BUILD_S_MAX: Final = 300.0
+
+
+@dataclass(frozen=True)
+class _Import(Request[A]):
+    wanted: NewImport
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.wanted.name, self.wanted.project)
+
+
+@dataclass(frozen=True, slots=True)
+class ImportPlan:
+    """Labels with their texts, what is not carried over, and why the import would be refused now."""
+
+    lines: tuple[tuple[str, str], ...]
+    notes: tuple[str, ...]
+    problem: str = ""
+
+
+@dataclass(frozen=True)
+class PlanImport(_Import[ImportPlan]):
+    """What an import would do. Nothing is created or claimed."""
+
+    action: ClassVar[str] = "server.import-plan"
+    machine: Machine
+
+    async def perform(self, context: Context) -> ImportPlan:
+        wanted, machine = self.wanted, self.machine
+        server = await context.request(lambda desk: import_operations.new_server(desk, wanted, machine))
+        plan = ImportPlan(tuple(_lines(wanted, machine, server)), _notes(wanted, machine, server))
+
+        def rehearse(desk: TransactionContext) -> BuildData | None:
+            if import_operations.begun(desk, wanted, machine):
+                return None
+            with desk.connection.begin_nested() as savepoint:
+                build = _record(context, desk, server, wanted, machine)
+                savepoint.rollback()
+            return build
+
+        try:
+            if (build := await context.request(rehearse)) is not None:
+                await _check_room(context, server, build)
+        except (SchedulerError, ServiceError) as error:
+            return replace(plan, problem=context.readable(str(error)))
+        return plan
+
+
+@dataclass(frozen=True, slots=True)
+class ImportBegun:
+    """`task_id` is the task that must end before the file is sent, or 0. For `notes`, see `ImportPlan`."""
+
+    server_id: str
+    task_id: int
+    notes: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class BeginImport(_Import[ImportBegun]):
+    """Have the server built with blank disks, or find the one of an earlier attempt."""
+
+    action: ClassVar[str] = "server.import"
+    machine: Machine
+
+    async def perform(self, context: Context) -> ImportBegun:
+        wanted, machine = self.wanted, self.machine
+
+        def begin(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord | None]:
+            if server := import_operations.begun(desk, wanted, machine):
+                return server, tasks.open_task(desk.connection, server.id)
+            server = import_operations.new_server(desk, wanted, machine)
+            build = _record(context, desk, server, wanted, machine)
+            return server, desk.submit("build", server.id, server.project, **build)
+
+        server, task = await context.request(begin)
+        if task is not None:
+            await await_claim(context.controller, task.id, f"server {server.name} is not imported")
+        return ImportBegun(server.id, task.id if task else 0, _notes(wanted, machine, server))
+
+
+@dataclass(frozen=True)
+class FindImportHost(InProject[tuple[str, str]]):
+    """See `ImportVerbs.agent`."""
+
+    action: ClassVar[str] = "server.import-host"
+
+    async def perform(self, context: Context) -> tuple[str, str]:
+        context.require("host", "")
+        server_id, verbs = await _importing(context, self.name, self.project)
+        return await verbs.agent(server_id)
+
+
+@dataclass(frozen=True)
+class EndImport(InProject[ServerWork]):
+    """Make the server a usual one, or delete it if its file was damaged. The task starts or deletes it; 0 for none."""
+
+    action: ClassVar[str] = "server.import-end"
+    start: bool = False
+
+    async def perform(self, context: Context) -> ServerWork:
+        server_id, verbs = await _importing(context, self.name, self.project)
+        state = await verbs.state(server_id)
+
+        def end(desk: TransactionContext) -> ServerWork:
+            connection, task_id = desk.connection, 0
+            server = references.owned(connection, ServerRecord, server_id, self.project, lock=True)
+            if state is ImportState.DAMAGED:
+                task_id = server_operations.delete_server(desk, server_id, self.project)[1].id
+            elif state is not ImportState.DONE:
+                raise WrongStateForThis(f"the host of server {server.name} does not have the whole file")
+            elif server.options.importing:
+                desk.not_busy("server", server.name, server_id)
+                options = replace(server.options, importing="")
+                store.change(connection, ServerRecord, server_id, state=ServerState.STOPPED, options=options)
+                if self.start:
+                    task_id = server_operations.power(desk, server_id, self.project, PowerAction.START)[1].id
+            return ServerWork(server_details(connection, store.get(connection, ServerRecord, server_id)), task_id)
+
+        return await context.request(end)
+
+
+@dataclass(frozen=True)
+class UploadImport(_Import[ServerDetails]):
+    """A whole import from a stream. After an interruption, the same request finishes the same server."""
+
+    action: ClassVar[str] = "server.import-upload"
+    size_bytes: int
+    pieces: AsyncIterator[bytes]
+    start: bool = False
+
+    async def perform(self, context: Context) -> ServerDetails:
+        head, project = bytearray(), self.wanted.project
+        async for piece in self.pieces:
+            head += piece
+            if len(head) >= HEAD_BYTES:
+                break
+        if len(head) < min(HEAD_BYTES, self.size_bytes):
+            raise RequestError("the upload was interrupted; import the file again")
+        machine = await trio.to_thread.run_sync(describe, bytes(head))
+        begun = await BeginImport(self.wanted, machine).perform(context)
+        await _await_task(context, begun.task_id)
+        server_id, verbs = await _importing(context, begun.server_id, project)
+
+        async def whole() -> AsyncGenerator[bytes, None]:
+            yield bytes(head)
+            async for piece in self.pieces:
+                yield piece
+
+        async with aclosing(whole()) as pieces:
+            damage = await verbs.fill(server_id, machine.fingerprint, self.size_bytes, pieces)
+        work = await EndImport(server_id, project, self.start).perform(context)
+        if damage:
+            await context.controller.await_task(work.task_id, WAIT_S_MAX)
+            raise BadFile(damage)
+        return work.server
+
+
+async def _await_task(context: Context, task_id: int) -> None:
+    if task_id and (task := await context.controller.await_task(task_id, BUILD_S_MAX)).state is not TaskState.DONE:
+        reason = context.readable(task.error) or "it takes too long; import the file again later"
+        raise ServiceError(ErrorKind.UNAVAILABLE, f"the server is not built: {reason}")
+
+
+async def _importing(context: Context, name: str, project: str) -> tuple[str, ImportVerbs]:
+    server = await context.controller.read(lambda c: references.owned(c, ServerRecord, name, project))
+    if server.pool_id and (verbs := import_verbs(context.controller.tools.pools.hypervisor(server.pool_id))):
+        return server.id, verbs
+    raise WrongStateForThis(f"server {server.name} is not waiting for an import")
+
+
+def _record(
+    context: Context, desk: TransactionContext, server: ServerRecord, wanted: NewImport, machine: Machine
+) -> BuildData:
+    """Write the server and its ports. Each NIC gets the defaults and checks of a new server's only NIC."""
+    connection, pools = desk.connection, context.controller.tools.pools
+    import_operations.check_networks(wanted, machine)
+    store.add(connection, server)
+    ports.lock(connection)
+    in_pools = [mac for pool in context.inventories() for vm in pool.vms for mac, _ in vm.cards]
+    taken = macs_in_use(connection, [SERVICE_MAC, *in_pools]) if wanted.keep_macs else set()
+    cards, macs, plain = list[ports.NewCard](), list[str](), list[tuple[str, str]]()
+    for nic in (each for each in machine.nics if target_of(wanted, each.network) != NO_NETWORK):
+        alone = NewServer(server.name, server.project, "", network=target_of(wanted, nic.network))
+        alone = with_defaults(connection, alone, operator=context.is_operator)
+        networks = network_hosts.networks_wanted(connection, pools, alone)
+        mac = parse_mac(nic.mac) if wanted.keep_macs and nic.mac else ""
+        if mac and any(each.project != server.project for each in networks):
+            context.require_operator("keep a MAC address on another project's network")
+        if mac and mac in taken:
+            raise MacTaken(f"the MAC address {mac} is in use; import the server with new ones")
+        taken.add(mac)
+        if alone.cards:
+            cards += alone.cards
+            macs.append(mac)
+        elif alone.no_network:
+            raise RequestError(
+                f"project {server.project} has no network; create one, or import the server without NICs"
+            )
+        else:
+            plain.append((alone.network, mac))
+    if len(cards) + len(plain) > ports.CARDS_MAX:
+        raise RequestError(f"a server has at most {ports.CARDS_MAX} NICs; map some networks to {NO_NETWORK!r}")
+    added = ports.add_cards(connection, desk.new_id, server, cards, wanted.security_groups)
+    for port, mac in zip(added, macs, strict=True):
+        if mac:  # an IPv6 address can be made from the MAC
+            store.change(connection, PortRecord, port.id, mac=mac, member_mac=not context.is_operator)
+            ports.release_addresses(connection, port.id)
+            ports.allocate(connection, store.get(connection, NetworkRecord, port.network_id), port.id)
+    hosts = import_operations.importing_hosts(pools)
+    for network, _ in plain:
+        hosts &= pools.hosts_offering("", network) or hosts
+    if not hosts:
+        raise NoValidHost("no libvirt host has all of these networks", {})
+    return BuildData(stopped=True, only_hosts=tuple(sorted(hosts)), plain_cards=tuple(plain))
+
+
+async def _check_room(context: Context, server: ServerRecord, build: BuildData) -> None:
+    """QuotaExceeded, NoValidHost."""
+    tools, request = context.controller.tools, request_of(server, (), None, hosts=build.only_hosts)
+    quota, used = await tools.database.block(lambda: tools.claims.quota(server.project))
+    after = replace(
+        used,
+        servers=used.servers + 1,
+        vcpus=used.vcpus + server.vcpus,
+        memory_mib=used.memory_mib + request.flavor.memory_mib,
+        disk_bytes=used.disk_bytes + sum(disk.size_bytes for disk in request.disks),
+    )
+    check_project_quota(server.project, quota, used, after)
+    await tools.database.block(lambda: tools.chooser.place(request))
+
+
+def _lines(wanted: NewImport, machine: Machine, server: ServerRecord) -> Iterator[tuple[str, str]]:
+    hardware = server.options.hardware
+    yield "name", server.name
+    yield "source", machine.source + ", Windows" * machine.is_windows
+    yield "vCPUs", str(server.vcpus)
+    yield "memory", f"{server.memory_mib} MiB"
+    yield "firmware", machine.firmware + ", with its variables" * (UEFI_VARIABLES in machine.firmware_state)
+    if machine.has_tpm:
+        yield "TPM", "with its state" if TPM_STATE in machine.firmware_state else "a new one"
+    for number, disk in enumerate(machine.disks, 1):
+        size = f"{disk.size_bytes / 2**30:.4g} GiB" if disk.size_bytes >> 30 else f"{disk.size_bytes >> 20} MiB"
+        yield f"disk {number}", f"{size} on {devices.bus_of(hardware)} ({disk.label})"
+    for number, nic in enumerate(machine.nics, 1):
+        target, mac = target_of(wanted, nic.network), (wanted.keep_macs and nic.mac) or "new MAC address"
+        text = "left out" if target == NO_NETWORK else f"{target or 'the default network'}, {hardware.nic_model}, {mac}"
+        yield f"NIC {number}", f"{nic.network} -> {text}"
+
+
+def _notes(wanted: NewImport, machine: Machine, server: ServerRecord) -> tuple[str, ...]:
+    notes = [*devices.changes(machine, server.options.hardware), *machine.notes]
+    if wanted.keep_macs and not all(nic.mac for nic in machine.nics):
+        notes.append("MAC addresses: the export has left them out")
+    return tuple(notes)
