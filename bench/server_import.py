@@ -5,9 +5,9 @@
 Needs root, the packages of `ringstead up --hypervisor libvirt`, and room for three times the data. Exits with 1 if the
 target is missed.
 
-Half of the disk is empty, and the rest repeats a sample of this machine's libraries. qemu-img gets the OVA's VMDK unpacked, and
-verifies no manifest. It cannot read a VMA, so it gets a raw file for that, and a qcow2 with zstd for the compressed one. Both
-sync what they wrote, and start with their file out of the page cache. The import's time is that of the whole command.
+Half of the disk is empty, and the rest repeats a sample of this machine's libraries. qemu-img gets the OVA's VMDK unpacked,
+and verifies no manifest. It cannot read a VMA, so it gets a raw file for that, and a qcow2 with zstd for the compressed one.
+Both sync what they wrote, and start with their file out of the page cache. The import's time is that of the whole command.
 """
 
 from __future__ import annotations

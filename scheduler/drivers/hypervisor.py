@@ -409,6 +409,8 @@ class ServerSpec:
     """`root` names a volume that exists: it is attached, and stays when the server is removed."""
     drivers_cd: DiskSpec | None = field(default=None, kw_only=True)
     """For a second CD drive. Only for hosts with `HostFacts.machine_types`."""
+    awaits_import: bool = False
+    """It cannot start until `ImportVerbs` have filled its disks."""
 
 
 @dataclass(frozen=True, slots=True)

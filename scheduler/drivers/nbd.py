@@ -32,7 +32,7 @@ _REQUEST_MAGIC, _REPLY_MAGIC, _CHUNK_MAGIC = 0x25609513, 0x67446698, 0x668E33EF
 _FIXED_NEWSTYLE: Final = 1
 _EXPORT_NAME, _STARTTLS, _STRUCTURED_REPLIES, _SET_CONTEXTS = 1, 5, 8, 10
 _ACK, _CONTEXT = 1, 4
-_READ, _WRITE, _DISCONNECT, _FLUSH, _BLOCK_STATUS = 0, 1, 2, 3, 7
+_READ, _WRITE, _DISCONNECT, _FLUSH, _ZERO, _BLOCK_STATUS = 0, 1, 2, 3, 6, 7
 _LAST_CHUNK: Final = 1
 _DATA, _STATUS, _ERROR = 1, 5, 1 << 15
 _STATUS_BYTES_MAX: Final = 1 << 30
@@ -104,6 +104,10 @@ class NbdClient:
         """At most 32 MiB. Raises NextSr if the storage is full."""
         await self._ask(_WRITE, offset, len(data), data)
 
+    async def zero(self, offset: int, length: int) -> None:
+        """Make these bytes read as zeros, and free their space if the storage can."""
+        await self._ask(_ZERO, offset, length)
+
     async def flush(self) -> None:
         """Make what was written durable."""
         await self._ask(_FLUSH, 0, 0)
@@ -152,7 +156,7 @@ class NbdClient:
         if error == errno.ENOSPC:
             raise NextSr(f"{self._where}: the storage is full")
         if error:
-            verb = "write" if command in (_WRITE, _FLUSH) else "read"
+            verb = "write" if command in (_WRITE, _FLUSH, _ZERO) else "read"
             raise Refused(f"{self._where} cannot {verb} at byte {offset}: error {error}")
 
     async def aclose(self) -> None:

@@ -25,6 +25,7 @@ from scheduler.drivers.hypervisor import (
     ServerSpec,
     VmFacts,
 )
+from scheduler.drivers.imports import ImportVerbs
 from scheduler.drivers.metrics import MetricVerbs
 from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.drivers.replication import RingVerbs
@@ -39,6 +40,7 @@ from scheduler.libvirt.verbs.checks import Checks
 from scheduler.libvirt.verbs.consoles import Consoles, SerialPorts
 from scheduler.libvirt.verbs.fabric import HostFabric
 from scheduler.libvirt.verbs.hardware import HardwareChanges
+from scheduler.libvirt.verbs.imports import Imports
 from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.migration import Migrations
 from scheduler.libvirt.verbs.networking import BridgeNetworking
@@ -81,6 +83,7 @@ class LibvirtPool:
         self.disowning = Adoptions(self.hosts)
         self.fencing = self.failover = Takeover(self.hosts)
         self.backups = Backups(self.hosts, self.volumes)
+        self.imports: ImportVerbs = Imports(self.hosts)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
+from scheduler.drivers.imports import ImportState
 from scheduler.drivers.overhead import qemu_growth_mib
 from scheduler.drivers.replication import Replication
 from scheduler.drivers.stalls import Ending, Stall
@@ -168,6 +169,7 @@ class Vm:
     fast_io: bool = False
     """It has an I/O thread, several queues and asynchronous I/O. VMs of earlier releases lack them."""
     drivers_cd: Slot | None = None
+    import_state: ImportState = ImportState.NONE
 
     @property
     def chipset(self) -> str:

@@ -18,10 +18,11 @@ import hmac
 import os
 import ssl
 import struct
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from enum import IntEnum
+from functools import partial
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast, get_args
 
 import msgpack
@@ -190,13 +191,21 @@ class Agent:
         self, call: Call[A], progress: Progress = lambda done: None, upload: AsyncIterable[bytes] | None = None
     ) -> A:
         """The answer. The agent reads `upload` from `Channel.pieces`; errors of `upload` itself pass through."""
+        return await self.call_with(call, None if upload is None else partial(_upload, upload), progress)
+
+    async def call_with(
+        self,
+        call: Call[A],
+        send: Callable[[trio.abc.Stream], Awaitable[None]] | None,
+        progress: Progress = lambda done: None,
+    ) -> A:
+        """The same, while `send` writes to the connection, as for `Channel.unframed`. It returns if that breaks."""
         async with await self._open(call) as stream:
-            frames = Frames(stream)
             with first_error():
                 async with trio.open_nursery() as nursery:
-                    if upload is not None:
-                        nursery.start_soon(_upload, frames, upload)
-                    _, body = await self._next(frames, progress, call.silence_s)
+                    if send is not None:
+                        nursery.start_soon(send, stream)
+                    _, body = await self._next(Frames(stream), progress, call.silence_s)
                     nursery.cancel_scope.cancel()
         return cast("A", unpack(body, answer_type(type(call))))
 
@@ -270,8 +279,9 @@ class Agent:
             raise Refused(f"host {self.name} at {self.address}: {error}") from error
 
 
-async def _upload(frames: Frames, pieces: AsyncIterable[bytes]) -> None:
+async def _upload(pieces: AsyncIterable[bytes], stream: trio.abc.Stream) -> None:
     """A broken connection is left for the reader to report: the agent may have said why it closed."""
+    frames = Frames(stream)
     async for piece in pieces:
         try:
             await frames.send_data(piece)

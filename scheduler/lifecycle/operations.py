@@ -235,6 +235,8 @@ def idle_server(
     desk.not_busy("server", server.name, server.id)
     if not cloned_too:
         check_not_cloned(desk.connection, server)
+    if server.options.importing:
+        raise WrongStateForThis(f"server {server.name} is not fully imported; import its file again, or delete it")
     if server.rescue_image and not rescued_too:
         raise WrongStateForThis(f"server {server.name} is in rescue; unrescue it first")
     if server.state not in (states or _SETTLED):

@@ -304,6 +304,8 @@ class ServerOptions(JsonFields):
     """`local`, `shared` or `ring` if its own disks must be on that kind of storage."""
     data_disk_bytes: tuple[int, ...] = field(default=(), metadata=OMIT_DEFAULT)
     """The sizes of the further disks of its image."""
+    importing: str = field(default="", metadata=OMIT_DEFAULT)
+    """Until its import has ended: a hash of the file's beginning and the import's options."""
     hardware: VirtualHardware = field(default=PLAIN, metadata=OMIT_DEFAULT)
     """What it has: `chosen_hardware`, and what its image asks for if its host can provide that."""
     chosen_hardware: VirtualHardware = field(default=PLAIN, metadata=OMIT_DEFAULT)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import ClassVar, Final, TypeVar
 
 import trio
@@ -276,7 +277,10 @@ async def _check_room(context: Context, server: ServerRecord, build: BuildData) 
         disk_bytes=used.disk_bytes + sum(disk.size_bytes for disk in request.disks),
     )
     check_project_quota(server.project, quota, used, after)
-    await tools.database.block(lambda: tools.chooser.place(request))
+    found = await tools.database.block(lambda: context.controller.chooser.explain(request))
+    if found.placement is None:
+        reasons = (each.reason for each in found.verdicts if each.host_id in build.only_hosts and context.is_operator)
+        raise NoValidHost(": ".join(["no host can take it now", *islice(reasons, 1)]), {})
 
 
 def _lines(wanted: NewImport, machine: Machine, server: ServerRecord) -> Iterator[tuple[str, str]]:

@@ -27,7 +27,7 @@ READING: Final = frozenset({
 })  # fmt: skip
 CHANGING: Final = frozenset({
     "backup recover", "backup restore", "backup scan", "backup verify", "controller promote", "device accept-loss",
-    "controller failover", "device fence", "device replace",
+    "server import", "controller failover", "device fence", "device replace",
     "device release", "floating-ip forward", "floating-ip unforward", "host evacuate", "host fence", "host rebalance",
     "image demo", "image pull", "import finish", "import iam", "import s3", "import swift", "key master rotate",
     "key restore", "key rotate", "network extend", "node apply", "node drain", "node init", "node join", "node leave",

@@ -44,6 +44,7 @@ from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
 from ringstead.commands.cloud.hardware import hardware_options, take_hardware
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
+from ringstead.commands.cloud.server_import import import_
 from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
@@ -120,7 +121,7 @@ def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
         "Change": "set rename resize nic hardware insert eject",
         "Snapshots and repair": "snapshot revert rebuild rescue unrescue",
         "Placement": "place migrate group",
-        "Existing VMs": "adopt disown",
+        "Existing VMs": "import adopt disown",
     },
 )
 def server() -> None:
@@ -133,6 +134,7 @@ for _command in (*CHANGE_COMMANDS, clone):
 
 server.add_command(adopt)
 server.add_command(disown)
+server.add_command(import_)
 server.add_command(console)
 server.add_command(log)
 server.add_command(nic)
@@ -221,6 +223,8 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
 
 
 def _shown_state(server: dict[str, Any]) -> str:
+    if server["state"] == "building" and server.get("options", {}).get("importing"):
+        return "importing"
     return str(server["stall"]["label"] if "stall" in server else server["state"])
 
 
@@ -269,6 +273,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("project", found["project"]),
             ("state", _shown_state(found)),
             ("reason", found.get("stall", {}).get("text")),
+            ("import", "if it was interrupted, repeat it or delete the server" * (_shown_state(found) == "importing")),
             ("fault", found["fault"]),
             (
                 "held" if task and task.get("held") else "at work",

@@ -40,6 +40,7 @@ from scheduler.service import (
     quotas,
     routers,
     security_groups,
+    server_imports,
     servers,
     tasks,
     usage,
@@ -393,7 +394,7 @@ def _all(write: Writer, *requests: type[Request[Any]]) -> Writers:
 WRITERS: Final[Writers] = {
     **_all(server_work, servers.CreateServer, servers.DeleteServer, servers.SwitchServer, servers.MigrateServer),
     **_all(server_work, servers.SnapshotServer, servers.DeleteServerSnapshot, servers.RevertServer),
-    **_all(server_work, servers.AdoptServer, adoption.AdoptVm, adoption.DisownServer),
+    **_all(server_work, servers.AdoptServer, adoption.AdoptVm, adoption.DisownServer, server_imports.EndImport),
     **_all(server_work, changes.ResizeServer, changes.RenameServer, changes.RebuildServer),
     **_all(server_work, changes.RescueServer, changes.UnrescueServer, changes.EjectIso),
     **_all(server_work, hardware.ChangeHardware, hardware.ChangeCd),

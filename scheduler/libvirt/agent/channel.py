@@ -47,6 +47,7 @@ class Channel:
         self._done: float | None = None
         self._beating = trio.Lock()
         self._is_over = False
+        self._is_unframed = False
 
     def progress(self, done: float) -> None:
         """How much is done, 0..1. The next heartbeat carries it."""
@@ -63,6 +64,11 @@ class Channel:
             if kind == Kind.END:
                 return
             yield body
+
+    def unframed(self) -> trio.abc.Stream:
+        """The connection, for reading an upload that has no frames. Heartbeats and the answer go on as usual."""
+        self._is_unframed = True
+        return self._frames.stream
 
     async def send(self, data: bytes) -> None:
         """The next bytes of a download. Raises CallerLeft."""
@@ -83,6 +89,9 @@ class Channel:
                 self._is_over = True
                 with suppress(*BROKEN):
                     await self._frames.send(kind, body)
+                    with trio.move_on_after(CONNECT_S):  # once a write fails, TLS lets the caller read no answer
+                        while self._is_unframed and await self._frames.stream.receive_some():
+                            pass
 
     async def beat(self, caller_left: Callable[[], None]) -> None:
         """Send heartbeats until the last frame."""

@@ -3,7 +3,7 @@
 Problem: a Proxmox backup mixes the clusters of all disks, so they must be open together, on any kind of storage. The file
 can break off, and its sender can come again, even twice at once.
 
-Idea: each disk gets a `qemu-nbd`, and `scheduler.server_import.worker` joins them to the caller. The file travels compressed.
+Idea: each disk gets a `qemu-nbd`, and `scheduler.server_import.worker` joins them to the caller, who sends the file as is.
 Without TLS the worker reads the caller's socket itself. A later call ends an earlier one, zeroes the disks and begins again.
 
 Rejected: resuming in the middle. Checksums and compression need the whole file read again, and two files could be mixed.

@@ -93,6 +93,8 @@ async def power(host: Host, call: Power, channel: Channel) -> None:
             state, domain = await state_of(host, vm)
         if state is _CONTENT_WITH.get(action):
             return
+        if action is PowerAction.START and not vm.import_state.may_start:
+            raise WrongState(f"server {vm.name} is not fully imported; import its file again, or delete it")
         if state not in _FROM[action]:
             raise WrongState(f"server {vm.name} is {state.value}: cannot {action.value} it")
         if action not in (PowerAction.SHUT_DOWN, PowerAction.REBOOT):

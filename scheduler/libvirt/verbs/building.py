@@ -20,6 +20,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     VmFacts,
 )
+from scheduler.drivers.imports import ImportState
 from scheduler.libvirt.calls.servers import BeginVm, DestroyVm, FinishVm
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Slot, Vm
@@ -56,6 +57,7 @@ def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:
         spec.memory_bytes,
         spec.vcpu_count,
         firmware=spec.hardware.firmware or Firmware.BIOS,
+        import_state=ImportState.BLANK if spec.awaits_import else ImportState.NONE,
         slots=(Slot(0, spec.root.disk_id, root_sr), *others),
         cd=None if spec.cd is None else Slot(0, spec.cd.disk_id, spec.cd.sr, read_only=True),
         nics=tuple(Nic(position, bridge_of(view, nic.network), nic.mac) for position, nic in enumerate(spec.nics)),

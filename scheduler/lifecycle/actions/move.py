@@ -271,7 +271,7 @@ async def settle_move(job: Job) -> Outcome:
     changes: dict[str, object] = {"host_id": data.host, "pool_id": data.pool, "fault": ""}
     if data.to_zone and server.zone:
         changes["zone"] = data.to_zone
-    if data.power is not None:
+    if data.power is not None and not server.options.importing:
         changes["state"] = STATES[data.power]
     if data.to_storage and not data.only_volume:
         changes["options"] = replace(server.options, storage=data.to_storage)

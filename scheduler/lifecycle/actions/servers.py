@@ -163,7 +163,7 @@ async def create_server(job: Job) -> Outcome:
     srs.update({volume.id: volume.sr_id for volume in volumes})
     root = from_image.root_disk(images, server, image, srs[server.disk_id])
     cloned = clones.sources(job.task)
-    further = clones.data_disks(server, srs) if cloned else from_image.data_disks(images, server, image, srs)
+    further = clones.data_disks(server, srs) if image is None else from_image.data_disks(images, server, image, srs)
     if image is None and not cloned:
         root = replace(root, image=await restored_image(job))
     services = await job.tools.database.look_up(read_services) if managed else None
@@ -198,6 +198,7 @@ async def create_server(job: Job) -> Outcome:
         drivers_cd=drivers_cd and with_copies(drivers_cd),
         nics=nics,
         root_is_volume=server.boots_from_volume,
+        awaits_import=bool(server.options.importing),
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
     new = server_volumes.unfinished(volumes)
@@ -270,7 +271,7 @@ async def start_server(job: Job) -> Outcome:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     if server.device_tags:  # only now does each device have its address
         await refresh_drive(job, server)
-    state = ServerState.STOPPED
+    state = ServerState.BUILDING if server.options.importing else ServerState.STOPPED
     if not job.data(BuildData).stopped:
         hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
         state = STATES[(await hypervisor.power(server.id, PowerAction.START, held.host.host_id)).power]

@@ -214,10 +214,15 @@ def _card_on(connection: Connection, network: str, project: str, old: Sequence[S
 
 
 def _is_gone(connection: Connection, server_id: str, macs: set[str], macs_in_pools: Collection[str]) -> bool:
+    return store.find(connection, ServerRecord, server_id) is None and not macs & macs_in_use(connection, macs_in_pools)
+
+
+def macs_in_use(connection: Connection, macs_in_pools: Collection[str]) -> set[str]:
+    """Those, and the MACs of ports and of servers that are being built."""
     builds = store.all_of(connection, TaskRecord, state=TaskState.OPEN)
     in_use = {mac for task in builds for _, mac in BuildData.of(task.data).plain_cards or ()}
     in_use.update(macs_in_pools, (port.mac for port in store.all_of(connection, PortRecord)))
-    return store.find(connection, ServerRecord, server_id) is None and not macs & in_use
+    return in_use
 
 
 def _add_port(

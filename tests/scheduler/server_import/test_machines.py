@@ -25,7 +25,8 @@ def test_vmware(encoding):
         + '<vmw:Config vmw:key="firmware" vmw:value="efi"/>'
         + '<vmw:Config vmw:key="bootOptions.efiSecureBootEnabled" vmw:value="true"/>'
     )
-    sections = '<OperatingSystemSection vmw:osType="windows9_64Guest"/><vmw:BootOrderSection vmw:instanceId="11" vmw:type="disk"/>'
+    sections = '<OperatingSystemSection vmw:osType="windows9_64Guest"/>'
+    sections += '<vmw:BootOrderSection vmw:instanceId="11" vmw:type="disk"/>'
     found = machine(descriptor(DISKS, hardware, sections).replace("\n", "\r\n"), encoding)
     assert (found.name, found.firmware, found.is_windows, found.has_tpm) == ("web", "uefi-secure", True, True)
     assert [(disk.label, disk.size_bytes >> 30) for disk in found.disks] == [("b.vmdk", 2), ("a.vmdk", 1), ("blank", 3)]

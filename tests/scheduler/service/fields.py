@@ -51,6 +51,8 @@ PLAIN = """
     routes ChangeRoutes.added ChangeRoutes.removed
     tag root_tag
     member_project member_status ImportImage.url
+    NewImport.name disk_bus nic_model Machine.name Machine.source firmware firmware_state Machine.notes fingerprint
+    Disk.key Disk.label Disk.bus Nic.network Nic.model
     disk disks TraceConnection.target
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
     RestoreNewVolume.volume QueueImage.name CaptureImage.name NewClone.name

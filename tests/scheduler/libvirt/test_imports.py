@@ -1,0 +1,183 @@
+"""Imports through the service into real hosts: what is refused, and what interruptions and repetitions leave."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+import trio
+
+from bench.exports import Content, vma
+from ringstead.api.core.rights import may
+from scheduler.drivers.hypervisor import PowerAction, WrongState
+from scheduler.libvirt.nvram import Nvram
+from scheduler.lifecycle.networking.subnets import NewNetwork
+from scheduler.records import store
+from scheduler.records.networks import Protection
+from scheduler.records.types import ServerRecord, ServerState
+from scheduler.server_import.reading import describe
+from scheduler.service import servers
+from scheduler.service.errors import ServiceError
+from scheduler.service.networks import CreateNetwork
+from scheduler.service.quotas import SetQuota
+from scheduler.service.server_imports import EndImport, NewImport, PlanImport, UploadImport
+from scheduler.service.service import Caller
+from tests.scheduler.libvirt.idle import MIB
+from tests.scheduler.libvirt.test_cloud import libvirt_cloud
+from tests.support.hosts import BRIDGE, TestHosts, needs_hosts
+from tests.support.sizes import full_size_only
+
+pytestmark = [pytest.mark.cluster, needs_hosts]
+
+MAC = "bc:24:11:00:00:01"
+SETTINGS = f"memory: 128\nnet0: e1000={MAC},bridge=vmbr0\n"
+ROOT, DATA = random.Random(1).randbytes(5 * MIB), b"data" * (MIB // 4)
+WANTED = NewImport("web", "demo")
+
+
+def backup(rest=bytes(15 * MIB)):
+    """All have the same fingerprint."""
+    root = ROOT + bytes(4 * MIB) + rest
+    return b"".join(vma(SETTINGS, {"sata0": Content.of(root), "sata1": Content.of(DATA)}))
+
+
+def upload(file, wanted=WANTED, *, stall=None):
+    """With `stall`, the last byte never comes."""
+
+    async def pieces():
+        yield file[: 5 * MIB]
+        yield file[5 * MIB : -1 if stall else None]
+        if stall:
+            await stall()
+
+    return UploadImport(wanted, len(file), pieces())
+
+
+@pytest.fixture(scope="module")
+def hosts():
+    with TestHosts(1) as made:
+        yield made
+
+
+@pytest.fixture
+async def cloud(hosts, tmp_path):
+    async with libvirt_cloud(hosts, tmp_path, may) as made:
+        yield made
+
+
+async def refused(cloud, request, words):
+    with pytest.raises(ServiceError, match=words):
+        await cloud.ask(request)
+
+
+async def contents(hosts, server_id):
+    pool, found = hosts.pool(), []
+    for disk in (await pool.find_server(server_id)).disks:
+        async with pool.volumes.open(disk.disk_id) as client:
+            found.append((await client.read(0, client.size_bytes)).rstrip(b"\0"))
+    return found
+
+
+async def test_a_repetition_finishes_the_server_and_never_overwrites_it(cloud, hosts):
+    """Nothing of the broken attempt stays. Afterwards not even an old database lets a file change or delete the server."""
+    other = backup(b"x" * 15 * MIB)
+    await refused(cloud, upload(other, stall=trio.lowlevel.checkpoint), "import the file again")
+    half = (await cloud.server("web")).record
+    assert b"xxxxxxxx" in (await contents(hosts, half.id))[0]
+    assert await cloud.differences() == []
+    await refused(cloud, servers.SwitchServer("web", "demo", PowerAction.START), "not fully imported")
+    await refused(cloud, EndImport("web", "demo"), "does not have the whole file")
+    await refused(cloud, upload(other.replace(b"data", b"more")), "another file")
+    with pytest.raises(WrongState, match="not fully imported"):
+        await hosts.pool().power(half.id, PowerAction.START)
+
+    done = (await cloud.ask(upload(backup()))).record
+    assert (done.id, done.state) == (half.id, ServerState.STOPPED)
+    await refused(cloud, upload(other), "there is a server 'web' already")
+    await cloud.controller.request(
+        lambda desk: store.change(desk.connection, ServerRecord, half.id, state=half.state, options=half.options)
+    )
+    assert (await cloud.ask(upload(other[:-1]))).record.state is ServerState.STOPPED
+    assert await contents(hosts, half.id) == [ROOT, DATA]
+
+
+async def test_a_refused_import_leaves_nothing(cloud, hosts):
+    """Neither for damage that shows at the end, nor for a quota, which the plan foresees."""
+    file = backup()
+    await refused(cloud, upload(file[:-512]), "cut short")
+    await cloud.ask(SetQuota("demo", disk_bytes=24 * MIB))
+    assert "its quota is" in (await cloud.ask(PlanImport(WANTED, describe(file)))).problem
+    await refused(cloud, upload(file), "its quota is")
+    inventory = await hosts.pool().inventory(fresh=True)
+    assert (await cloud.ask(servers.ListServers()), inventory.vms, inventory.disks) == ((), (), ())
+
+
+async def test_networks_and_mac_addresses(cloud, hosts):
+    """Members reach only their projects' networks, and a MAC address is given out once."""
+    file, wanted = backup(), replace(WANTED, networks={"vmbr0": "lan"}, keep_macs=True)
+
+    async def problem(**changes):
+        asked = replace(wanted, **changes)
+        return (await cloud.service.ask(Caller("ann", asked.project), PlanImport(asked, describe(file)))).problem
+
+    assert "no network" in await problem(networks={"": BRIDGE})
+    assert "has no network; create one" in await problem(networks={})
+    assert "it has 'vmbr0'" in await problem(networks={"vmbr1": "lan"})
+    await cloud.ask(CreateNetwork("lan", "demo", NewNetwork(pool_network=BRIDGE, protection=Protection.NONE)))
+    assert "no network" in await problem(project="other")
+    assert await problem() == ""
+    server = await cloud.service.ask(Caller("ann", "demo"), upload(file, wanted))
+    assert [mac for mac, _ in (await hosts.pool().find_server(server.record.id)).cards] == [MAC]
+    assert "is in use" in await problem(name="twin")
+    assert await problem(name="twin", networks={"": "none"}) == ""
+
+
+async def test_uefi_variables_and_the_tpm_come_along(cloud, hosts, tmp_path):
+    """From disks as Proxmox prepares them."""
+    (state := tmp_path / "tpm").write_bytes(bytes(4 * MIB))
+    await trio.run_process(
+        ["swtpm_setup", "--tpm2", "--tpmstate", f"file://{state}", "--overwrite"], capture_stdout=True
+    )
+    variables = await trio.Path("/usr/share/OVMF/OVMF_VARS_4M.ms.fd").read_bytes()
+    drives = {"sata0": DATA, "efidisk0": variables, "tpmstate0-backup": state.read_bytes()}
+    settings = "bios: ovmf\nefidisk0: a:b,efitype=4m,pre-enrolled-keys=1\nostype: win11\ntpmstate0: a:c,version=v2.0\n"
+    server = await cloud.ask(upload(b"".join(vma(settings, {name: Content.of(raw) for name, raw in drives.items()}))))
+    kept = Nvram.unpack((await hosts.pool().hosts.vm(server.record.id)).report.nvram)
+    assert kept.variables == variables
+    assert kept.tpm
+    assert kept.tpm in state.read_bytes()
+
+
+@full_size_only
+@pytest.mark.parametrize("event", ["repetition", "deletion", "agent's death"])
+async def test_a_stalled_upload_blocks_nothing(cloud, hosts, event):
+    """Its connection stays open, as after a power cut of the sender."""
+    stalled = trio.Event()
+
+    async def stall():
+        stalled.set()
+        await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(refused, cloud, upload(backup(b"x" * 15 * MIB), stall=stall), "interrupted|does not answer")
+        await stalled.wait()
+        if event == "deletion":
+            await cloud.do(servers.DeleteServer("web", "demo"))
+        elif event == "agent's death":
+            hosts[0].kill_agent()
+            hosts[0].start_agent()
+        server = await cloud.ask(upload(backup()))
+    assert await contents(hosts, server.record.id) == [ROOT, DATA]
+
+
+@full_size_only
+async def test_onto_the_ring(tmp_path):
+    """A repetition clears the disks there too."""
+    with TestHosts(3, ring=True) as hosts:
+        await hosts.configure_ring()
+        async with libvirt_cloud(hosts, tmp_path, may) as cloud:
+            wanted = replace(WANTED, storage="ring")
+            await refused(cloud, upload(backup(b"x" * 15 * MIB), wanted, stall=trio.lowlevel.checkpoint), "again")
+            server = await cloud.ask(upload(backup(), wanted))
+            assert await contents(hosts, server.record.id) == [ROOT, DATA]
