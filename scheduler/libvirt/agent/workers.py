@@ -2,8 +2,8 @@
 
 Problem: libvirtd has 20 workers for all its clients (`max_workers`), and a guest decides how long many calls take.
 
-Idea: each kind of slow call has a limit, and the limits add up to 17. So the host answers whatever its guests do. Guest agents
-that have stalled wait in a queue of their own, where they do not delay the others.
+Idea: each kind of slow call has a limit, and the limits add up to 17. So the host answers whatever its guests do. Guest
+agents that have stalled wait in a queue of their own, where they do not delay the others.
 """
 
 from __future__ import annotations
