@@ -46,3 +46,13 @@ def to_boot(vm: Vm, offered: Sequence[str]) -> str:
     """The machine for a start on a host that has these."""
     name = pinned(vm)
     return name if name and name in (*offered, vm.hardware.machine_type) else vm.chipset
+
+
+def allows_io_thread(machine: str) -> bool:
+    """Whether every QEMU that has this machine can receive disks in an I/O thread.
+
+    QEMU 7.2.22 aborts in `nbd_blockdev_client_closed` when a migration has copied such a disk. QEMU 9 closes NBD clients
+    in its main thread.
+    """
+    version = re.match(r"pc-\w+-(\d+)\.", machine)
+    return version is not None and int(version[1]) >= 9

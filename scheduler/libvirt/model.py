@@ -167,7 +167,7 @@ class Vm:
     machine: str = ""
     """See `scheduler.libvirt.machine_types`."""
     fast_io: bool = False
-    """It has an I/O thread, several queues and asynchronous I/O. VMs of earlier releases lack them."""
+    """It has several queues, asynchronous I/O and, if its machine allows it, an I/O thread. Older VMs lack them."""
     drivers_cd: Slot | None = None
     import_state: ImportState = ImportState.NONE
 

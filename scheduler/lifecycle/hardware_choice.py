@@ -23,6 +23,8 @@ def combined(chosen: VirtualHardware, image: VirtualHardware, firmware: Firmware
         return chosen
     if image.machine_type not in host.machine_types:
         image = image.unversioned()
+    if image.is_windows and image.tpm is None and not (host.offers_tpm or chosen.has_tpm):
+        image = replace(image, tpm=False)  # such images ran there before `os_type` had a meaning
     wishes = (image, replace(image, machine_type=""), replace(image, machine_type="", disk_bus="sata", scsi_model=""))
     return next((each for each in map(chosen.over, wishes) if not each.conflict(firmware)), chosen)
 

@@ -21,7 +21,7 @@ from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.agent import holding, xen_xml
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
-from scheduler.libvirt.agent.domain_xml import disk_element, find_disk, text_of
+from scheduler.libvirt.agent.domain_xml import disk_element, find_disk, text_of, use_io_thread
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.power import state_of, until
 from scheduler.libvirt.calls.servers import Attach, Detach, SetLimits
@@ -84,6 +84,8 @@ async def attach(host: Host, call: Attach, channel: Channel) -> None:
                 if machine.is_xen
                 else disk_element(vm, slot, medium)
             )
+            if fromstring(await host.libvirt.call(domain.XMLDesc, 0)).find("iothreads") is not None:
+                use_io_thread(element)
             await host.libvirt.call(domain.attachDeviceFlags, text_of(element), libvirt.VIR_DOMAIN_AFFECT_LIVE)
         except Unreachable:
             raise

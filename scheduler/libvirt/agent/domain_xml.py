@@ -21,7 +21,7 @@ from scheduler.libvirt.agent import buses
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.calls.networks import SWITCHED, tap_name
-from scheduler.libvirt.machine_types import to_boot
+from scheduler.libvirt.machine_types import allows_io_thread, to_boot
 from scheduler.libvirt.model import (
     FIRST_PCI_SLOT,
     NICS_MAX,
@@ -114,8 +114,6 @@ def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
     add(clock, "timer", name="pit", tickpolicy="delay")
     if vm.hardware.is_windows and platform.hypervisor == "kvm":
         _add_enlightenments(domain, clock)
-    if vm.fast_io:
-        add(domain, "iothreads", 1)
     sleep_states = add(domain, "pm")  # nothing would wake a guest that sleeps
     add(sleep_states, "suspend-to-mem", enabled="no")
     add(sleep_states, "suspend-to-disk", enabled="no")
@@ -125,6 +123,10 @@ def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
         if cd is not None or vm.hardware.is_windows:
             devices.append(cd_element(vm, None if cd is None else media[cd.disk_id], drivers=drivers))
     _add_disk_controllers(devices, vm)
+    if vm.fast_io and allows_io_thread(to_boot(vm, platform.machine_types)):
+        add(domain, "iothreads", 1)
+        for device in devices:
+            use_io_thread(device)
     devices.extend(nic_element(vm, nic) for nic in vm.nics if nic.bridge != USER_NETWORK)
     _add_user_mode_nics(domain, vm, platform.outbound)
     if vm.system_uuid:  # libvirt's <sysinfo> takes no UUID but the domain's, which differs with each build
@@ -166,12 +168,14 @@ def _add_disk_controllers(devices: Element, vm: Vm) -> None:
         if kind == "scsi":
             controller.set("model", vm.hardware.scsi_model or "virtio-scsi")
         if controller.get("model") == "virtio-scsi" and vm.fast_io:
-            add(controller, "driver", **_queue_settings(vm))
+            add(controller, "driver", queues=min(vm.vcpu_count, QUEUES_MAX))
         _pci(controller, FIRST_PCI_SLOT + NICS_MAX + index)
 
 
-def _queue_settings(vm: Vm) -> dict[str, str]:
-    return {"iothread": "1", "queues": str(min(vm.vcpu_count, QUEUES_MAX))}
+def use_io_thread(device: Element) -> None:
+    """Let the domain's I/O thread serve a disk or controller, if it is a virtio device."""
+    for driver in device.findall("driver[@queues]"):
+        driver.set("iothread", "1")
 
 
 def _add_firmware(domain: Element, vm: Vm, platform: Platform) -> None:
@@ -264,7 +268,7 @@ def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
         return disk
     _pluggable(disk, vm, NICS_MAX + slot.position)
     if vm.fast_io and (driver := disk.find("driver")) is not None:
-        driver.attrib |= _queue_settings(vm)
+        driver.set("queues", str(min(vm.vcpu_count, QUEUES_MAX)))
     return disk
 
 

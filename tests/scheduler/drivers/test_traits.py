@@ -46,6 +46,19 @@ async def test_overhead_takes_room_and_changes_no_claim(
     assert (await cloud.ask(hosts.ListHosts("z3")))[0].memory_mib == 4 * memory_claim_mib(128, 1)
 
 
+async def test_qemus_overhead_grows_with_vcpus(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
+    """A host that just fits a server with one vCPU has no room for the same memory with four."""
+    cloud.pool.hosts["h3"] = replace(
+        cloud.pool.hosts["h3"], memory_total_bytes=(140 + QEMU.overhead_mib) * MIB, hypervisor="kvm"
+    )
+    await cloud.look()
+    for vcpus in (1, 4):
+        await cloud.ask(images.CreateFlavor(f"c{vcpus}", 128, vcpus, GIB))
+    with pytest.raises(ServiceError, match="lack free memory"):
+        await cloud.create("wide", flavor="c4", zone="z3")
+    await cloud.create("narrow", flavor="c1", zone="z3")
+
+
 async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """For new servers and volumes, and for later growth and attachment."""
     cloud.pool.traits = replace(QEMU, disks_max=2, disk_bytes_max=2 * GIB)

@@ -93,7 +93,7 @@ async def test_a_machine_type_is_pinned_and_raised(hosts, cloud):
     await cloud.do(SwitchServer(*WEB, PowerAction.START))
     await cloud.do(MigrateServer(*WEB, "host-2"))
     assert await live(hosts, cloud, "os/type", "machine") == [newest] == [(await cloud.server("web")).machine_type]
-    assert await live(hosts, cloud, "devices/disk/driver[@iothread='1']", "io") in (["io_uring"], ["native"])
+    assert await live(hosts, cloud, "devices/disk/driver[@queues]", "io") in (["io_uring"], ["native"])
 
 
 @full_size_only

@@ -15,7 +15,7 @@ REFERENCES = {
     " SummarizeServers.id",
     "volume": "volume volumes boot_volume source AdoptVolume.disk",
     "snapshot": "snapshot SetVolumeSnapshot.name",
-    "image": "image",
+    "image": "image drivers_iso",
     "backup": "backup",
     "template": "template",
     "network": "network external pool_network",
@@ -49,7 +49,7 @@ PLAIN = """
     access_ipv4 access_ipv6 reservation_id password for_project
     more_ranges prefixes device_id device_owner
     routes ChangeRoutes.added ChangeRoutes.removed
-    tag root_tag
+    tag root_tag os_type scsi_model machine_type
     member_project member_status ImportImage.url
     NewImport.name disk_bus nic_model Machine.name Machine.source firmware firmware_state Machine.notes fingerprint
     Disk.key Disk.label Disk.bus Nic.network Nic.model

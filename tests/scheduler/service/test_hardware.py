@@ -46,6 +46,7 @@ def test_properties_never_make_an_image_unusable():
     assert combined(PLAIN, image, Firmware.BIOS, QEMU).chosen() == {"disk_bus": "ide"}
     assert combined(PLAIN, image, Firmware.SECURE_BOOT, QEMU).chosen() == {"disk_bus": "sata"}
     assert combined(VirtualHardware(disk_bus="scsi"), image, Firmware.BIOS, QEMU).machine_type == "q35"
+    assert not combined(PLAIN, WINDOWS, Firmware.BIOS, replace(QEMU, offers_tpm=False)).has_tpm
     assert "is no nic model" in VirtualHardware(nic_model="<x>").conflict(Firmware.BIOS)
 
 

@@ -57,8 +57,11 @@ def test_only_kvm_has_enlightenments():
 
 def test_a_move_keeps_the_queues_and_takes_the_io_of_its_target():
     """The guest sees the queues, and only the host knows which I/O works."""
-    vm = replace(VM, fast_io=True)
-    moved = relocated(domain_xml(vm, KVM, media('io="io_uring"')), vm, KVM.files, media())
+    vm = replace(VM, fast_io=True, machine="pc-i440fx-10.0")
+    assert "iothread" not in domain_xml(vm, replace(KVM, machine_types=("pc-i440fx-7.2",)), media())
+    moved = relocated(
+        domain_xml(vm, replace(KVM, machine_types=(vm.machine,)), media('io="io_uring"')), vm, KVM.files, media()
+    )
     driver = fromstring(moved).find("devices/disk/driver")
     assert [driver.get(key) for key in ("queues", "iothread", "io")] == ["4", "1", None]
 
