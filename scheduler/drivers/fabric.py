@@ -16,6 +16,8 @@ class BalancerStatus:
 
     members: Mapping[str, bool] = field(default_factory=dict)
     listeners: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    reasons: Mapping[str, str] = field(default_factory=dict)
+    """Why members are down, by id. Hosts of release 0.4 give none."""
 
 
 @dataclass(frozen=True, slots=True)

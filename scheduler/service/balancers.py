@@ -60,6 +60,7 @@ class BalancerDetails:
     problem           why it is not ACTIVE
     states            by the id of the load balancer and of each part
     counters          by listener id, then by the names in COUNTERS; they restart when it moves to another host
+    reasons           why members are down, by id
     """
 
     configuration: Configuration
@@ -72,6 +73,7 @@ class BalancerDetails:
     problem: str
     states: Mapping[str, Operating]
     counters: Mapping[str, Mapping[str, int]]
+    reasons: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def record(self) -> BalancerRecord:
@@ -93,6 +95,7 @@ def _details(
         provisioning = Provisioning.PENDING_UPDATE if record.updated_s else Provisioning.PENDING_CREATE
         problem = "no host runs it"
     host = store.find(connection, HostRecord, host_id) if context.sees("host", "") else None
+    states = operating_states(configuration, reported.members if host_id else None)
     return BalancerDetails(
         configuration,
         store.get(connection, SubnetRecord, record.subnet_id).name,
@@ -102,11 +105,12 @@ def _details(
         host.name if host else "",
         provisioning,
         problem,
-        operating_states(configuration, reported.members if host_id else None),
+        states,
         {
             each.id: {name: reported.listeners.get(each.id, {}).get(name, 0) for name in COUNTERS}
             for each in configuration.listeners
         },
+        {key: reason for key, reason in reported.reasons.items() if states.get(key) is Operating.ERROR},
     )
 
 

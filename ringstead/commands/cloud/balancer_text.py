@@ -113,7 +113,7 @@ def _listener_facts(details: BalancerDetails, listener: ListenerRecord) -> Itera
 def _check_text(monitor: MonitorRecord | None) -> str:
     if monitor is None or not monitor.enabled:
         return "none"
-    request = f" {monitor.method} {monitor.path} for {monitor.codes}" * monitor.kind.startswith("HTTP")
+    request = f" {monitor.method} {monitor.domain}{monitor.path} for {monitor.codes}" * monitor.kind.startswith("HTTP")
     return f"{monitor.kind.lower()}{request}, every {monitor.delay_s} s"
 
 
@@ -124,6 +124,8 @@ def _print_pool(details: BalancerDetails, pool: MemberPoolRecord) -> None:
         return f"{member.weight}{' (backup)' * member.backup}"
 
     def state(member: MemberRecord) -> str:
+        if reason := details.reasons.get(member.id):
+            return f"down: {reason}"
         return _STATES.get(details.states[member.id].value, "unknown") if member.enabled else "disabled"
 
     facts = {

@@ -99,6 +99,7 @@ _check_options = _options(
     ),
     click.option("--check-every", type=int, metavar="SECONDS", help="The time between checks.  [5]"),
     click.option("--check-codes", metavar="CODES", help="Healthy HTTP statuses, such as 200,204 or 200-399.  [200]"),
+    click.option("--check-host", metavar="NAME", help="The Host header of HTTP checks.  [localhost]"),
 )
 _new_listener_options = _options(
     click.option("--port", type=int, required=True, help="The port that it listens on."),
@@ -170,9 +171,12 @@ def _monitor(options: dict[str, Any]) -> NewMonitor | None:
     if check == NONE:
         if every_s is not None or codes is not None:
             raise UsageError("--check none takes neither --check-every nor --check-codes")
+        if options["check_host"] is not None:
+            raise UsageError("--check none takes no --check-host")
         return None
     kind, path = ("", check) if check.startswith("/") else (check.upper(), None)
-    return NewMonitor(kind, MonitorSettings(delay_s=every_s, path=path, codes=codes))
+    settings = MonitorSettings(delay_s=every_s, path=path, codes=codes, domain=options["check_host"])
+    return NewMonitor(kind, settings).with_http_1_1()
 
 
 def _new_listener(options: dict[str, Any]) -> NewListener:

@@ -6,7 +6,7 @@ record. Fields have the names and meanings of `scheduler.records.balancers`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ring.messages import short
 from scheduler.errors import RequestError
@@ -43,6 +43,11 @@ class NewMonitor:
 
     kind: str = ""
     settings: MonitorSettings = MonitorSettings()
+
+    def with_http_1_1(self) -> NewMonitor:
+        """For the command line and the console. Envoy and others refuse HTTP/1.0, which is Octavia's default."""
+        is_http = self.kind.startswith("HTTP") or (not self.kind and self.settings.path)
+        return replace(self, settings=replace(self.settings, http_version="1.1")) if is_http else self
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -122,7 +122,7 @@ def _new_listener(visit: Visit) -> wanted.NewListener:
     protocol, certificate = visit.choice("protocol", _PROTOCOLS), visit.text("certificate", "")
     if protocol == "TERMINATED_HTTPS" and not certificate:
         raise Refused("HTTPS needs a certificate. Add one under Certificates, then choose it here.", field="protocol")
-    monitor = wanted.NewMonitor(settings=wanted.MonitorSettings(path=visit.text("path", "") or None))
+    monitor = wanted.NewMonitor(settings=wanted.MonitorSettings(path=visit.text("path", "") or None)).with_http_1_1()
     balancing = wanted.PoolSettings(algorithm=visit.text("algorithm", "") or None)
     pool = wanted.NewPool("", _new_members(visit), monitor if visit.flag("check") else None, balancing)
     settings = wanted.ListenerSettings(certificate=certificate, allowed_cidrs=words(visit, "clients"))
@@ -351,7 +351,8 @@ async def set_check(visit: Visit) -> Done:
     if present is not None and present.kind == kind:
         await visit.ask(balancers.UpdateMonitor(*target(visit), pool, settings))
     else:
-        await visit.ask(balancers.AddMonitor(*target(visit), pool, wanted.NewMonitor(kind, settings), replaces=True))
+        monitor = wanted.NewMonitor(kind, settings).with_http_1_1()
+        await visit.ask(balancers.AddMonitor(*target(visit), pool, monitor, replaces=True))
     return Done("Saved the health check")
 
 

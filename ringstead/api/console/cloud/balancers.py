@@ -183,7 +183,7 @@ async def _listeners(visit: Visit, balancer: BalancerDetails) -> Block:
 def _check_text(monitor: MonitorRecord | None) -> str:
     if monitor is None or not monitor.enabled:
         return "None"
-    request = f" {monitor.method} {monitor.path} for {monitor.codes}" * (monitor.kind in HTTP_CHECKS)
+    request = f" {monitor.method} {monitor.domain}{monitor.path} for {monitor.codes}" * (monitor.kind in HTTP_CHECKS)
     return f"{monitor.kind}{request}, every {monitor.delay_s} s"
 
 
@@ -223,7 +223,7 @@ async def _members(visit: Visit, balancer: BalancerDetails) -> Block:
         sorted(balancer.configuration.members, key=lambda one: (pools[one.pool_id], natural(one.name or one.address))),
         {
             "Member": lambda one: servers.get(one.address, one.name or one.address),
-            "State": lambda one: _state(balancer, one, _MEMBER_STATES),
+            "State": lambda one: (_state(balancer, one, _MEMBER_STATES), *filter(None, [balancer.reasons.get(one.id)])),
             "Address": lambda one: Code(member_text(one)),
             "Pool": lambda one: pools[one.pool_id],
             "Weight": lambda one: (one.weight, *[Badge("backup")] * one.backup),

@@ -53,8 +53,8 @@ class LoadBalancer:
         self._seen = BalancerStatus()
         self._earlier: dict[str, Counter[str]] = {}
         """What HAProxy's earlier workers have counted, by listener."""
-        self._own: dict[str, bool] = {}
-        """The results of `haproxy.OWN_CHECKS`, by member."""
+        self._own: dict[str, str] = {}
+        """The results of `haproxy.OWN_CHECKS`, by member: why it is down, or ""."""
         self._watching: dict[tuple[HealthCheck, Member], trio.CancelScope] = {}
         place.nursery.start_soon(self._follow_health)
 
@@ -65,7 +65,9 @@ class LoadBalancer:
             key: {name: count + self._earlier.get(key, Counter())[name] for name, count in counters.items()}
             for key, counters in self._seen.listeners.items()
         }
-        return BalancerStatus({**self._seen.members, **self._own}, listeners)
+        members = {**self._seen.members, **{key: not reason for key, reason in self._own.items()}}
+        reasons = {key: reason for key, reason in {**self._seen.reasons, **self._own}.items() if reason}
+        return BalancerStatus(members, listeners, reasons)
 
     async def apply(self, wanted: Balancer) -> None:
         """See `Part`."""
@@ -148,7 +150,7 @@ class LoadBalancer:
             await self._await_worker(description)
             for key, counters in self._seen.listeners.items():
                 self._earlier.setdefault(key, Counter()).update({**counters, "active_connections": 0})
-            self._seen = BalancerStatus(self._seen.members)
+            self._seen = BalancerStatus(self._seen.members, reasons=self._seen.reasons)
         self._description = description
 
     async def _await_worker(self, description: str) -> None:
@@ -170,7 +172,8 @@ class LoadBalancer:
         pools = self._wanted.pools if self._wanted else ()
         checked = {member.id for pool in pools if pool.check is not None for member in pool.members}
         members = {key: is_up for key, is_up in {**self._seen.members, **now.members}.items() if key in checked}
-        self._seen = BalancerStatus(members, now.listeners)
+        reasons = {key: why for key, why in {**self._seen.reasons, **now.reasons}.items() if members.get(key) is False}
+        self._seen = BalancerStatus(members, now.listeners, reasons)
 
     async def _ask(self, command: str) -> str:
         """HAProxy's answer; empty if it gives none."""
@@ -189,5 +192,5 @@ class LoadBalancer:
         return ""
 
 
-def _down(members: dict[str, bool]) -> set[str]:
-    return {key for key, is_up in members.items() if not is_up}
+def _down(reasons: dict[str, str]) -> set[str]:
+    return {key for key, reason in reasons.items() if reason}

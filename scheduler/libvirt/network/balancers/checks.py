@@ -6,6 +6,7 @@ host is unreachable.
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -47,8 +48,8 @@ def sysctls(device: str, version: int) -> dict[str, int | str]:
     return {"ipv4/ping_group_range": "0 0", **neighbours}
 
 
-async def passes(namespace: Namespace, check: HealthCheck, member: Member) -> bool:
-    """One attempt."""
+async def failure(namespace: Namespace, check: HealthCheck, member: Member) -> str:
+    """Why one attempt fails; empty if it passes."""
     address = member.monitor_address or member.address
     version, is_ping = version_of(address), check.kind == "PING"
     try:
@@ -59,17 +60,18 @@ async def passes(namespace: Namespace, check: HealthCheck, member: Member) -> bo
             await probe.connect((address, member.monitor_port or member.port))
             await probe.send(bytes([_ECHO_REQUEST[version]]).ljust(8, b"\0") if is_ping else b"\n")
             await probe.recv(1)
-            return True
-    except OSError:
-        return False
-    return not is_ping
+            return ""
+    except OSError as error:
+        return os.strerror(error.errno).lower() if error.errno else "check failed"
+    return "no answer to ping" if is_ping else ""
 
 
-async def watch(namespace: Namespace, check: HealthCheck, member: Member, report: Callable[[bool], None]) -> None:
-    """Report whether the member is up after each attempt, until cancelled."""
+async def watch(namespace: Namespace, check: HealthCheck, member: Member, report: Callable[[str], None]) -> None:
+    """After each attempt, report why the member is down, or "" if it is up. Runs until cancelled."""
     health = None
     while True:
         next_s = trio.current_time() + check.delay_s
-        health = after(health, check, passed=await passes(namespace, check, member))
-        report(health.is_up)
+        reason = await failure(namespace, check, member)
+        health = after(health, check, passed=not reason)
+        report("" if health.is_up else reason or "recovering")
         await trio.sleep_until(next_s)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import csv
 import hashlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +38,18 @@ _COUNTERS: Final = {
     "request_errors": "ereq",
     "total_connections": "stot",
 }
+_REASONS: Final = {
+    "L4TOUT": "connection timed out",
+    "L4CON": "connection failed",
+    "L6TOUT": "TLS handshake timed out",
+    "L6RSP": "TLS handshake failed",
+    "L7TOUT": "HTTP response timed out",
+    "L7RSP": "no valid HTTP response",
+    "SOCKERR": "socket error",
+    **dict.fromkeys(("L4OK", "L6OK", "L7OK"), "recovering"),
+}
+"""By the column `check_status` (HAProxy's management guide, 9.1)."""
+_CONNECTION_ERRORS: Final = ("connection refused", "connection reset", "no route to host", "network is unreachable")
 
 
 def address_of(balancer: Balancer) -> str:
@@ -167,10 +179,21 @@ def _server(pool: Pool, member: Member, *, is_http: bool, is_down: bool) -> Iter
 
 def parse_statistics(text: str) -> BalancerStatus:
     """From `show stat`. Members that it has not checked yet, or does not check, are left out."""
-    members, listeners = {}, {}
+    members, listeners, reasons = {}, {}, {}
     for row in csv.DictReader(text.removeprefix("# ").split("\n")):  # a row has a member's own status line
         if row["svname"] == "FRONTEND":
             listeners[row["pxname"]] = {name: int(row[column] or 0) for name, column in _COUNTERS.items()}
         elif row["check_status"].removeprefix("* ") not in ("", "INI", "UNK"):
             members[row["svname"]] = row["status"].startswith(("UP", "DRAIN", "NOLB"))
-    return BalancerStatus(members, listeners)
+            if not members[row["svname"]]:
+                reasons[row["svname"]] = _reason(row)
+    return BalancerStatus(members, listeners, reasons)
+
+
+def _reason(row: Mapping[str, str]) -> str:
+    """Why a member is down. None of the member's own text is passed on, because it would reach terminals."""
+    status = row["check_status"].removeprefix("* ")
+    if status == "L7STS":
+        return f"HTTP status {row['check_code']}"
+    errors = (each for each in _CONNECTION_ERRORS if each in row["last_chk"].lower())
+    return next(errors, _REASONS.get(status, "check failed"))

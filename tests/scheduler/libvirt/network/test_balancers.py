@@ -86,6 +86,9 @@ class Scene:
     def await_members(self, **states):
         until(lambda: self.host.status().balancers["lb"].members == states, self.host.status)
 
+    def reasons(self):
+        return self.host.status().balancers["lb"].reasons
+
     def answers(self, protocol, count, address=VIP):
         return Counter(self.client.ask(protocol, address, 90).partition(" ")[0] for _ in range(count))
 
@@ -145,11 +148,13 @@ def test_a_failed_member_gets_nothing_until_it_is_back(scene, protocol, kind):
     assert exchange(steady).startswith("a")
     scene.a.ip("link set eth0 down")
     scene.await_members(a=False, b=True)
+    assert scene.reasons()["a"] in ("no answer to ping", "no route to host", "connection timed out")
     until(lambda: scene.client.ask(protocol.lower(), VIP, 90, timeout_s=1).startswith("b"), "a still gets clients")
     if protocol == "UDP":
         until(lambda: _answer(steady).startswith("b"), "the flow stays with a")
     scene.a.ip("link set eth0 up")
     scene.await_members(a=True, b=True)
+    assert scene.reasons() == {}
     until(lambda: scene.client.ask(protocol.lower(), VIP, 90).startswith("a"), "a gets no clients")
 
 
@@ -170,6 +175,9 @@ def test_http_is_checked_by_path_and_status(scene):
     scene.web["b"].health = 404
     scene.await_members(a=False, b=False)
     assert scene.get()[0].status == 503
+    assert scene.reasons() == {"a": "HTTP status 500", "b": "HTTP status 404"}
+    scene.balance(listener("HTTP"), Pool("back", "HTTP", members=(A, replace(B, port=81)), check=check))
+    until(lambda: scene.reasons() == {"a": "no valid HTTP response", "b": "connection refused"}, scene.reasons)
 
 
 def test_a_members_status_line_may_have_any_characters(scene):
