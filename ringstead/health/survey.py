@@ -58,7 +58,7 @@ _OF_CONTROLLER: Final = (
     "host-down", "host-maintenance", "pool-down", "servers-down", "servers-paused", "single-copy", "routers-down",
     "balancers-down", "storage-full", "storage-low", "backup-failed", "failover", "no-room", "tasks-held", "ring-disks",
     "chains-growing",
-    "single-copy-volumes", "servers-left-off",
+    "single-copy-volumes", "servers-left-off", "address-conflict", "node-ports",
 )  # fmt: skip
 _OF_NODES: Final = (
     "node-down",

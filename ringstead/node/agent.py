@@ -41,6 +41,7 @@ from ringstead.node.controllers.finder import Finder, pass_to_controller
 from ringstead.node.controllers.following import ControllerFollower
 from ringstead.node.controllers.gateway import serve_gateway
 from ringstead.node.controllers.roles import ask_local, local_role
+from ringstead.node.hosts import Endpoints
 from ringstead.node.planning import is_due, plan_change
 from ringstead.node.record import NewDisk, Place, Record, as_plain, without_classes
 from ringstead.node.registry import Registry, put_in_force
@@ -59,6 +60,7 @@ from ringstead.rings.spread import sources_of
 from ringstead.settings.cluster_key import load_cluster_key, write_private
 from ringstead.settings.hosts_file import write_hosts
 from ringstead.settings.wire_tls import client_context, server_context
+from scheduler.libvirt.interface_addresses import interface_addresses
 from storage_node.cluster_time import MajorityClock
 from storage_node.polling import next_poll
 
@@ -171,7 +173,7 @@ class Agent:
     async def _follow_hosts(self) -> None:
         hosts = await self._registry.enter_host(self._node.member, is_host=self._node.settings.config.run_compute)
         assert self._record is not None
-        write_hosts(self._hosts_file, hosts.addresses(self._record))
+        write_hosts(self._hosts_file, hosts.addresses(self._record), *hosts.all_endpoints(self._record))
         marker = self._node.directory.maintenance_file
         if self._node.member.number not in hosts.maintenance:
             marker.unlink(missing_ok=True)
@@ -179,6 +181,10 @@ class Agent:
             write_private(marker, "This node is in maintenance; `ringstead node maintenance off` ends that.\n")
         self._has_hosts = bool(hosts.ports)
         self.address.follow(hosts.address, self._record.members)
+        config, member = self._node.settings.config, self._node.member
+        own = Endpoints(tuple(a for a in interface_addresses() if a != hosts.address), (config.port, config.api_port))
+        if hosts.endpoints.get(member.number) != own:
+            await self._registry.set_endpoints(member, own)
 
     async def _follow_controllers(self) -> None:
         assert self._record is not None

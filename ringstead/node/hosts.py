@@ -8,14 +8,14 @@ in the cluster record, and never reads or writes this one. Addresses, and the en
 record, so they are right even after a node of release 0.2 has changed them.
 
 The record also has the nodes that are in maintenance, hosts or not, and the cluster's address, because every agent reads it
-anyway. Release 0.3 ignores these.
+anyway. Release 0.3 ignores these. It also drops each node's `Endpoints` when it writes, and the nodes enter them again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgpack
 
@@ -36,6 +36,13 @@ def compute_address(place: Place) -> str:
     return tcp_address(place.address, compute_port(place.port))
 
 
+class Endpoints(NamedTuple):
+    """The addresses of all interfaces of a node, and its ports for S3 and the APIs."""
+
+    addresses: tuple[str, ...] = ()
+    ports: tuple[int, ...] = ()
+
+
 @dataclass(frozen=True)
 class HostPorts:
     """The ports of the hosts' agents, by node number."""
@@ -45,6 +52,8 @@ class HostPorts:
     """The numbers of the nodes in maintenance. Some may have left the cluster since."""
     address: str = ""
     """The cluster's address, if it has one."""
+    endpoints: Mapping[int, Endpoints] = field(default_factory=dict)
+    """By node number."""
 
     def with_node(self, member: Member, *, is_host: bool) -> HostPorts:
         """With this node entered or left out."""
@@ -56,9 +65,20 @@ class HostPorts:
         hosts = (member for member in record.members if member.number in self.ports)
         return {host.name: tcp_address(host.place.address, self.ports[host.number]) for host in hosts}
 
+    def all_endpoints(self, record: Record) -> tuple[dict[str, list[str]], list[int]]:
+        """The addresses of each member and of the cluster itself, by name, and all ports for S3 and the APIs."""
+        known = {member: self.endpoints.get(member.number, Endpoints()) for member in record.members}
+        addresses = {member.name: sorted({member.place.address, *each.addresses}) for member, each in known.items()}
+        shared = {"the cluster": [self.address]} if self.address else {}
+        return addresses | shared, sorted({port for each in known.values() for port in each.ports})
+
     def dumps(self) -> bytes:
         """As it is stored."""
-        more = {"maintenance": sorted(self.maintenance), "address": self.address}
+        more = {
+            "maintenance": sorted(self.maintenance),
+            "address": self.address,
+            "endpoints": sorted(self.endpoints.items()),
+        }
         listed = {name: value for name, value in more.items() if value}
         return bytes(msgpack.packb({"version": VERSION, "ports": sorted(self.ports.items()), **listed}))
 
@@ -70,7 +90,8 @@ class HostPorts:
         plain = msgpack.unpackb(data)
         if plain["version"] != VERSION:
             raise RingsteadError("the list of hosts was written by a newer version of Ringstead; upgrade this node")
-        return cls(dict(plain["ports"]), frozenset(plain.get("maintenance", ())), plain.get("address", ""))
+        endpoints = {number: Endpoints(*map(tuple, each)) for number, each in plain.get("endpoints", ())}
+        return cls(dict(plain["ports"]), frozenset(plain.get("maintenance", ())), plain.get("address", ""), endpoints)
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@ from ring.generations import join
 from ring.moves import MoveState
 from ring.ring import loads
 from ringstead.node.controllers.stored import StoredControllers
-from ringstead.node.hosts import HostPorts
+from ringstead.node.hosts import Endpoints, HostPorts
 from ringstead.node.record import Member, Record
 from ringstead.rings.files import RingFiles
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
@@ -80,6 +80,15 @@ class Registry:
     async def set_cluster_address(self, address: str) -> None:
         """Empty for none."""
         await self._records.change(HOSTS, lambda data: replace(HostPorts.loads(data), address=address).dumps())
+
+    async def set_endpoints(self, member: Member, endpoints: Endpoints) -> None:
+        """Record where this node can be reached."""
+
+        def changed(data: bytes | None) -> bytes:
+            hosts = HostPorts.loads(data)
+            return replace(hosts, endpoints={**hosts.endpoints, member.number: endpoints}).dumps()
+
+        await self._records.change(HOSTS, changed)
 
     async def enter_host(self, member: Member, *, is_host: bool) -> HostPorts:
         """Record whether this node is a host, unless that is recorded already. Returns the hosts, read from a majority."""

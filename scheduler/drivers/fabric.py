@@ -17,7 +17,7 @@ class BalancerStatus:
     members: Mapping[str, bool] = field(default_factory=dict)
     listeners: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     reasons: Mapping[str, str] = field(default_factory=dict)
-    """Why members are down, by id. Hosts of release 0.4 give none."""
+    """Why members are down, by id. Hosts of release 0.3 give none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +32,10 @@ class FabricStatus:
     problems: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     active: Mapping[str, str] = field(default_factory=dict)
     balancers: Mapping[str, BalancerStatus] = field(default_factory=dict)
+    addresses: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """Of each host's interfaces, by its uuid."""
+    without_node_filter: tuple[str, ...] = ()
+    """The names of the hosts whose release ignores `Cluster.node_filter`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -115,6 +115,44 @@ class Peer:
         check_range("port", 0, 65535, self.ring_port)
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class PortRange:
+    """TCP or UDP ports, including `last`."""
+
+    protocol: Literal["tcp", "udp"]
+    first: int
+    last: int
+
+    def __post_init__(self) -> None:
+        check_range("port", 1, self.last, self.first)
+        check_range("port", 1, 65535, self.last)
+
+    @property
+    def numbers(self) -> str:
+        """Such as `53` or `9000-9100`."""
+        return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
+
+    def __str__(self) -> str:
+        return f"{self.numbers}/{self.protocol}"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFilter:
+    """On these networks, routers and load balancers reach the nodes' addresses only by ping and at `open_ports`."""
+
+    network_ids: tuple[str, ...]
+    addresses: tuple[str, ...]
+    open_ports: tuple[PortRange, ...]
+
+    def __post_init__(self) -> None:
+        check_addresses(*self.addresses)
+
+    def blocks(self, network_id: str, address: str, protocol: str, port: int) -> bool:
+        """Whether a new connection is dropped. The protocol `icmp` means a ping."""
+        is_open = any(each.protocol == protocol and each.first <= port <= each.last for each in self.open_ports)
+        return network_id in self.network_ids and address in self.addresses and protocol != "icmp" and not is_open
+
+
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """What holds for all networks."""
@@ -126,6 +164,7 @@ class Cluster:
     """Empty: there is no metadata service."""
     dns_forwarders: tuple[str, ...] = ()
     """Empty: each host's own name servers."""
+    node_filter: NodeFilter | None = None
 
     def __post_init__(self) -> None:
         check_range("port", 1, 65535, self.vxlan_port, self.lease_port)

@@ -11,6 +11,7 @@ from scheduler.libvirt.calls.checks import Inspection, NetworkInspection
 from scheduler.libvirt.calls.networks import SWITCHED, TunnelFaults
 from scheduler.libvirt.model import Report
 from scheduler.libvirt.network_needs import NEIGHBOURS
+from scheduler.libvirt.system_findings import of_system
 from scheduler.records.types import Firmware
 
 AREAS: Final = ("hypervisors", "versions", "permissions", "firmware", "storage", "networks")
@@ -31,6 +32,7 @@ def of_host(report: Report, seen: Inspection) -> Iterator[Finding]:
         yield Finding("versions", name, Status.OK, report.version)
     if report.host.hypervisor != "xen":
         yield _permissions(name, seen)
+    yield from of_system(name, seen)
     if lacking := [each.value for each in (Firmware.UEFI, Firmware.SECURE_BOOT) if each.value not in seen.firmware]:
         remedy = "Servers that need it do not run there. Install the package ovmf."
         yield Finding("firmware", name, Status.WARNING, f"none for {' and '.join(lacking)}", remedy)

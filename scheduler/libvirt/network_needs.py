@@ -50,3 +50,9 @@ def neighbour_table_size(root: Path = Path("/")) -> int:
         with suppress(OSError):
             sizes.append(int((root / "proc/sys/net" / version / "neigh/default/gc_thresh3").read_text()))
     return min(sizes, default=0)
+
+
+def filtered_ip_versions() -> list[int]:
+    """The IP versions whose bridged packets pass this machine's IP firewall."""
+    paths = {v: Path(f"/proc/sys/net/bridge/bridge-nf-call-{name}") for v, name in ((4, "iptables"), (6, "ip6tables"))}
+    return [version for version, path in paths.items() if path.exists() and int(path.read_text())]

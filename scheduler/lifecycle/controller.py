@@ -40,6 +40,7 @@ from scheduler.lifecycle.image_transfers import ImageTransfers
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.metrics.monitor import Monitor
 from scheduler.lifecycle.networking import keeper
+from scheduler.lifecycle.networking.node_addresses import record_nodes
 from scheduler.lifecycle.observed.image_copies import keep_sweeping
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.store_audit import StoreAudit
@@ -54,6 +55,7 @@ from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
 from scheduler.lifecycle.volume_limits import keep_limits
 from scheduler.networks.guest_services import store_settings
+from scheduler.networks.nodes import Nodes
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
@@ -90,7 +92,7 @@ class ControllerSettings:
 class Controller:
     """One controller. `connect` makes the connection to a pool from its record (it knows the password); `enter` brings hosts
     and SRs into the ring's topology, where there is one to be written here. With `secrets`, what pools report about their
-    hosts is stored."""
+    hosts is stored. `nodes` lists the cluster's nodes, or returns None while it can't."""
 
     def __init__(
         self,
@@ -102,7 +104,9 @@ class Controller:
         *,
         enter: Callable[[list[Device]], Mapping[str, int]] | None = None,
         secrets: PoolSecrets | None = None,
+        nodes: Callable[[], Nodes | None] = Nodes,
     ) -> None:
+        self._nodes = nodes
         self.name = name
         self._secrets = secrets
         self._syncing = trio.Lock()
@@ -146,6 +150,7 @@ class Controller:
             audit = StoreAudit(self.tools)
             nursery.start_soon(audit.run)
             await self._until_answered(self.sync_pools)
+            await self._until_answered(lambda: record_nodes(self.tools, self._nodes()))
             task_status.started()
             with trio.move_on_after(FIRST_LOOK_S):
                 await self._until_answered(self.refresher.look)
@@ -183,6 +188,7 @@ class Controller:
                 await self.sync_pools()
                 await self.refresher.look()
                 await self.watcher.look()
+                await record_nodes(self.tools, self._nodes())
             except (DBAPIError, SchedulerError) as error:
                 log.warning("the pools could not be looked at", reason=str(error))
             except Exception:  # a defect that one pool's words bring out must not end the work on all others

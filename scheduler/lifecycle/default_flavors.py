@@ -11,6 +11,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from scheduler.lifecycle.storage_choice import AUTOMATIC, read_default, write_default
+from scheduler.networks import nodes
 from scheduler.records import store
 from scheduler.records.types import FlavorRecord, PoolRecord, ServerRecord
 
@@ -23,12 +24,13 @@ DEFAULT_FLAVORS: Final = (
 
 
 def add_to_new_cloud(connection: Connection) -> None:
-    """Add them, and let the ring become the default storage, unless the cloud has a pool or a flavor."""
+    """Unless the cloud has a pool or a flavor: add them, prefer the ring as storage, and restrict the nodes' ports."""
     store.lock_name(connection, "default flavors")
     if not store.count_of(connection, PoolRecord) and not store.count_of(connection, FlavorRecord):
         for flavor in DEFAULT_FLAVORS:
             store.add(connection, flavor)
         write_default(connection, read_default(connection) or AUTOMATIC)
+        nodes.write(connection, nodes.PortPolicy(True, nodes.read_policy(connection).allowed))
 
 
 def give_way(connection: Connection, name: str) -> None:

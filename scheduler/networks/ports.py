@@ -24,7 +24,7 @@ from ring.messages import short
 from scheduler import references, statements
 from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
 from scheduler.errors import RequestError
-from scheduler.networks import host_limits, quotas, xcp_limits
+from scheduler.networks import host_limits, nodes, quotas, xcp_limits
 from scheduler.networks.addresses import (
     first_free,
     host_address,
@@ -363,12 +363,12 @@ def _own_address(connection: Connection, subnet: SubnetRecord, owner_id: str) ->
 def _free(
     connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord], owner_id: str = ""
 ) -> tuple[SubnetRecord, str]:
-    reserved = read_settings(connection).metadata_address
+    reserved = {read_settings(connection).metadata_address, *nodes.addresses_on(connection, network)}
     for subnet in subnets:
         if own := _own_address(connection, subnet, owner_id):
             return subnet, own
         ((taken,),) = statements.stored_rows(connection, _TAKEN, {"subnet_id": subnet.id})
-        if address := first_free(subnet, {*taken.split(","), reserved}):
+        if address := first_free(subnet, {*taken.split(","), *reserved}):
             return subnet, address
     raise SubnetExhausted(
         f"network {network.name} has no free address in {', '.join(each.cidr for each in subnets)}:"
@@ -378,6 +378,8 @@ def _free(
 
 def take(connection: Connection, subnet: SubnetRecord, address: str, owner_id: str) -> AddressRecord:
     """Record that an address is in use. AddressTaken."""
+    if address in nodes.addresses_on(connection, store.get(connection, NetworkRecord, subnet.network_id)):
+        raise AddressTaken(f"{address} belongs to one of the cluster's own machines; choose another address")
     record = AddressRecord(f"{subnet.network_id}/{address}", subnet.id, address, owner_id)
     try:
         store.add(connection, record)

@@ -23,7 +23,7 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import InUse, TransactionContext, idle_server
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.task_data import CardData, VlanData
-from scheduler.networks import host_limits, ports, quotas
+from scheduler.networks import host_limits, nodes, ports, quotas
 from scheduler.networks.addresses import free_count, version_of
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.guest_services import read_settings
@@ -95,6 +95,7 @@ def _subnet(connection: Connection, network: NetworkRecord, subnet: SubnetRecord
     used = store.all_of(connection, AddressRecord, subnet_id=subnet.id)
     service = next((each.address for each in used if each.owner_id == subnet.id), "")
     reserved = [read_settings(connection).metadata_address] if version_of(subnet) == 4 else []
+    reserved += nodes.addresses_on(connection, network)
     free = free_count(subnet, [*(each.address for each in used), *reserved])
     return SubnetDetails(subnet, network.name, len(used), free, service, network.external)
 

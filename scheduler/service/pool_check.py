@@ -23,6 +23,7 @@ from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.actions.pool_check import KIND, subject_of
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_data import PoolCheckData
+from scheduler.networks import nodes
 from scheduler.records import store
 from scheduler.records.secrets import login_stamp
 from scheduler.records.types import ImageState, PoolRecord, SrRecord, TaskRecord, TaskState
@@ -63,6 +64,12 @@ class CheckPool(Request[PoolCheck]):
         finally:
             with trio.move_on_after(5, shield=True):
                 await pool.close()
+        for each in await context.controller.read(nodes.conflicts):
+            text = "a node or host has this address, and so has a floating IP or port"
+            remedy = (
+                "Delete the floating IP or port, which `ringstead status` names, or give the machine another address."
+            )
+            findings += (Finding("networks", each.address, Status.FAILURE, text, remedy),)
         for gap, remedy in sandbox.gaps():
             seen = f"qemu-img can {gap} while it parses uploads"
             findings += (Finding("images", "the controller's machine", Status.WARNING, seen, remedy),)

@@ -193,7 +193,7 @@ def test_a_node_of_release_0_2_admits_a_host(tmp_path: Path) -> None:
         init = ("node", "init", "--address", one.address, "--zone", "z1", *common, *QUICK, disk)
         token = tokens_in(run(one, *init, source=old))[0]
         run(two, "node", "join", token, "--address", two.address, "--zone", "z2", *common, "--compute", *HOST)
-        until(lambda: "n2" in two.run("cat", "/var/lib/ringstead/hosts.toml", check=False).stdout)
+        until(lambda: '\n"n2" =' in two.run("cat", "/var/lib/ringstead/hosts.toml", check=False).stdout)
         listed = json.loads(run(one, "node", "list", "--json", source=old))
         assert [(node["state"], "host" in node) for node in listed["nodes"]] == [("up", False)] * 2
         run(one, "node", "token", source=old)

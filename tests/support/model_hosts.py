@@ -52,7 +52,9 @@ class ModelHost:
     address: str
     bridges: tuple[str, ...] = ("br0", SWITCHED)
     status: NetworkStatus = field(
-        default_factory=lambda: NetworkStatus(underlay_mtu=1500, devices={"eth0": 1500, "br0": 1500})
+        default_factory=lambda: NetworkStatus(
+            underlay_mtu=1500, devices={"eth0": 1500, "br0": 1500}, has_node_filter=False
+        )
     )
     plan: Plan = field(default_factory=Plan)
     vms: tuple[VmReport, ...] = ()
@@ -103,6 +105,10 @@ class ModelHost:
             assert call.serial > call.base
             self.plan = call.change.applied_to(Plan() if call.whole else self.plan)
             self.status = replace(self.status, serial=call.serial, digest=call.digest)
+            if self.status.has_node_filter is None:  # as release 0.3
+                self.plan = replace(self.plan, cluster=replace(self.plan.cluster, node_filter=None))
+            else:
+                self.status = replace(self.status, has_node_filter=self.plan.cluster.node_filter is not None)
         return self.status
 
 

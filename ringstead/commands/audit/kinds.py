@@ -54,6 +54,7 @@ READING_WITH_ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "bucket replicate": ("name", "project", "wait"),
     "bucket storage-policy": ("name", "project"),
     "daemon": ("name",),
+    "network node-ports": (),
     "pool check": ("name", "report"),
     "quota": ("project",),
     "reconcile": (),

@@ -25,6 +25,7 @@ from ringstead.commands.cloud.client import (
     table,
 )
 from ringstead.commands.cloud.narrow_table import narrow_table, wrapped
+from ringstead.commands.cloud.node_ports import node_ports
 from ringstead.commands.cloud.trace import trace
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
@@ -185,6 +186,7 @@ def _scope(found: dict[str, Any]) -> str:
 
 
 network.add_command(trace)
+network.add_command(node_ports)
 
 
 @network.command(name="list")

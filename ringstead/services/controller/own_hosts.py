@@ -15,10 +15,11 @@ import trio
 
 from ringstead.errors import ConfigError
 from ringstead.services.controller.control_api import OPERATOR
-from ringstead.settings.hosts_file import read_hosts
+from ringstead.settings.hosts_file import read_hosts, read_nodes
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.table import LIBVIRT, is_own_nodes
 from scheduler.libvirt.hosts import Member
+from scheduler.networks.nodes import Nodes
 from scheduler.service.errors import ServiceError
 from scheduler.service.pools import AddPool, ListPools
 from scheduler.service.service import CloudService
@@ -32,7 +33,10 @@ log = structlog.get_logger("ringstead.controller")
 class HostList:
     """The hosts in a file, which is read again when it changes."""
 
-    def __init__(self, path: Path | None) -> None:
+    def __init__(self, path: Path | None, service_ports: tuple[int, ...] = ()) -> None:
+        """`service_ports` count if the file names none."""
+        self._service_ports = service_ports
+        self._nodes = None if path else Nodes()
         self._path = path
         self._stamp: object = None
         self._members: list[Member] | None = None
@@ -46,11 +50,19 @@ class HostList:
             raise Unreachable(f"the cluster's hosts are not known: {self._problem}")
         return self._members
 
+    def nodes(self) -> Nodes | None:
+        """All nodes, hosts or not, as they could last be read."""
+        if self._path is not None:
+            self._reread(self._path)
+        return self._nodes
+
     def _reread(self, path: Path) -> None:
         try:
             about = path.stat()
             if (stamp := (about.st_ino, about.st_ctime_ns, about.st_size)) != self._stamp:
                 self._members = [Member(name, address) for name, address in read_hosts(path).items()]
+                addresses, ports = read_nodes(path)
+                self._nodes = Nodes(addresses, ports or self._service_ports)
                 self._stamp, self._problem = stamp, ""
         except (OSError, ConfigError) as error:
             problem = f"{path}: {error.strerror}" if isinstance(error, OSError) else str(error)

@@ -206,6 +206,15 @@ def _master_keys(config: ControllerConfig) -> list[bytes]:
         raise KeysUnavailable(f"the controller needs a proxy's settings to read encrypted objects: {error}") from error
 
 
+def _service_ports(config: ControllerConfig) -> tuple[int, ...]:
+    """Those of this machine's S3 and APIs, or the defaults if it has no such settings."""
+    try:
+        api = load(ApiConfig, config.api_file)
+        return tuple(sorted({load(ProxyConfig, api.proxy_file).port, api.port} - {0}))
+    except ConfigError:
+        return ProxyConfig.port, ApiConfig.port
+
+
 async def _control(
     config: ControllerConfig,
     key: bytes,
@@ -217,7 +226,7 @@ async def _control(
     """Be an active controller until told to stop."""
     engine = await trio.to_thread.run_sync(_open_database, config)  # the lease is renewed meanwhile
     database = Database(engine, replicated=failover.replicated if failover and config.failover == "automatic" else None)
-    host_list = HostList(config.hosts_file)
+    host_list = HostList(config.hosts_file, _service_ports(config))
     controller, cloud = _assemble(config, key, objects, database, host_list)
     async with trio.open_nursery() as nursery:
         if failover is not None:
@@ -312,7 +321,9 @@ def _assemble(
     enter = None if topology is None else partial(cloud_topology.enter, topology)
     # Leases are held by name, and the controllers of different nodes have the same title.
     name = config.title if config.node == "127.0.0.1" else f"{config.title}@{config.node}"
-    controller = Controller(name, tools, chooser, reconnect, settings, enter=enter, secrets=secrets)
+    controller = Controller(
+        name, tools, chooser, reconnect, settings, enter=enter, secrets=secrets, nodes=host_list.nodes
+    )
     return controller, CloudService(controller, images, secrets, connect, may)
 
 

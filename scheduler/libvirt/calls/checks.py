@@ -1,4 +1,4 @@
-"""The call of `ringstead pool check`."""
+"""The calls of `ringstead pool check`."""
 
 from __future__ import annotations
 
@@ -22,6 +22,35 @@ class NetworkInspection:
 
 
 @dataclass(frozen=True)
+class DroppedTraffic:
+    """The IP versions whose test packets did not cross a bridge."""
+
+    bridge: str
+    ip_versions: tuple[int, ...]
+    is_certain: bool = True
+    """False if another bridge stood in for it, so that rules with its name did not apply."""
+
+
+@dataclass(frozen=True)
+class Firewall:
+    """A host's own firewall. `managers` are the known programs with rules in it. `problem` says why it was not tested."""
+
+    managers: tuple[str, ...] = ()
+    dropped: tuple[DroppedTraffic, ...] = ()
+    problem: str = ""
+
+
+@dataclass(frozen=True)
+class Confinement:
+    """What keeps a host's QEMU processes apart. `model` is `apparmor`, `selinux` or empty."""
+
+    model: str
+    missing_rules: tuple[str, ...] = ()
+    unconfined_count: int = 0
+    """Our running guests without a label of that model."""
+
+
+@dataclass(frozen=True)
 class Inspection:
     """What a host's report does not say.
 
@@ -30,6 +59,8 @@ class Inspection:
     closed_folders    those above the host's files that this user cannot enter
     missing_bridges   those of its settings that do not exist
     firmware          the values of `Firmware` that it can boot
+    libvirt_uuid      the host's, as libvirt compares it before a migration
+    on_nfs3           the names of its shared storages on NFSv3
     """
 
     can_virtualize: bool
@@ -39,6 +70,10 @@ class Inspection:
     missing_programs: tuple[str, ...]
     firmware: tuple[str, ...]
     network: NetworkInspection | None = None
+    libvirt_uuid: str = ""
+    confinement: Confinement | None = None
+    on_nfs3: tuple[str, ...] = ()
+    firewall: Firewall | None = None
 
 
 @dataclass(frozen=True)
@@ -47,3 +82,22 @@ class Inspect(Call[Inspection]):
 
     changes = False
     cancellable = True
+
+
+@dataclass(frozen=True)
+class CheckFirewall(Call[Firewall]):
+    """Have the network agent send test packets across these bridges."""
+
+    changes = False
+
+    bridges: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class TryPorts(Call[tuple[str, ...]]):
+    """Connect to other hosts' services, each given as `HOST:PORT`. The answer has those where that fails."""
+
+    changes = False
+    cancellable = True
+
+    addresses: tuple[str, ...]

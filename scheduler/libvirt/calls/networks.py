@@ -45,6 +45,10 @@ class NetworkStatus:
     """That of the last accepted change."""
     pending: tuple[str, ...] = ()
     """The routers and load balancers that it is still setting up or changing. Their problems are not known yet."""
+    addresses: tuple[str, ...] = ()
+    """Of the host's own interfaces."""
+    has_node_filter: bool | None = None
+    """Whether its plan has one. None: one of its agents is of release 0.3 or earlier, and drops that field."""
 
 
 @dataclass(frozen=True)

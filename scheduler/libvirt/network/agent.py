@@ -14,6 +14,7 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain
 from scheduler.drivers.network_plan import Change, Plan, Port, check_ids, check_macs, difference
 from scheduler.libvirt.agent.channel import Channel, Handler
+from scheduler.libvirt.calls.checks import CheckFirewall, Firewall
 from scheduler.libvirt.calls.networks import (
     ApplyPlan,
     CheckMultiqueue,
@@ -27,7 +28,8 @@ from scheduler.libvirt.calls.networks import (
     TunnelFaults,
 )
 from scheduler.libvirt.calls.node_network import CutOff, HoldAddress, ProbeAddress
-from scheduler.libvirt.network import cluster_address, drill, machine, taps, tunnel_check
+from scheduler.libvirt.interface_addresses import interface_addresses
+from scheduler.libvirt.network import cluster_address, drill, firewall_check, machine, taps, tunnel_check
 from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.converge import COMPARE_S, Switch
 from scheduler.libvirt.network.firewall import connections
@@ -113,6 +115,8 @@ class NetworkAgent:
             makes_vlans=self.makes_vlans,
             digest=self.head.digest,
             pending=switch.pending,
+            addresses=interface_addresses(),
+            has_node_filter=switch.plan.cluster.node_filter is not None,
         )
 
 
@@ -171,6 +175,12 @@ async def check_tunnels(agent: NetworkAgent, call: CheckTunnels, channel: Channe
         return await tunnel_check.check_tunnels(agent.switch.plan, own, call.mtu, call.wait_s)
 
 
+async def check_firewall(agent: NetworkAgent, call: CheckFirewall, channel: Channel) -> Firewall:
+    """See `CheckFirewall`."""
+    async with agent.checking:
+        return await firewall_check.check_firewall(call.bridges)
+
+
 async def export_connections(agent: NetworkAgent, call: ExportConnections, channel: Channel) -> tuple[Connection, ...]:
     """See `ExportConnections`."""
     found: list[Connection] = []
@@ -198,6 +208,7 @@ HANDLERS: Final[Mapping[type[Call[Any]], Handler[NetworkAgent]]] = {
     CheckMultiqueue: check_multiqueue,
     ListPlugged: list_plugged,
     CheckTunnels: check_tunnels,
+    CheckFirewall: check_firewall,
     ExportConnections: export_connections,
     ImportConnections: import_connections,
     HoldAddress: cluster_address.hold_address,

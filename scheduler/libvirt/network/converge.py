@@ -25,6 +25,7 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.network_plan import Balancer, Network, Peer, Plan, Port, Router, group_members
 from scheduler.libvirt.network import devices, machine, sites
+from scheduler.libvirt.network.firewall.nodes import NodeGuard
 from scheduler.libvirt.network.local import LocalNetwork, local_network
 from scheduler.libvirt.network.namespaces import FOLDER, HOST, Namespace
 from scheduler.libvirt.network.neighbour_rules import stranger_limit, surroundings
@@ -152,7 +153,7 @@ class Switch:
         wanted: dict[str, object] = {key: (local, own) for key, local in networks.items()}
         for key, thing in leased.items():
             joined = [found[0].mtu for each in thing.interfaces if (found := self.port_of(each.mac, key))]
-            wanted[key] = (thing, joined)
+            wanted[key] = (thing, joined, plan.cluster.node_filter)
 
         await self._guard_host(plan, names, "" in again)
         busy = {key: last.wanted for key, last in self._finishing.items() if not last.done.is_set()}
@@ -172,6 +173,7 @@ class Switch:
             await self._open(key, names[key], leased.get(key))
             if key in leased:
                 self.sites[key].part(Neighbours).around = around[key]
+                self.sites[key].part(NodeGuard).nodes = plan.cluster.node_filter
                 await self.sites[key].apply_guards(leased[key])
                 if self.after_guards is not None:
                     await self.after_guards(key)

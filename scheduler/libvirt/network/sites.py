@@ -23,6 +23,7 @@ from scheduler.libvirt.network.dhcp import Advertiser, Dnsmasq, ServiceAddresses
 from scheduler.libvirt.network.dns_relay import DnsRelay
 from scheduler.libvirt.network.firewall.connections import DepartedAddresses
 from scheduler.libvirt.network.firewall.guards import HostFirewall, NetworkFirewall
+from scheduler.libvirt.network.firewall.nodes import NodeGuard
 from scheduler.libvirt.network.gate import Gate
 from scheduler.libvirt.network.local import BRIDGE, UPLINK, LocalNetwork, port_device
 from scheduler.libvirt.network.metadata import MetadataService
@@ -40,7 +41,7 @@ HOST_GUARDS: Final[Parts[Plan]] = (HostFirewall,)
 """In the host's namespace, for the plan's cluster and networks. No network is set up while one of them fails."""
 NETWORK_GUARDS: Final[Parts[LocalNetwork]] = (NetworkFirewall, DepartedAddresses)
 NETWORK_PARTS: Final[Parts[LocalNetwork]] = (BandwidthLimits, ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
-LEASED_GUARDS: Final[Parts[Leased]] = (Gate, Neighbours)
+LEASED_GUARDS: Final[Parts[Leased]] = (Gate, Neighbours, NodeGuard)
 ROUTER_GUARDS: Final[Parts[Router]] = (RouterRules,)
 ROUTER_PARTS: Final[Parts[Router]] = (FloatingAddresses, Advertiser)
 BALANCER_PARTS: Final[Parts[Balancer]] = (LoadBalancer,)

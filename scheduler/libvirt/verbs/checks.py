@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -11,15 +12,15 @@ from scheduler.drivers.capabilities import Unsupported
 from scheduler.drivers.checks import CONNECTION, Finding, Status
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, NextHost, NextSr, TryAgain, Unreachable
 from scheduler.drivers.network_plan import version_of
-from scheduler.libvirt import findings
-from scheduler.libvirt.calls.checks import Inspect, Inspection
+from scheduler.libvirt import findings, system_findings
+from scheduler.libvirt.calls.checks import Inspect, Inspection, TryPorts
 from scheduler.libvirt.calls.host import Describe
 from scheduler.libvirt.calls.networks import CheckTunnels, TunnelFaults
 from scheduler.libvirt.carriers import VXLAN_BYTES, peer_of
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Report
 from scheduler.libvirt.verbs.networking import NO_VLANS
-from scheduler.libvirt.wire import NO_ANSWER, Agent
+from scheduler.libvirt.wire import NO_ANSWER, UNIX, Agent
 
 HOST_S_MAX: Final = 45.0
 _REMEDIES: Final[tuple[tuple[type[Exception], str], ...]] = (
@@ -53,6 +54,35 @@ async def _check_tunnels(hosts: Sequence[tuple[Agent, Report, Inspection]]) -> l
         for agent, peer, _ in carriers:
             nursery.start_soon(ask, agent, peer.id)
     return [*found, *findings.of_tunnels({peer.id: agent.name for agent, peer, _ in carriers}, faults, mtu)]
+
+
+async def _check_ports(hosts: Sequence[tuple[Agent, Report, Inspection]]) -> list[Finding]:
+    """Whether the hosts with ufw or firewalld admit the others, as migrations and disks on the ring need."""
+    guarded = {
+        (agent.name, manager): [a for a in (agent.address, report.ring_address) if a and not a.startswith(UNIX)]
+        for agent, report, seen in hosts
+        for manager in (seen.firewall.managers if seen.firewall else ())
+        if manager in system_findings.TRUST_COMMANDS
+    }
+    if not guarded:
+        return []
+    closed: dict[str, tuple[str, ...]] = {}
+
+    async def ask(agent: Agent, source: str) -> None:
+        others = tuple(address for (name, _), each in guarded.items() if name != agent.name for address in each)
+        with suppress(HypervisorError):  # release 0.3 lacks this call
+            closed[source] = await agent.call(TryPorts(others))
+
+    async with trio.open_nursery() as nursery:
+        for agent, report, _ in hosts:
+            nursery.start_soon(ask, agent, report.host.address)
+    return [
+        system_findings.of_closed_ports(
+            *key, {source: [a for a in each if a in own] for source, each in closed.items()}
+        )
+        for key, own in guarded.items()
+        if len(closed) > 1
+    ]
 
 
 class Checks:
@@ -107,7 +137,9 @@ class Checks:
                 found += [Finding(CONNECTION, name, Status.OK, "agent and libvirt answer"), *findings.of_host(*answer)]
                 reports.append(answer[0])
         found += findings.of_pool(reports) if reports else ()
-        found += await _check_tunnels([(a, *answer) for a in agents if isinstance(answer := answers[a.name], tuple)])
+        hosts = [(a, *answer) for a in agents if isinstance(answer := answers[a.name], tuple)]
+        found += system_findings.of_host_uuids({agent.name: seen.libvirt_uuid for agent, _, seen in hosts})
+        found += [*await _check_ports(hosts), *await _check_tunnels(hosts)]
         return sorted(found, key=lambda each: (CONNECTION, *findings.AREAS).index(each.area))
 
     async def create_private_network(self, network_id: str, name: str) -> None:

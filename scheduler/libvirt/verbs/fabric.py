@@ -290,6 +290,8 @@ class HostFabric(Fabric):
                 await self._read(recipient.learnt_at)
             if recipient.plan is None and recipient.status.digest == wanted.digest:
                 recipient.plan = wanted.plan
+            # A host that has stored the plan before its upgrade has the right digest, but lacks this field.
+            must_send |= recipient.status.has_node_filter is False and wanted.plan.cluster.node_filter is not None
             if recipient.plan is wanted.plan and recipient.status.serial >= wanted.serial and not must_send:
                 return
             if wanted.serial <= recipient.status.serial:
@@ -347,7 +349,14 @@ class HostFabric(Fabric):
                     problems[key] = (*problems.get(key, ()), f"host {self._name(each.uuid)}: {problem}")
                 active |= dict.fromkeys(each.status.active, each.uuid)
                 balancers |= each.status.balancers
-        return FabricStatus({key: tuple(sorted(each)) for key, each in problems.items()}, active, balancers)
+        known = {uuid: each.status for uuid, each in self._recipients.items() if each.status}
+        return FabricStatus(
+            {key: tuple(sorted(each)) for key, each in problems.items()},
+            active,
+            balancers,
+            {uuid: each.addresses for uuid, each in known.items()},
+            tuple(sorted(self._name(uuid) for uuid, each in known.items() if each.has_node_filter is None)),
+        )
 
     async def _statuses(self) -> dict[str, NetworkStatus]:
         """The last of each host. A live host that has given none, or failed last time, is asked first."""

@@ -66,6 +66,7 @@ def cloud_health(
             *_of_hosts(facts),
             *_of_network(facts, "routers-down", "router", routers),
             *_of_network(facts, "balancers-down", "load balancer", balancers),
+            *_of_node_addresses(facts),
             *_of_failovers(facts),
             *_of_storages(storages),
             *_of_chains(facts),
@@ -200,6 +201,14 @@ def _of_network(
         why = next((f" ({problem})" for each in down for problem in facts.fabric.problems.get(each.id, ())), "")
         text = f"{named(noun, [displayed(each) for each in down], 'is', 'are')} down{why}"
         yield Concern(kind, "", text, "see `ringstead host list`")
+
+
+def _of_node_addresses(facts: CloudFacts) -> Iterator[Concern]:
+    for each in facts.other.address_conflicts:
+        yield Concern("address-conflict", each.address, each.text, each.remedy)
+    if facts.other.restricts_node_ports and (hosts := facts.fabric.without_node_filter):
+        text = f"routers on {named('host', hosts)} let guests reach all ports of the nodes"
+        yield Concern("node-ports", "", text, "upgrade Ringstead there, and restart its network agent")
 
 
 def _storages(facts: CloudFacts) -> Iterator[StorageSpace]:

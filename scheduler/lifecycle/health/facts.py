@@ -23,6 +23,7 @@ from scheduler.lifecycle.networking.fabric import fabric_status
 from scheduler.lifecycle.observed.recorded import Records, read_records
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.tools import Tools
+from scheduler.networks import nodes
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS, BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.balancers import BalancerRecord
@@ -58,6 +59,8 @@ class OtherRecords:
     held_tasks: int
     kept_out: frozenset[str]
     """The ids of the hosts that were disabled because they failed repeatedly."""
+    address_conflicts: Sequence[nodes.Conflict] = ()
+    restricts_node_ports: bool = False
 
 
 @dataclass(frozen=True)
@@ -162,6 +165,8 @@ def _read_other(connection: Connection) -> OtherRecords:
         {row.subject: row.error for row in connection.execute(restarts)},
         held_count(connection),
         frozenset(each.id for each in store.all_of(connection, HostFailuresRecord, is_kept_out=True)),
+        nodes.conflicts(connection),
+        nodes.read_policy(connection).restricted,
     )
 
 

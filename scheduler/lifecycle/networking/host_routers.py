@@ -113,6 +113,8 @@ def add_subnet(transaction: TransactionContext, router: RouterRecord, name: str)
     try:
         ports.take(connection, subnet, subnet.gateway, port.id)
     except AddressTaken:
+        if not store.count_of(connection, AddressRecord, subnet_id=subnet.id, address=subnet.gateway):
+            raise  # a node is the gateway
         raise InUse(f"subnet {subnet.name} has a router already") from None
 
 

@@ -31,7 +31,12 @@ def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
     refusals = Refusals()
     parts = {kind: {part.id: part for part in build(records, site, refusals)} for kind, build in BUILDERS.items()}
     settings = records.services.settings
-    cluster = replace(site.cluster, metadata_address=settings.metadata_address, dns_forwarders=settings.dns_forwarders)
+    cluster = replace(
+        site.cluster,
+        metadata_address=settings.metadata_address,
+        dns_forwarders=settings.dns_forwarders,
+        node_filter=records.node_filter,
+    )
     return BuiltPlan(Plan(cluster, **parts), refusals.problems, _projects(records))
 
 

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import Connection
 
-from scheduler.drivers.network_plan import Cluster
+from scheduler.drivers.network_plan import Cluster, NodeFilter
 from scheduler.networks.balancers.configuration import Configuration, read_configurations, reserved_addresses
 from scheduler.networks.guest_services import GuestServices, read_services
 from scheduler.networks.layout import Layout, grouped, read_layout
+from scheduler.networks.nodes import read_filter
 from scheduler.networks.plan.servers import ServedServer, read_servers
 from scheduler.networks.ports import lock
 from scheduler.networks.protection import Limits, plan_limits
@@ -32,6 +33,7 @@ class PlanRecords:
     """By the id of each network with a load balancer: the addresses that can't be members."""
     services: GuestServices
     servers: Mapping[str, ServedServer]
+    node_filter: NodeFilter | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +50,10 @@ def read_records(connection: Connection) -> PlanRecords:
     """With one query a table, and a few for each load balancer."""
     lock(connection)
     balancers = {each.record.id: each for each in read_configurations(connection)}
-    services = read_services(connection)
+    services, networks = read_services(connection), store.all_of(connection, NetworkRecord)
     return PlanRecords(
         layout=read_layout(connection),
-        networks=store.all_of(connection, NetworkRecord),
+        networks=networks,
         subnets=grouped(store.all_of(connection, SubnetRecord), lambda each: each.network_id),
         limits=plan_limits(store.all_of(connection, BandwidthLimitRecord)),
         balancers=balancers,
@@ -60,4 +62,5 @@ def read_records(connection: Connection) -> PlanRecords:
         },
         services=services,
         servers=read_servers(connection, services),
+        node_filter=read_filter(connection, networks),
     )

@@ -112,7 +112,9 @@ class _Walk:
     def _carry(self, hop: Hop, packet: Packet, *, is_answer: bool) -> tuple[tuple[Network, Port], Packet]:
         """Through all routers: the port at which the packet ends, and the packet as it arrives there."""
         for _ in range(HOPS_MAX):
-            network = self.ports[hop.mac][0]
+            network, sender = self.ports[hop.mac]
+            if not is_answer:
+                self._require_open(network, sender, packet)
             port = self._neighbour(network, hop, packet)
             subject = self._subject(port)
             if (router := self.plan.routers.get(port.owner_id)) is None:
@@ -125,6 +127,15 @@ class _Walk:
                 return (network, port), packet
             hop = next_hop
         raise Ended(subject, f"the routes to {packet.destination} form a loop")
+
+    def _require_open(self, network: Network, sender: Port, packet: Packet) -> None:
+        """Raises Ended if a router or load balancer sends to a closed port of a node."""
+        nodes = self.plan.cluster.node_filter
+        is_guarded = sender.owner_id in self.plan.routers or sender.owner_id in self.plan.balancers
+        if nodes and is_guarded and nodes.blocks(network.id, packet.destination, packet.protocol, packet.port):
+            command = f"ringstead network node-ports --allow {packet.port}/{packet.protocol}"
+            text = f"{packet.service} of the cluster's nodes is closed; an administrator can run `{command}`"
+            raise Ended(self._subject(sender), text)
 
     def _neighbour(self, network: Network, hop: Hop, packet: Packet) -> Port:
         """The running port that has the hop's address."""

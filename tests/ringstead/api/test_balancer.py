@@ -189,7 +189,9 @@ async def test_the_command_line(cloud, monkeypatch, tmp_path):
         await ringstead(f"load-balancer {line}")
     made = json.loads(await ringstead("load-balancer show web --json"))
     counters = {made["listeners"][1]["id"]: {"total_connections": 12, "bytes_in": 3400, "bytes_out": 5_600_000}}
-    report(monkeypatch, made["id"], BalancerStatus({m["id"]: m["name"] != "web2" for m in made["members"]}, counters))
+    assert {each["kind"]: each["http_version"] for each in made["monitors"]} == {"HTTP": "1.1", "TCP": ""}
+    states = {each["id"]: each["name"] != "web2" for each in made["members"]}
+    report(monkeypatch, made["id"], BalancerStatus(states, counters, dict.fromkeys(states, "HTTP status 503")))
     shown = "".join(
         [await ringstead(line) for line in ("load-balancer list", "load-balancer show web", "certificate list")]
     )
@@ -202,7 +204,7 @@ async def test_the_command_line(cloud, monkeypatch, tmp_path):
         "check http GET /up for 200, every 5 s",
         "persistence http-cookie",
     } <= lines
-    assert any(line.startswith("web2 10.7.0.") and line.endswith(":8080 3 down") for line in lines)
+    assert any(line.startswith("web2 10.7.0.") and line.endswith(":8080 3 down: HTTP status 503") for line in lines)
 
     for line, reason in (
         ("add-member web web1", "has 2 pools"),

@@ -49,6 +49,7 @@ PLAIN = """
     access_ipv4 access_ipv6 reservation_id password for_project
     more_ranges prefixes device_id device_owner
     routes ChangeRoutes.added ChangeRoutes.removed
+    allow_ports revoke_ports
     tag root_tag os_type scsi_model machine_type
     member_project member_status ImportImage.url
     NewImport.name disk_bus nic_model Machine.name Machine.source firmware firmware_state Machine.notes fingerprint
