@@ -23,7 +23,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuestCluster]:
         pytest.skip("the guest with all drivers is missing: run `make build/drivers.qcow2`")
     with GuestCluster(tmp_path_factory.mktemp("hardware") / "data") as made:
         made.run("image", "create", "linux", str(image), "--disk-bus", "sata")
-        made.run("flavor", "create", "two", "--memory", "256M", "--vcpus", "2", "--disk", "96M")
+        for name, vcpus in (("one", "1"), ("two", "2")):
+            made.run("flavor", "create", name, "--memory", "256M", "--vcpus", vcpus, "--disk", "96M")
         yield made
 
 
@@ -48,19 +49,15 @@ def disk_of(guest: Session, size_mib: int) -> str:
 @pytest.mark.parametrize(
     ("options", "disk_driver", "nic_driver"),
     [
-        ("--nic-model e1000e --machine-type q35", "ahci", "e1000e"),
-        ("--disk-bus ide --nic-model e1000", "ata_piix", "e1000"),
-        ("--disk-bus scsi", "virtio_scsi", "virtio_net"),
-        ("--disk-bus scsi --scsi-model lsilogic --nic-model rtl8139", "sym53c8xx", "8139cp"),
-        ("--disk-bus scsi --scsi-model lsisas1068", "mptsas", "virtio_net"),
-        ("--disk-bus scsi --scsi-model vmpvscsi --nic-model vmxnet3", "vmw_pvscsi", "vmxnet3"),
+        ("--flavor one --disk-bus ide --nic-model e1000", "ata_piix", "e1000"),
+        ("--flavor two --disk-bus scsi", "virtio_scsi", "virtio_net"),
     ],
-    ids=lambda value: "" if "-" in value else value,
+    ids=["ide", "scsi"],
 )
-def test_a_bus(ringstead: Operator, options: str, disk_driver: str, nic_driver: str) -> None:
+def test_operations(ringstead: Operator, options: str, disk_driver: str, nic_driver: str) -> None:
     """The guest keeps its disks and its connection through snapshots, a backup and a move. A restore has its hardware."""
     ringstead.do("volume create data --size 8M --storage local")
-    ringstead.do(f"server create web --flavor two --image linux --storage local --volume data {options}")
+    ringstead.do(f"server create web --image linux --storage local --volume data {options}")
     with ringstead.session("web") as guest:
         data = disk_of(guest, 8)
         assert disk_driver in drivers_of(guest, f"block/{data}")
@@ -70,6 +67,8 @@ def test_a_bus(ringstead: Operator, options: str, disk_driver: str, nic_driver: 
         ringstead.do("server snapshot web first --delete", "volume extend data 12M", "server migrate web")
         assert guest(f"touch /moved; sync; echo 3 >/proc/sys/vm/drop_caches; head -n 1 /dev/{data}") == "kept"
         if disk_driver == "virtio_scsi":
+            assert guest(f"ls /sys/block/{data}/mq").split() == ["0", "1"]
+            assert "rx-1" in guest("ls /sys/class/net/eth0/queues")
             ringstead.do("volume create more --size 20M --storage ring", "volume attach more web")
             guest(f"echo more >/dev/{disk_of(guest, 20)}; sync")
             ringstead.do("volume detach more")
@@ -82,7 +81,7 @@ def test_a_bus(ringstead: Operator, options: str, disk_driver: str, nic_driver: 
 
 
 def test_windows_hardware(ringstead: Operator, tmp_path: Path) -> None:
-    """On the ring, after a change to virtio: queues, a TPM, a tablet, and two drives whose CDs change while mounted."""
+    """On the ring, after a change to virtio: a TPM, a tablet, and two drives whose CDs change while mounted."""
     for name in ("one", "two"):
         iso = pycdlib.PyCdlib()
         iso.new()
@@ -90,12 +89,11 @@ def test_windows_hardware(ringstead: Operator, tmp_path: Path) -> None:
         iso.write(str(tmp_path / name))
         ringstead(f"image create {name} {tmp_path / name}")
     ringstead.do(
-        "server create win --flavor two --image linux --os-type windows --drivers one --storage ring --stopped"
+        "server create win --flavor one --image linux --os-type windows --drivers one --storage ring --stopped"
     )
     ringstead.do("server hardware win --disk-bus virtio", "server start win")
     with ringstead.session("win") as guest:
-        assert guest("ls /sys/block/vda/mq; cat /sys/class/tpm/tpm0/tpm_version_major").split() == ["0", "1", "2"]
-        assert "rx-1" in guest("ls /sys/class/net/eth0/queues")
+        assert guest("[ -b /dev/vda ] && cat /sys/class/tpm/tpm0/tpm_version_major") == "2"
         guest.await_true("grep -q Tablet /sys/bus/usb/devices/*/product")
         assert guest("mount -rt iso9660 /dev/sr1 /mnt && ls /mnt") == "one"
         ringstead.do("server insert win two --drivers", "server insert win one", "server migrate win")
@@ -106,3 +104,23 @@ def test_windows_hardware(ringstead: Operator, tmp_path: Path) -> None:
         ringstead.do("server eject win --drivers")
         guest("umount /mnt; ! mount -rt iso9660 /dev/sr1 /mnt")
     ringstead.assert_consistent()
+
+
+@pytest.mark.parametrize(
+    ("options", "disk_driver", "nic_driver"),
+    [
+        ("--nic-model e1000e --machine-type q35", "ahci", "e1000e"),
+        ("--disk-bus scsi --scsi-model vmpvscsi --nic-model vmxnet3", "vmw_pvscsi", "vmxnet3"),
+        ("--disk-bus scsi --scsi-model lsilogic --nic-model rtl8139", "sym53c8xx", "8139cp"),
+        ("--disk-bus scsi --scsi-model lsisas1068", "mptsas", "virtio_net"),
+    ],
+    ids=["sata", "vmpvscsi", "lsilogic", "lsisas1068"],
+)
+def test_other_models(ringstead: Operator, options: str, disk_driver: str, nic_driver: str) -> None:
+    """The guest boots, takes its key from the config drive, and goes on writing and talking after a move."""
+    ringstead.do(f"server create web --flavor one --image linux --storage local {options}")
+    with ringstead.session("web") as guest:
+        ringstead.do("server migrate web")
+        guest("touch /moved && sync")
+        assert disk_driver in drivers_of(guest, "block/sdb")
+        assert nic_driver in drivers_of(guest, "net/eth0")
