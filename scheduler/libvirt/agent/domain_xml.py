@@ -382,6 +382,9 @@ def relocated(xml: str, vm: Vm, files: VmFiles, media: Mapping[str, Medium]) -> 
                     disk.remove(old)
             disk.set("type", new.get("type", "file"))
             disk.extend(new)
+    # libvirt makes these anew. A host without AppArmor would refuse one, and a host with it would obey `none`.
+    for label in domain.findall("seclabel[@type='dynamic']") + domain.findall("seclabel[@model='none']"):
+        domain.remove(label)
     for log in domain.findall("devices/*/log"):
         log.set("file", str(files.console_log))
     for source in domain.findall("devices/serial[@type='unix']/source") + domain.findall(
