@@ -16,6 +16,10 @@ class StallReason(StrEnum):
     NO_STORAGE = "storage not there"
     CRASH_LOOP = "crashed repeatedly"
     START_ORDER = "start order"
+    HOST_SHUTDOWN = "host shuts down"
+
+
+_WHILE_OFF = (StallReason.NO_STORAGE, StallReason.CRASH_LOOP, StallReason.START_ORDER, StallReason.HOST_SHUTDOWN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +33,7 @@ class Stall:
     @property
     def is_paused(self) -> bool:
         """Whether the guest keeps its memory. Otherwise it is off, and waits to be started."""
-        return self.reason not in (StallReason.NO_STORAGE, StallReason.CRASH_LOOP, StallReason.START_ORDER)
+        return self.reason not in _WHILE_OFF
 
     @property
     def label(self) -> str:
@@ -48,4 +52,4 @@ class Ending(StrEnum):
     ORDERLY = "orderly"
     """It was shut down or stopped since its host booted."""
     FAILURE = "failure"
-    """Its process has crashed, or its host has lost power."""
+    """Its process has crashed, or its host has lost power or was shut down."""

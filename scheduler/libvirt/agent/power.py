@@ -39,6 +39,7 @@ from scheduler.libvirt.agent.guests import has_agent
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.report import memory_of, read_domains
 from scheduler.libvirt.agent.ring import renew_connections, ring_slots
+from scheduler.libvirt.agent.runs import is_shutting_down
 from scheduler.libvirt.agent.storage.base import end_copies
 from scheduler.libvirt.calls.servers import Power
 from scheduler.libvirt.model import Vm
@@ -168,6 +169,8 @@ async def require_room(host: Host, vm: Vm) -> None:
     """Raises NextHost unless the VM can run here now."""
     if not host.identity.enabled:
         raise NextHost(f"host {host.name} is disabled")
+    if is_shutting_down():
+        raise NextHost(f"host {host.name} is shutting down; if it is not, run `systemctl start libvirt-guests` there")
     await require_bridges(host, vm)
     _, free = await memory_of(host, await host.libvirt.call(read_domains, host.libvirt.connection))
     if (needed := vm.memory_bytes + await host.overhead_bytes()) > free:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -140,7 +139,7 @@ def _with_reason(host: Host, report: VmReport, srs: Sequence[SrReport]) -> VmRep
     vm, run = report.vm, host.runs.of(report.vm)
     if report.power is not PowerState.HALTED:
         return replace(report, stall=host.stalls.get(vm.server_id))
-    stall = run.back_off(time.monotonic()) or missing_storage(vm, host.uuid, srs)
+    stall = host.runs.stall(vm.uuid) or missing_storage(vm, host.uuid, srs)
     return replace(report, stall=stall, ending=run.ending or Ending.UNKNOWN)
 
 

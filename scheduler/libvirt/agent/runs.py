@@ -5,6 +5,10 @@ Problem: libvirt forgets a transient domain with its end, and only an event tell
 Idea: the host keeps what the events say in a file for each VM. A run whose end nobody saw counts as a failure: the host has
 lost power, or the guest ended while the agent was away. Crashes in quick succession delay the next start.
 
+When the host shuts down, the service libvirt-guests presses each guest's power button while the agent still runs. The event
+is that of a guest which wants to be off. But the service first lists the guests in a file, and removes that at its next
+start. While the file is there, a guest that ends counts as interrupted, and none starts.
+
 Rejected: restarting the guest here. The controller knows whether it is wanted, and which task may be working on it.
 
 Invariant: the files are hints. Without one, as on a full disk, the controller still restarts the guests of a rebooted host.
@@ -16,6 +20,7 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -30,6 +35,10 @@ STEADY_S: Final = 600.0
 """After a run of this length, earlier crashes no longer count."""
 DELAYS_S: Final = (0, 10, 20, 40, 80, 160, 300)
 """Before the start that follows the first crash in a row, the second, and so on."""
+_SHUTDOWN_LIST: Final = Path("/var/lib/libvirt/libvirt-guests")
+_HOST_SHUTDOWN: Final = Stall(
+    StallReason.HOST_SHUTDOWN, "libvirt-guests has shut it down; it starts when its host or that service starts again"
+)
 
 log = structlog.get_logger("scheduler.agent")
 
@@ -68,6 +77,14 @@ class Run:
         return Stall(StallReason.CRASH_LOOP, f"{text}; libvirt's log on its host says why")
 
 
+def is_shutting_down() -> bool:
+    """Whether libvirt-guests has been stopped in this boot. The list of a disabled service outlasts reboots."""
+    try:
+        return time.time() - _SHUTDOWN_LIST.stat().st_mtime < time.monotonic()
+    except OSError:
+        return False
+
+
 class Runs:
     """Of all VMs of one host."""
 
@@ -92,7 +109,9 @@ class Runs:
         if (vm := next((each for each in self._vms if each.uuid == uuid), None)) is None:
             return
         run, now_s = self.of(vm), time.monotonic()
-        if ending is not None:
+        if ending is not None and run.ending is None and is_shutting_down():
+            self.note_interrupted(uuid)
+        elif ending is not None:
             self._runs[uuid] = run.ended(ending, now_s)
         elif run.ending is not None:
             self._runs[uuid] = replace(run, since_s=now_s, ending=None)
@@ -111,8 +130,14 @@ class Runs:
             if vm.uuid in active or self.of(vm).ending is None:
                 self.note(vm.uuid, None if vm.uuid in active else Ending.FAILURE)
 
+    def stall(self, uuid: str) -> Stall | None:
+        """Why a VM that is off must not start again yet."""
+        if (run := self._runs.get(uuid)) is None or run.ending is not Ending.FAILURE:
+            return None
+        return _HOST_SHUTDOWN if is_shutting_down() else run.back_off(time.monotonic())
+
     def _backing_off(self) -> set[str]:
-        return {uuid for uuid, run in self._runs.items() if run.back_off(time.monotonic())}
+        return {uuid for uuid in self._runs if self.stall(uuid)}
 
     async def keep(self) -> None:
         """Write the files, and change the host's report when a delay is over. Runs until cancelled."""

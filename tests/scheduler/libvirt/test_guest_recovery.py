@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -10,7 +11,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from scheduler.drivers.hypervisor import NextSr, PowerAction, PowerState, Refused
+from scheduler.drivers.hypervisor import NextHost, NextSr, PowerAction, PowerState, Refused
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.stalls import Ending, StallReason
 from scheduler.libvirt.calls.servers import Power
@@ -172,6 +173,23 @@ async def test_a_host_tells_a_crash_from_a_shutdown(site: Site) -> None:
     kill_qemu(host, "s1")
     host.start_agent()
     assert "2 times in a row" in await reports(site, StallReason.CRASH_LOOP, Ending.FAILURE)
+
+
+async def test_a_guest_that_is_shut_down_with_its_host_returns(site: Site) -> None:
+    """It waits while libvirt-guests lists it. A list from an earlier boot means nothing."""
+    host = site.hosts[0]
+    await start_idle(site.pool, host, "s1")
+    listed = host.local.folder / "lib/libvirt/libvirt-guests"
+    listed.write_text(f"default {host.virsh('domuuid', DOMAIN)}\n")
+    host.virsh("shutdown", DOMAIN)
+    await reports(site, StallReason.HOST_SHUTDOWN, Ending.FAILURE)
+    with pytest.raises(NextHost, match="is shutting down"):
+        await site.pool.power("s1", PowerAction.START)
+    os.utime(listed, (0, 0))
+    await reports(site, None, Ending.FAILURE)
+    await site.pool.power("s1", PowerAction.START)
+    host.virsh("destroy", DOMAIN)
+    await reports(site, None, Ending.ORDERLY)
 
 
 @full_size_only
