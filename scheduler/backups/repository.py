@@ -138,7 +138,7 @@ class Repository:
             await self._store.put(name, packed)
             await self._read_block(digest)
 
-        for number, batch in enumerate(batches(sorted(digests))):
+        for number, batch in enumerate(batches(await _ordered(digests))):
             progress(number * BLOCKS_AT_ONCE / len(digests))
             await gather(take, batch)
 
@@ -157,7 +157,7 @@ class Repository:
 
     async def verify(self, digests: Collection[bytes], progress: Progress) -> None:
         """Read these blocks. Raises Damaged."""
-        for number, batch in enumerate(batches(sorted(digests))):
+        for number, batch in enumerate(batches(await _ordered(digests))):
             progress(number * BLOCKS_AT_ONCE / len(digests))
             await gather(self._read_block, batch)
 
@@ -198,7 +198,7 @@ class Repository:
         until_s, digests = manifest.record.blocks_locked_until_s, manifest.digests()
         if base is not None and base.record.blocks_locked_until_s >= until_s:
             digests -= base.digests()
-        for batch in batches(sorted(digests)):
+        for batch in batches(await _ordered(digests)):
             await gather(lambda digest: self._store.lock(self._blocks + digest.hex(), until_s), batch)
         await self._store.lock(self._manifests + manifest.record.id, manifest.record.locked_until_s)
 
@@ -213,9 +213,14 @@ class Repository:
         Damaged, before deleting anything, if a manifest cannot be read.
         """
         listed = {name.removeprefix(self._manifests) for name in await self._store.names(self._manifests)}
-        unused = set(await self._store.names(self._blocks))
+        unused = dict.fromkeys(await self._store.names(self._blocks))
+
+        def keep(manifest: Manifest) -> None:
+            for digest in manifest.digests():
+                unused.pop(self._blocks + digest.hex(), None)
+
         for backup_id in sorted(listed.union(recorded)):
-            unused -= {self._blocks + digest.hex() for digest in (await self.read_manifest(backup_id)).digests()}
+            await trio.to_thread.run_sync(keep, await self.read_manifest(backup_id))
         delete = partial(self._store.delete, confirm=confirm)
         gone = [await gather(delete, batch) for batch in batches(sorted(unused))]
         return all(map(all, gone))
@@ -246,6 +251,18 @@ def unpack_block(packed: bytes, digest: bytes) -> bytes:
     if hashlib.sha256(data).digest() != digest:
         raise Damaged(f"block {digest.hex()[:16]} of the backup does not match its checksum")
     return data
+
+
+async def _ordered(digests: Collection[bytes]) -> list[bytes]:
+    """Sorted, in parts: one sort of a full disk's four million would stop all threads for many seconds."""
+
+    def work() -> list[bytes]:
+        parts: list[list[bytes]] = [[] for _ in range(256)]
+        for digest in digests:
+            parts[digest[0]].append(digest)
+        return [digest for part in parts for digest in sorted(part)]
+
+    return await trio.to_thread.run_sync(work)
 
 
 def batches(items: Sequence[T]) -> Iterable[Sequence[T]]:

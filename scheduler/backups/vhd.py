@@ -3,6 +3,9 @@
 A raw export sends every zero of an empty terabyte; a VHD has only the blocks that hold data. Both directions stream, and
 hold one block.
 
+A VHD's table cannot point beyond 2 TiB. A disk above VHD_BYTES_MAX, which only libvirt hosts have, travels as a block list
+in the VHD's place: magic, the disk's size, a count, that many indexes, and then those blocks. It is never stored.
+
 Source: Microsoft, "Virtual Hard Disk Image Format Specification", 1.0 (2006).
 """
 
@@ -15,9 +18,12 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from scheduler.drivers.hypervisor import Hypervisor, ImageFormat, Refused, TryAgain
+from scheduler.drivers.limits import DISK_BYTES_MAX, VHD_BYTES_MAX
 
 BLOCK_BYTES: Final = 2 << 20
 ZEROS: Final = bytes(BLOCK_BYTES)
+_LIST_MAGIC: Final = b"RSBLOCK1"
+_LIST_HEAD: Final = struct.Struct(">8sQI")
 _SECTOR: Final = 512
 _ALL_SECTORS: Final = b"\xff" * (BLOCK_BYTES // _SECTOR // 8)
 _UNUSED: Final = 0xFFFFFFFF
@@ -39,12 +45,16 @@ class VhdReader:
         self._buffer = bytearray()
         self._position = 0
         self._block_bytes = BLOCK_BYTES
+        self._has_bitmaps = True
         self.size_bytes = 0
         self.offsets: dict[int, int] = {}
         """Where each block is in the file, in the order in which they come."""
 
     async def read_table(self, *, any_block_size: bool = False) -> None:
         """Find out the disk's size and which blocks follow. With `any_block_size`, only `extents` reads them."""
+        if await self._read(0, len(_LIST_MAGIC)) == _LIST_MAGIC:
+            await self._read_list()
+            return
         footer = _FOOTER.unpack(await self._read(0, _FOOTER.size))
         if footer[0] != b"conectix" or footer[-1] != _DYNAMIC:
             raise Refused("the pool's export is not a dynamic VHD")
@@ -62,6 +72,17 @@ class VhdReader:
         used = sorted((sector, index) for index, sector in enumerate(table) if sector != _UNUSED)
         self.offsets = {index: sector * _SECTOR for sector, index in used}
 
+    async def _read_list(self) -> None:
+        _, self.size_bytes, count = _LIST_HEAD.unpack(await self._read(0, _LIST_HEAD.size))
+        count_max = -(-self.size_bytes // BLOCK_BYTES)
+        if not VHD_BYTES_MAX < self.size_bytes <= DISK_BYTES_MAX or count > count_max:
+            raise Refused(f"a list of {count:,} blocks for a disk of {self.size_bytes:,} bytes is invalid")
+        indexes = struct.unpack(f">{count}I", await self._read(_LIST_HEAD.size, 4 * count))
+        if max(indexes, default=0) >= count_max:
+            raise Refused("a listed block lies beyond the end of its disk")
+        self.offsets = {index: _LIST_HEAD.size + 4 * count + at * BLOCK_BYTES for at, index in enumerate(indexes)}
+        self._has_bitmaps = False
+
     async def blocks(self) -> Blocks:
         """All blocks. The stream is read to its end, where the pool says whether the export succeeded."""
         async with aclosing(self.extents()) as extents:
@@ -71,7 +92,7 @@ class VhdReader:
     async def extents(self) -> AsyncGenerator[tuple[int, bytes], None]:
         """Each block's offset in the disk, and its data. The last block ends where the disk does."""
         block_bytes = self._block_bytes
-        bitmap_bytes = -(-block_bytes // (8 * _SECTOR * _SECTOR)) * _SECTOR
+        bitmap_bytes = -(-block_bytes // (8 * _SECTOR * _SECTOR)) * _SECTOR if self._has_bitmaps else 0
         for index, offset in self.offsets.items():
             bitmap = await self._read(offset, bitmap_bytes)
             data = _masked(await self._read(offset + bitmap_bytes, block_bytes), bitmap)
@@ -92,6 +113,11 @@ class VhdReader:
             if piece is None:
                 raise TryAgain("the pool's export of a disk was interrupted")
             self._buffer += piece
+
+
+def listed_disk_bytes(start: bytes | bytearray) -> int:
+    """The size of the disk in a block list that begins so; 0 for anything else."""
+    return _LIST_HEAD.unpack_from(start)[1] if start.startswith(_LIST_MAGIC) and len(start) >= _LIST_HEAD.size else 0
 
 
 def _masked(data: bytes, bitmap: bytes) -> bytes:
@@ -126,6 +152,8 @@ class VhdImage:
     @property
     def size_bytes(self) -> int:
         """Of the file."""
+        if self.disk_bytes > VHD_BYTES_MAX:
+            return _LIST_HEAD.size + len(self.indexes) * (4 + BLOCK_BYTES)
         return self._offset(len(self.indexes)) + _FOOTER.size
 
     @asynccontextmanager
@@ -138,8 +166,11 @@ class VhdImage:
         table_bytes = -(-self.disk_bytes * 4 // (BLOCK_BYTES * _SECTOR)) * _SECTOR
         return _FOOTER.size + _HEADER.size + table_bytes + position * (len(_ALL_SECTORS) + BLOCK_BYTES)
 
-    async def _pieces(self) -> AsyncGenerator[bytes, None]:
-        size = self.disk_bytes
+    def _frame(self) -> tuple[bytes, bytes, bytes]:
+        """What comes before all blocks, before each, and after all."""
+        size, count = self.disk_bytes, len(self.indexes)
+        if size > VHD_BYTES_MAX:
+            return _LIST_HEAD.pack(_LIST_MAGIC, size, count) + struct.pack(f">{count}I", *self.indexes), b"", b""
         table = [_UNUSED] * -(-size // BLOCK_BYTES)
         for position, index in enumerate(self.indexes):
             table[index] = self._offset(position) // _SECTOR
@@ -148,14 +179,19 @@ class VhdImage:
         footer = _with_checksum(_FOOTER.pack(*fields), 64)
         header = _HEADER.pack(b"cxsparse", 2**64 - 1, _FOOTER.size + _HEADER.size, 0x10000, len(table), BLOCK_BYTES)
         head = footer + _with_checksum(header, 36) + struct.pack(f">{len(table)}I", *table)
-        yield head.ljust(self._offset(0), b"\xff")
+        return head.ljust(self._offset(0), b"\xff"), _ALL_SECTORS, footer
+
+    async def _pieces(self) -> AsyncGenerator[bytes, None]:
+        head, bitmap, footer = self._frame()
+        yield head
         expected = iter(self.indexes)
         async with aclosing(self.blocks()) as blocks:
             async for index, data in blocks:
                 if index != next(expected, None):
                     raise TryAgain("the disk changed while it was read")
-                yield _ALL_SECTORS + data
-        yield footer
+                yield bitmap + data
+        if footer:
+            yield footer
 
 
 def _with_checksum(data: bytes, offset: int) -> bytes:

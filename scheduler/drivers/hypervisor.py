@@ -587,7 +587,7 @@ class Hypervisor(Protocol):
 
     def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Its bytes as a file of that format, in pieces of at most a few MiB. Raises Gone, and WrongState while a running
-        server writes to it (take a snapshot first)."""
+        server writes to it (take a snapshot first). See `scheduler.backups.vhd` for a disk too large for a VHD."""
         ...
 
     async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:

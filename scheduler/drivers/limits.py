@@ -6,8 +6,10 @@ from typing import Final
 
 from scheduler.errors import RequestError
 
-DISK_BYTES_MAX: Final = 2040 << 30
-"""What a VHD can hold. Backups and volume moves send every pool's disks in that format, so no disk may be larger."""
+DISK_BYTES_MAX: Final = 8 << 40
+"""A pool may allow less: see `Traits.disk_bytes_max`. At twice this, a layer's map on the ring outgrows its messages."""
+VHD_BYTES_MAX: Final = 2040 << 30
+"""What a VHD can hold. That limits images, and disks on XCP-ng."""
 RATE_MAX: Final = 10**12
 """Of IOPS and of bytes a second: beyond any storage."""
 BYTES_PER_S_MIN: Final = 1024
@@ -26,4 +28,12 @@ def check_disk_bytes(size_bytes: int) -> int:
     """A size that a disk can have. RequestError."""
     if not 1 << 20 <= size_bytes <= DISK_BYTES_MAX:
         raise RequestError(f"a disk of {size_bytes:,} bytes is outside 1 MiB..{DISK_BYTES_MAX >> 30} GiB")
+    return size_bytes
+
+
+def check_image_bytes(size_bytes: int) -> int:
+    """A size that the disk in an image can have. RequestError."""
+    if not 1 << 20 <= size_bytes <= VHD_BYTES_MAX:
+        limits = f"1 MiB..{VHD_BYTES_MAX >> 30} GiB, the limits of an image"
+        raise RequestError(f"a disk of {size_bytes:,} bytes is outside {limits}")
     return size_bytes

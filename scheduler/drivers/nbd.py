@@ -35,8 +35,8 @@ _ACK, _CONTEXT = 1, 4
 _READ, _WRITE, _DISCONNECT, _FLUSH, _ZERO, _BLOCK_STATUS = 0, 1, 2, 3, 6, 7
 _LAST_CHUNK: Final = 1
 _DATA, _STATUS, _ERROR = 1, 5, 1 << 15
-_STATUS_BYTES_MAX: Final = 1 << 30
-"""How much of a disk one request for extents covers."""
+_STATUS_BYTES_MAX: Final = (4 << 30) - (2 << 20)
+"""How much of a disk one request for extents covers. Its length has 32 bits."""
 _FLUSH_S_MAX: Final = 600.0
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from scheduler.drivers.limits import DISK_BYTES_MAX
+from scheduler.drivers.limits import VHD_BYTES_MAX
 
 _BUSES: Final = {"xvd": "xen", "vd": "virtio", "sd": "scsi"}
 
@@ -29,7 +29,7 @@ class Traits:
     """Whether a disk can grow while its server runs."""
     hypervisor: str = "xen"
     """What runs the guests of hosts that do not say: `kvm`, `xen` or `emulation`."""
-    disk_bytes_max: int = DISK_BYTES_MAX
+    disk_bytes_max: int = VHD_BYTES_MAX
     """The largest disk. More than `DISK_BYTES_MAX` has no effect."""
     disks_max: int = 255
     """Disks and volumes in one server, without its config drive and CD."""

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from ring.messages import short
-from scheduler.drivers.limits import DISK_BYTES_MAX
+from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.errors import RequestError
 from scheduler.images.allow_list import AllowList
 from scheduler.images.formats import BadImage, truncated
@@ -145,7 +145,7 @@ def download(
     """
     if not is_url(url) or re.match(r"[^/]*//[^/]*@", url):
         raise BadImage("only http and https URLs without a user and password are downloaded")
-    room_bytes = min(DISK_BYTES_MAX, shutil.disk_usage(target.parent).free)
+    room_bytes = min(VHD_BYTES_MAX, shutil.disk_usage(target.parent).free)
     try:
         request = urllib.request.Request(url.strip().replace(" ", "%20"), headers={"User-Agent": "ringstead"})
         with _opener(allowed, connected).open(request, timeout=STALL_S) as answer, target.open("wb") as file:

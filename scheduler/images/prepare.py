@@ -17,7 +17,7 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from scheduler.drivers.limits import DISK_BYTES_MAX, check_disk_bytes
+from scheduler.drivers.limits import VHD_BYTES_MAX, check_image_bytes
 from scheduler.images import formats, qemu
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage
 from scheduler.images.vhd import read_vhd
@@ -116,14 +116,14 @@ def identify(path: Path) -> tuple[str, bytes]:
 
 def _raw(disk: DiskFile, head: bytes) -> Prepared:
     known = formats.check_raw(head, disk.disk_bytes)
-    check_disk_bytes(disk.disk_bytes)
+    check_image_bytes(disk.disk_bytes)
     notes = () if known else ("it has no partition table and no known file system, so no server will boot from it",)
     return Prepared("raw", (disk,), _firmware(head), notes=notes)
 
 
 def _dynamic_vhd(path: Path) -> Prepared:
     vhd = read_vhd(path)
-    return Prepared("vhd", (DiskFile(path, check_disk_bytes(vhd.disk_bytes)),), _firmware(vhd.head))
+    return Prepared("vhd", (DiskFile(path, check_image_bytes(vhd.disk_bytes)),), _firmware(vhd.head))
 
 
 def _firmware(head: bytes) -> Firmware:
@@ -153,8 +153,8 @@ def _decompress(path: Path, compression: str, target: Path, progress: Callable[[
                 plain.seek(len(piece), 1)
             else:
                 plain.write(piece)
-            if plain.tell() > DISK_BYTES_MAX:
-                raise BadImage(f"it decompresses to more than {DISK_BYTES_MAX >> 30} GiB")
+            if plain.tell() > VHD_BYTES_MAX:
+                raise BadImage(f"it decompresses to more than {VHD_BYTES_MAX >> 30} GiB")
             progress(file.tell() / size_bytes)
         plain.truncate()
     return target

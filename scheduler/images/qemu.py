@@ -24,7 +24,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from scheduler.drivers.limits import check_disk_bytes
+from scheduler.drivers.limits import check_image_bytes
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage, truncated
 from scheduler.images.sandbox import MEMORY_BYTES_MAX, confined
 
@@ -55,7 +55,7 @@ def convert(path: Path, image_format: str, target: Path, progress: Callable[[flo
     with closing(_run(["info", "--output=json"], path, source)) as lines:
         info = "".join(islice(lines, _INFO_LINES_MAX))
     try:
-        disk_bytes = check_disk_bytes(int(json.loads(info)["virtual-size"]))
+        disk_bytes = check_image_bytes(int(json.loads(info)["virtual-size"]))
     except json.JSONDecodeError:
         raise BadImage(f"it has too many snapshots or bitmaps; {_FLATTEN}") from None
     for _ in _run(["check", "-q"], path, source):
@@ -69,12 +69,12 @@ def convert(path: Path, image_format: str, target: Path, progress: Callable[[flo
 
 def convert_raw(path: Path, disk_bytes: int, target: Path, progress: Callable[[float], None]) -> None:
     """Write the first `disk_bytes` of a file as a dynamic VHD. RequestError."""
-    _write_vhd(path, _source(path, driver="raw", size=check_disk_bytes(disk_bytes)), disk_bytes, target, progress)
+    _write_vhd(path, _source(path, driver="raw", size=check_image_bytes(disk_bytes)), disk_bytes, target, progress)
 
 
 def convert_vhd(path: Path, disk_bytes: int, target: Path, progress: Callable[[float], None]) -> None:
     """Write a dynamic VHD anew, in the order in which pools read it. RequestError."""
-    check_disk_bytes(disk_bytes)
+    check_image_bytes(disk_bytes)
     # For files of most tools, qemu would otherwise compute a smaller size from the geometry.
     _write_vhd(path, _source(path, driver="vpc", force_size_calc="current_size"), disk_bytes, target, progress)
 

@@ -30,7 +30,7 @@ from defusedxml.ElementTree import fromstring
 
 from ring.messages import short
 from ring.xml_limits import check_xml
-from scheduler.drivers.limits import check_disk_bytes
+from scheduler.drivers.limits import check_image_bytes
 from scheduler.images.formats import BadImage
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
@@ -126,7 +126,7 @@ def _vm_and_disks(objects: Mapping[str, Mapping[str, Any]]) -> tuple[Mapping[str
     if not 1 <= len(vbds) <= DISKS_MAX:
         raise BadImage(f"its VM has {len(vbds)} disks; a template has 1 to {DISKS_MAX}")
     refs = [text(vbd, "VDI") for vbd in sorted(vbds, key=lambda vbd: number(vbd, "userdevice"))]
-    return vm, {ref: check_disk_bytes(number(objects.get("VDI", {}).get(ref), "virtual_size")) for ref in refs}
+    return vm, {ref: check_image_bytes(number(objects.get("VDI", {}).get(ref), "virtual_size")) for ref in refs}
 
 
 def _write_disk(members: Iterator[Member], path: Path, size_bytes: int) -> None:

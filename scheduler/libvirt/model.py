@@ -14,6 +14,7 @@ from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
 from scheduler.drivers.imports import ImportState
+from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.overhead import qemu_growth_mib
 from scheduler.drivers.replication import Replication
 from scheduler.drivers.stalls import Ending, Stall
@@ -268,6 +269,8 @@ class Report:
     """`HOST:PORT` of its disk service. Empty if it has none, as on Xen and in earlier versions."""
     ring_config: str = ""
     """`RingConfig.digest` of the last `ConfigureRing`. Empty before that."""
+    disk_bytes_max: int = VHD_BYTES_MAX
+    """The largest disk that its agent takes. The default is that of earlier versions."""
 
 
 def local_sr(host: str) -> str:

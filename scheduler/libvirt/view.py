@@ -24,6 +24,7 @@ from scheduler.drivers.hypervisor import (
     SrFacts,
     VmFacts,
 )
+from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.replication import RING
 from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
@@ -207,6 +208,7 @@ class View:
             overhead_mib=max(OVERHEAD_MIB.get(kind, OVERHEAD_MIB["kvm"]) for kind in kinds or {"kvm"}),
             grows_attached_disks="xen" not in kinds,
             disks_max=DISKS_MAX,
+            disk_bytes_max=min((each.report.disk_bytes_max for each in self.hosts.values()), default=VHD_BYTES_MAX),
             makes_vlans=False,
             moves_cds=True,
         )

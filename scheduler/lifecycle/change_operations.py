@@ -5,6 +5,7 @@ A server's record changes when its task has succeeded. Only a new name is record
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -13,6 +14,7 @@ from sqlalchemy.exc import IntegrityError
 from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.limits import check_disk_bytes
+from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, record_pending
 from scheduler.lifecycle.display_names import names_for
@@ -62,8 +64,12 @@ def resize_server(
     *,
     revertible: bool = False,
     or_hard: bool = False,
+    traits: Mapping[str, Traits] | None = None,
 ) -> Work:
-    """To a flavor, a root disk size, or both. Without a size, the disk grows to the flavor's if that is larger."""
+    """To a flavor, a root disk size, or both. Without a size, the disk grows to the flavor's if that is larger.
+
+    `traits` are by pool id.
+    """
     server = idle_server(desk, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
     if not flavor_name and not disk_bytes:
@@ -74,6 +80,9 @@ def resize_server(
         if check_disk_bytes(disk_bytes) < server.disk_bytes:
             raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
         wanted = replace(wanted, disk_bytes=disk_bytes)
+    bytes_max = (traits or {}).get(server.pool_id, Traits()).disk_bytes_max
+    if wanted.disk_bytes > max(bytes_max, server.disk_bytes):
+        raise RequestError(f"a disk in the pool of server {server.name} has at most {bytes_max >> 30} GiB")
     before = ServerSize(flavor=server.flavor, memory_mib=server.memory_mib, vcpus=server.vcpus, options=server.options)
     wanted = replace(wanted, resized_from=before if revertible and flavor_name else ServerSize())
     data = ResizeData(start=_runs(server), wanted=wanted, or_hard=or_hard, from_host=server.host_id)

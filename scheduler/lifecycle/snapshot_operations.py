@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from scheduler.drivers.limits import check_image_bytes
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.operations import (
@@ -81,6 +82,7 @@ def capture_image(
 ) -> tuple[ImageRecord, TaskRecord]:
     """An image from a server's disk; its record is there at once, `saving`. It is the cloud's unless `private`."""
     server = idle_server(desk, name, project)
+    check_image_bytes(max(server.disk_bytes, 1 << 20))
     image = ImageRecord(
         desk.new_id(),
         image_name,

@@ -11,7 +11,7 @@ from typing import Any, Final
 from sqlalchemy import select
 
 from scheduler import references
-from scheduler.drivers.limits import check_disk_bytes
+from scheduler.drivers.limits import check_disk_bytes, check_image_bytes
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
@@ -470,7 +470,7 @@ def register_image(
     check_name("image", name)
     if image_format not in ("raw", "vhd", "iso"):
         raise RequestError(f"image format {image_format!r} is not raw, vhd or iso")
-    check_disk_bytes(disk_bytes)
+    check_image_bytes(disk_bytes)
     image = ImageRecord(
         desk.new_id(),
         name,

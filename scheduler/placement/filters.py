@@ -192,7 +192,9 @@ def _disk_sentence(inventory: Inventory, request: ServerRequest, index: int) -> 
             return reasons.SR_TYPE, f"no SR in reach{offers} takes disk {disk.disk_id}"
         if largest < disk.size_bytes:
             needs = f"disk {disk.disk_id} needs {-(-disk.size_bytes // MIB)} MiB"
-            return reasons.SR_SPACE, f"{needs}, the SRs in reach take {largest // MIB} MiB at most"
+            is_allowed = any(inventory.srs[sr].allows(disk.size_bytes) for sr in inventory.in_reach(index))
+            kind = reasons.SR_SPACE if is_allowed else reasons.DISK_SIZE
+            return kind, f"{needs}, the SRs in reach take {largest // MIB} MiB at most"
         if disk.storage and not any(suits(inventory.srs[sr], disk) for sr in inventory.in_reach(index)):
             return reasons.SR_TYPE, f"reaches no {disk.storage} storage, which disk {disk.disk_id} needs"
     count = sum(not stays(inventory, index, disk) for disk in request.disks)

@@ -121,6 +121,8 @@ def place_volume(
             kind = reasons.NO_LIMITS
         elif not suits(sr, disk) or (disk.volume_type is not None and disk.volume_type not in sr.volume_types):
             kind = reasons.SR_TYPE
+        elif not sr.allows(disk.size_bytes):
+            kind = reasons.DISK_SIZE
         elif largest[index] < disk.size_bytes:
             kind = reasons.SR_SPACE
         else:
@@ -240,7 +242,7 @@ def _no_sr_message(request: VolumeRequest, counts: dict[str, int]) -> str:
     disk = request.disk
     # Storage that the server's host does not reach, or of another kind, is no news while there is some that would do.
     kinds = counts.keys() - {reasons.DISK_REACH} or counts.keys()
-    if not kinds.isdisjoint((reasons.SR_SPACE, reasons.NO_LIMITS)):
+    if not kinds.isdisjoint((reasons.SR_SPACE, reasons.DISK_SIZE, reasons.NO_LIMITS)):
         kinds = kinds - {reasons.SR_TYPE}
     why = reasons.advice(kinds) if counts else _NO_HOSTS
     return f"no storage can take volume {disk.name or disk.disk_id} ({-(-disk.size_bytes // MIB)} MiB): {why}"

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from scheduler.drivers.limits import VHD_BYTES_MAX
+
 CHOSEN: Final = "chosen"
 OUTWEIGHED: Final = "outweighed"
 """It could have been; another is better."""
@@ -36,6 +38,8 @@ SR_TYPE: Final = "sr-type"
 NO_LIMITS: Final = "cannot-enforce-limits"
 """The SR's pool cannot enforce the volume type's limits on IOPS and bandwidth."""
 SR_SPACE: Final = "sr-space"
+DISK_SIZE: Final = "disk-size"
+"""A disk is larger than the pool allows."""
 CLOSED: Final = "closed"
 """At commit: the host or SR takes nothing new now, or is gone."""
 RESERVE: Final = "reserve"
@@ -54,6 +58,10 @@ _ADVICE: Final[Mapping[str, tuple[str, str]]] = {
         "choose a smaller flavor, delete servers, add a host, or have an administrator change `keep_room_for`",
     ),
     SR_SPACE: ("storage lacks room", "ask for less, delete volumes or snapshots, or add storage"),
+    DISK_SIZE: (
+        "the pool takes no disk of that size",
+        f"above {VHD_BYTES_MAX >> 30} GiB, choose libvirt hosts, which must all be upgraded",
+    ),
     NO_LIMITS: ("the storage cannot enforce the limits of its volume type", "choose a type without limits"),
     SR_TYPE: ("no usable storage is of the requested kind", "choose another volume type or storage"),
     DISK_REACH: ("its disks and its host would be out of each other's reach", "move the disks to shared storage"),

@@ -192,6 +192,10 @@ class Sr:
         if not self.shared and len(self.host_ids) > 1:
             raise InventoryError(f"SR {self.sr_id} is not shared and {len(self.host_ids)} hosts reach it")
 
+    def allows(self, size_bytes: int) -> bool:
+        """Whether a disk may be so large, if there is room."""
+        return self.disk_bytes_max is None or size_bytes <= self.disk_bytes_max
+
     @property
     def zone(self) -> Zone:
         """Its availability zone."""

@@ -29,6 +29,7 @@ class ResizeServer(InProject[ServerWork]):
     """As in `SwitchServer`."""
 
     async def perform(self, context: Context) -> ServerWork:
+        traits = {pool_id: link.traits for pool_id, link in context.controller.tools.pools.links.items()}
         work = await begin_work(
             context,
             lambda d: changes.resize_server(
@@ -39,6 +40,7 @@ class ResizeServer(InProject[ServerWork]):
                 self.disk_bytes,
                 revertible=self.revertible,
                 or_hard=self.or_hard,
+                traits=traits,
             ),
         )
         await await_claim(context.controller, work.task_id, f"server {work.server.record.name} keeps its size")

@@ -17,7 +17,7 @@ from sqlalchemy import Connection
 
 from ring.messages import short
 from scheduler.drivers.hypervisor import ImageSource
-from scheduler.drivers.limits import DISK_BYTES_MAX, check_disk_bytes
+from scheduler.drivers.limits import DISK_BYTES_MAX, check_image_bytes
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.images import receive
 from scheduler.images.formats import BadImage
@@ -289,7 +289,7 @@ def _filled(image: ImageRecord, got: receive.Received) -> ImageRecord:
         transfer_id="",
         format=got.prepared.format,
         size_bytes=got.disk.size_bytes,
-        disk_bytes=check_disk_bytes(max(got.prepared.disks[0].disk_bytes, 1 << 20)),
+        disk_bytes=check_image_bytes(max(got.prepared.disks[0].disk_bytes, 1 << 20)),
         object_name=got.disk.name,
         checksum=got.disk.md5,
         firmware=image.firmware or got.prepared.firmware,

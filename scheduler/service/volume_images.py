@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import ClassVar, Final
 
 from ring.messages import short
+from scheduler.drivers.limits import check_image_bytes
 from scheduler.errors import RequestError
 from scheduler.images import export, qemu
 from scheduler.lifecycle.display_names import names_for
@@ -55,6 +56,7 @@ class UploadVolume(InProject[ImageWork]):
             volume = idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE, VolumeState.IN_USE)
             if volume.server_id and not self.force:
                 raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or upload it with force")
+            check_image_bytes(max(volume.size_bytes, 1 << 20))
             room_bytes = self._room_bytes(desk, volume, context.controller.self_service.image_bytes_max)
             image = self._image(desk, volume)
             store.add(desk.connection, image)

@@ -10,6 +10,7 @@ import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import HostFacts, PowerState, VmFacts
+from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.drivers.stalls import Ending, Stall, StallReason
 from scheduler.libvirt.agent import tpm
 from scheduler.libvirt.agent.channel import Channel, Handlers
@@ -121,6 +122,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         definitions,
         await service_address(host),
         ring_config,
+        disk_bytes_max=DISK_BYTES_MAX,
     )
 
 

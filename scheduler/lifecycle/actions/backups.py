@@ -365,7 +365,8 @@ async def restore_for_test(job: Job) -> Outcome:
 async def _restore_disks(job: Job, manifest: Manifest) -> None:
     """One at a time, each to the storage that has most room."""
     for index, disk in enumerate(manifest.record.disks):
-        rooms = ((room, sr_id) for sr_id, room in (await room_by_sr(job)).items() if sr_id != RING_SR)
+        unfit = {RING_SR, *(sr.sr_id for sr in job.tools.chooser.srs() if not sr.allows(disk.size_bytes))}
+        rooms = ((room, sr_id) for sr_id, room in (await room_by_sr(job)).items() if sr_id not in unfit)
         room, sr_id = max(rooms, default=(0, ""))
         if room < disk.size_bytes:
             raise NextSr(f"no storage has {disk.size_bytes:,} bytes free for a test restore of disk {disk.name}")

@@ -28,6 +28,7 @@ from scheduler.lifecycle.requests import volume_request_of
 from scheduler.lifecycle.task_data import VolumeMoveData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.zones import RecordedZones, preferred_zone
+from scheduler.placement import reasons
 from scheduler.placement.claim import Batch, Claim, Role
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Sr, zone_name
@@ -98,7 +99,10 @@ async def claim_volume_target(job: Job) -> Outcome:
 async def _best_sr(job: Job, volume: VolumeRecord, suitable: list[Sr], size_bytes: int) -> Sr:
     """One in the same pool, a shared one, the emptiest. NoValidSr."""
     data, room = job.data(VolumeMoveData), await room_by_sr(job)
-    fitting = [sr for sr in suitable if room.get(sr.sr_id, 0) >= size_bytes]
+    allowing = [sr for sr in suitable if sr.allows(size_bytes)]
+    if suitable and not allowing:
+        raise NoValidSr(f"volume {volume.name} cannot move there: {reasons.advice([reasons.DISK_SIZE])}", {})
+    fitting = [sr for sr in allowing if room.get(sr.sr_id, 0) >= size_bytes]
     if not fitting:
         kind = f" of type {data.volume_type}" if data.volume_type else ""
         unable = [sr for sr in job.tools.chooser.srs() if data.volume_type in sr.unenforced_types]

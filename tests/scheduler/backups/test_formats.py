@@ -37,6 +37,26 @@ async def read(pieces: AsyncIterator[bytes]) -> dict[int, bytes]:
     return {index: data async for index, data in reader.blocks()}
 
 
+@pytest.mark.parametrize("indexes", [[], [0, 1 << 20, (1 << 22) - 1], [1 << 22]])
+async def test_a_disk_too_large_for_a_vhd_travels_as_a_block_list(indexes: list[int]) -> None:
+    """Its length follows the data, and a block beyond the disk's end is refused."""
+    wanted = {index: index.to_bytes(4, "big").ljust(BLOCK_BYTES, b"x") for index in indexes}
+
+    async def blocks() -> Blocks:
+        for block in wanted.items():
+            yield block
+
+    async with (image := VhdImage(8 << 40, indexes, blocks)).open() as pieces:
+        file = b"".join([piece async for piece in pieces])
+    assert len(file) == image.size_bytes < len(indexes) * BLOCK_BYTES + 100
+    async with Image(file).open() as pieces:
+        if indexes == [1 << 22]:
+            with pytest.raises(Refused, match="beyond the end"):
+                await read(pieces)
+        else:
+            assert await read(pieces) == wanted
+
+
 async def test_unused_sectors_of_a_small_block_are_zeros() -> None:
     """Also where a block has fewer sectors than a byte of its bitmap has bits."""
     footer = struct.pack(">8s8xQ24xQ4xI448x", b"conectix", 512, 1024, 3)

@@ -11,7 +11,7 @@ import trio
 from scheduler.lifecycle.actions.level import plan_moves
 from scheduler.lifecycle.operations import BlockDevice
 from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.service import hosts, images, servers, volumes
+from scheduler.service import changes, hosts, images, servers, volumes
 from scheduler.service.errors import ServiceError
 from tests.scheduler.lifecycle.world import GIB, MIB
 from tests.scheduler.spanning import QEMU, SpanningCloud, spanning_cloud, spanning_world
@@ -63,8 +63,10 @@ async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.a
     """For new servers and volumes, and for later growth and attachment."""
     cloud.pool.traits = replace(QEMU, disks_max=2, disk_bytes_max=2 * GIB)
     await cloud.look()
-    with pytest.raises(ServiceError, match="no storage can take"):
+    with pytest.raises(ServiceError, match="the pool takes no disk of that size"):
         await cloud.ask(volumes.CreateVolume("large", "demo", 3 * GIB))
+    with pytest.raises(ServiceError, match="the pool takes no disk of that size"):
+        await cloud.create("large", disk_bytes=3 * GIB)
     with pytest.raises(ServiceError, match="more disks than hosts allow"):
         await cloud.create("many", block_devices=[BlockDevice(size_bytes=GIB)] * 2)
     await cloud.create("web", block_devices=[BlockDevice(size_bytes=GIB)])
@@ -72,6 +74,8 @@ async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.a
     assert "at most 2 disks" in (await cloud.attempt(volumes.AttachVolume("data", "demo", "web"))).error
     with pytest.raises(ServiceError, match="at most 2 GiB"):
         await cloud.ask(volumes.ExtendVolume("data", "demo", 3 * GIB))
+    with pytest.raises(ServiceError, match="at most 2 GiB"):
+        await cloud.ask(changes.ResizeServer("web", "demo", disk_bytes=3 * GIB))
 
 
 async def test_a_pool_limits_storage_moves(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:

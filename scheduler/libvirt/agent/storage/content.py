@@ -14,7 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from scheduler.backups.vhd import BLOCK_BYTES, VhdReader
+from scheduler.backups.vhd import BLOCK_BYTES, VhdReader, listed_disk_bytes
 from scheduler.drivers.hypervisor import Progress, Refused, TryAgain
 from scheduler.drivers.nbd import NbdClient
 from scheduler.images import vhd
@@ -45,17 +45,18 @@ class Content:
 async def uploaded(upload: Upload, pieces: AsyncIterator[bytes]) -> Content:
     """Reads the beginning of an image. Raises Refused if it is not of its format; later, TryAgain if its length is wrong."""
     whole = _of_length(pieces, upload.size_bytes)
-    start = bytearray()
-    try:
+    start, size_bytes = bytearray(), 0
+    async with aclosing(whole):
         async for piece in whole:
             start += piece
+            if upload.format == "vhd" and (size_bytes := listed_disk_bytes(start)):
+                break  # a block list, which its reader checks
             if len(start) >= max(HEAD_BYTES, vhd.metadata_bytes(bytes(start)) if upload.format == "vhd" else 0):
                 break
+    if not size_bytes:
         size_bytes = disk_bytes(bytes(start[:HEAD_BYTES]), upload.size_bytes, upload.format)
         if upload.format == "vhd" and (fault := vhd.stream_fault(bytes(start), upload.size_bytes)):
             raise Refused(f"the image's VHD cannot be imported: {fault}; create the image again, which converts it")
-    finally:
-        await whole.aclose()
     file = _of_length(pieces, upload.size_bytes, bytes(start))
     if upload.format == "raw":
         return Content(size_bytes, size_bytes, _consecutive(file))

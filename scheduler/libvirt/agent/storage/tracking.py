@@ -65,7 +65,8 @@ class Tracking:
 
     def with_written(self, blocks: list[int]) -> Tracking:
         """After a layer's bitmap was read."""
-        marks = (m if m.lost else replace(m, blocks=packed([*unpacked(m.blocks), *blocks])) for m in self.marks)
+        added = _bits(blocks)
+        marks = (m if m.lost or not added else replace(m, blocks=_union(m.blocks, added)) for m in self.marks)
         return Tracking(tuple(marks), has_bitmap=True)
 
     def with_mark(self, snapshot_id: str) -> Tracking:
@@ -82,14 +83,27 @@ class Tracking:
 
 def packed(blocks: Iterable[int]) -> str:
     """Indexes of blocks as text: one bit for each, compressed."""
-    bits = bytearray()
-    for index in blocks:
-        bits.extend(bytes(max(0, index // 8 + 1 - len(bits))))
-        bits[index // 8] |= 1 << index % 8
-    return base64.b64encode(zlib.compress(bits)).decode() if bits else ""
+    return _union("", _bits(blocks))
 
 
 def unpacked(text: str) -> list[int]:
     """The reverse of `packed`, ascending."""
-    bits = zlib.decompress(base64.b64decode(text)) if text else b""
-    return [at * 8 + bit for at, byte in enumerate(bits) if byte for bit in range(8) if byte >> bit & 1]
+    return [at * 8 + bit for at, byte in enumerate(_expanded(text)) if byte for bit in range(8) if byte >> bit & 1]
+
+
+def _bits(blocks: Iterable[int]) -> int:
+    indexes = list(blocks)
+    bits = bytearray(max(indexes, default=0) // 8 + 1)
+    for index in indexes:
+        bits[index >> 3] |= 1 << (index & 7)
+    return int.from_bytes(bits, "little")
+
+
+def _union(text: str, added: int) -> str:
+    """As one number, since a disk has up to four million blocks and guests on the ring wait for this."""
+    bits = int.from_bytes(_expanded(text), "little") | added
+    return base64.b64encode(zlib.compress(bits.to_bytes(-(-bits.bit_length() // 8), "little"))).decode() if bits else ""
+
+
+def _expanded(text: str) -> bytes:
+    return zlib.decompress(base64.b64decode(text)) if text else b""

@@ -218,6 +218,28 @@ async def test_a_merge_waits_for_room(path: Path, tmp_path: Path, monkeypatch: p
     assert len(await storage.chain("d")) == 1
 
 
+async def test_a_merge_that_gives_way_keeps_track_of_changes(
+    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its killed `qemu-img` leaves a broken bitmap in the layer that it was reading."""
+    host, storage = host_at(tmp_path / "a", path)
+    await storage.create(replace(DISK, size_bytes=8 << 20))
+    await storage.change("d", lambda disk: replace(disk, unfinished=False))
+    await storage.track("d", None)
+    await snapshot(storage, "s")
+    await write(storage, 1, 5 << 20)
+    await storage.delete("s")
+
+    async def killed(layer: Path) -> None:
+        await trio.run_process(["qemu-io", "-c", "sigraise 9", "--image-opts", qemu.qcow2(layer).options], check=False)
+        raise TryAgain("another operation needs the disk")
+
+    monkeypatch.setattr(qemu, "commit", killed)
+    assert not await merging.merge_all(host, storage)
+    await snapshot(storage, "backup-1")
+    assert unpacked((await storage.settle("d", None)).tracking.mark("s").blocks) == [0, 1, 2]
+
+
 @pytest.mark.parametrize("rival", ["writes from another host", "wants the lock"])
 async def test_a_merge_gives_way(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rival: str) -> None:
     """What another host writes while the merging one is stalled is kept, and a call on the same host does not wait."""
