@@ -1,9 +1,10 @@
-"""Sparse disks of 8 TiB on real libvirt hosts (zone z3), with data beyond 2 and 4 TiB and in the last sector."""
+"""Sparse disks of 8 TiB on real libvirt hosts (zones z3 to z5), with data beyond 2 and 4 TiB and in the last sector."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, aclosing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -38,11 +39,19 @@ WRITTEN = {2 * TIB: 1, 4 * TIB: 2, LAST: 3}
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[TestHosts]:
     """Their storage claims 100 TiB."""
-    with TestHosts(3, agents=False, ring=True, zone=3) as made:
+    with TestHosts(3, agents=False, ring=True) as made:
         for host in made.hosts:
             host.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=100T,mode=755", "tmpfs", host.folder / "disks")
+            host.config = replace(host.config, zone=host.config.zone + 2)
             host.start_agent()
         trio.run(made.configure_ring)
+        yield made
+
+
+@pytest.fixture(scope="module")
+def stack(hosts: TestHosts) -> Iterator[ExitStack]:
+    """Storage servers stay to the end: erasing 8 TiB on iSCSI, to remove that storage, would take hours."""
+    with ExitStack() as made:
         yield made
 
 
@@ -90,8 +99,8 @@ async def test_a_large_volume_is_backed_up_restored_and_moved(hosts: TestHosts, 
     assert len(manifest.decode(stored, backup.id).blocks[0]) == len(every)
 
 
-@pytest.mark.parametrize("kind", ["directory", "ring", pytest.param("iSCSI", marks=needs_tgt), "Ceph"])
-async def test_each_kind_of_storage_holds_a_large_disk(hosts: TestHosts, kind: str) -> None:
+@pytest.mark.parametrize("kind", ["directory", "ring", "Ceph", pytest.param("iSCSI", marks=needs_tgt)])
+async def test_each_kind_of_storage_holds_a_large_disk(hosts: TestHosts, stack: ExitStack, kind: str) -> None:
     """It is filled as in a restore, grown, written, captured as for a backup, and moved with its running server."""
     pool = hosts.pool()
     (_, local), (there, other) = [await place_of(pool, host) for host in hosts.hosts[:2]]
@@ -100,26 +109,25 @@ async def test_each_kind_of_storage_holds_a_large_disk(hosts: TestHosts, kind: s
     async def blocks() -> Blocks:
         yield 2 * TIB // BLOCK_BYTES, b"\1".ljust(BLOCK_BYTES, b"\0")
 
-    with ExitStack() as stack:
-        if kind == "iSCSI":
-            sr = (await pool.storages.add(stack.enter_context(Tgt(hosts)).new_lun(40 * TIB))).id
-        elif kind == "Ceph":
-            sr = (await pool.storages.add(stack.enter_context(Ceph(hosts)).new_pool())).id
-        else:
-            sr = RING_SR if kind == "ring" else local
-        await pool.create_disk(DiskSpec(disk, "d", 0, sr, VhdImage(3 * TIB, [2 * TIB // BLOCK_BYTES], blocks)))
-        await pool.resize_disk(disk, DISK_BYTES_MAX)
-        await start_idle(pool, hosts[0], name)
-        await pool.attach_disk(name, disk)
-        is_tracked = not await pool.backups.track_changes(disk)
-        older, newer = f"backup-{name}-1", f"backup-{name}-2"
-        for offset, snapshot in ((4 * TIB, older), (LAST, newer)):
-            write_through_qemu(hosts[0], name, 1, offset, SECTOR, WRITTEN[offset])
-            await pool.backups.snapshot_together([(disk, snapshot, "d")])
-        assert await sectors(pool, older) == {2 * TIB: 1, 4 * TIB: 2}
-        assert is_tracked == (kind in ("directory", "ring"))
-        if is_tracked:
-            assert await pool.backups.changed_blocks(older, newer, BLOCK_BYTES) == [LAST // BLOCK_BYTES]
-        await pool.migrate(name, Migration(there, {f"{name}-root": other, disk: other if sr == local else sr}))
-        await pool.destroy_server(name)
-        assert await sectors(pool, disk) == WRITTEN
+    if kind == "iSCSI":
+        sr = (await pool.storages.add(stack.enter_context(Tgt(hosts)).new_lun(40 * TIB))).id
+    elif kind == "Ceph":
+        sr = (await pool.storages.add(stack.enter_context(Ceph(hosts)).new_pool())).id
+    else:
+        sr = RING_SR if kind == "ring" else local
+    await pool.create_disk(DiskSpec(disk, "d", 0, sr, VhdImage(3 * TIB, [2 * TIB // BLOCK_BYTES], blocks)))
+    await pool.resize_disk(disk, DISK_BYTES_MAX)
+    await start_idle(pool, hosts[0], name)
+    await pool.attach_disk(name, disk)
+    is_tracked = not await pool.backups.track_changes(disk)
+    older, newer = f"backup-{name}-1", f"backup-{name}-2"
+    for offset, snapshot in ((4 * TIB, older), (LAST, newer)):
+        write_through_qemu(hosts[0], name, 1, offset, SECTOR, WRITTEN[offset])
+        await pool.backups.snapshot_together([(disk, snapshot, "d")])
+    assert await sectors(pool, older) == {2 * TIB: 1, 4 * TIB: 2}
+    assert is_tracked == (kind in ("directory", "ring"))
+    if is_tracked:
+        assert await pool.backups.changed_blocks(older, newer, BLOCK_BYTES) == [LAST // BLOCK_BYTES]
+    await pool.migrate(name, Migration(there, {f"{name}-root": other, disk: other if sr == local else sr}))
+    await pool.destroy_server(name)
+    assert await sectors(pool, disk) == WRITTEN

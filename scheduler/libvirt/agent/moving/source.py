@@ -31,8 +31,10 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.moving.tunnels import send_domain
 from scheduler.libvirt.agent.power import state_of
 from scheduler.libvirt.agent.ring import renew_connections
+from scheduler.libvirt.agent.storage.base import Running
+from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, MoveVm, PrepareTarget, Readdress
-from scheduler.libvirt.model import Move, Slot, Vm
+from scheduler.libvirt.model import Move, Slot, Vm, device_name
 from scheduler.libvirt.wire import CONNECT_S, PIECE_BYTES, Agent
 
 PREPARE_SHARE: Final = 0.3
@@ -113,6 +115,10 @@ async def _send(host: Host, vm: Vm, move: Move, domain: Domain | None, xml: str,
     )
     await host.vms.save(replace(vm, move=replace(move, prepared=True)))
     if domain is not None:
+        for slot in vm.slots:
+            device, storage = device_name(slot.position), host.storage(slot.sr)
+            if device in prepared.devices and isinstance(storage, Directory):
+                await storage.untrack(slot.disk_id, Running(host.libvirt, domain, device))
         await send_domain(host, vm, move, domain, prepared, lambda done: channel.progress(share + done * (1 - share)))
 
 

@@ -481,7 +481,17 @@ class Directory:
                 await bitmaps.add_live(running)
                 await self._set_tracking(entry, replace(tracking, has_bitmap=True))
 
-    async def _set_tracking(self, entry: Entry, tracking: Tracking) -> Entry:
+    async def untrack(self, disk_id: str, running: Running) -> None:
+        """Before a migration copies the disk. The copy is not tracked anyway.
+
+        libvirt would have QEMU send the bitmap. QEMU counts that as pending until the guest stops, and with a large disk
+        never finds it short enough to stop the guest.
+        """
+        if (entry := await self.settle(disk_id, running)).tracking is not None:
+            await self._set_tracking(entry, None)
+        await live.remove_bitmap(running)
+
+    async def _set_tracking(self, entry: Entry, tracking: Tracking | None) -> Entry:
         def work() -> Entry:
             self.folder.commit(replace(self._unchanged(entry), tracking=tracking))
             return self.folder.get(entry.disk.disk_id)

@@ -71,14 +71,25 @@ async def pull(running: Running, base: str) -> None:
     if not indexes or base not in ("", *names):
         raise Refused("its domain has other layers open than its files name; stop and start the server")
     # libvirt would add the pulled layers' bitmaps to the top's, and backups would read old changes again and again. It
-    # leaves that out if one of them is disabled or missing (qemuBlockBitmapChainIsValid), so QEMU's answer does not matter.
-    bitmap = {"node": f"libvirt-{indexes[0]}-format", "name": bitmaps.NAME}
-    disable = json.dumps({"execute": "block-dirty-bitmap-disable", "arguments": bitmap})
-    await running.libvirt.call(libvirt_qemu.qemuMonitorCommand, running.domain, disable, 0)
+    # leaves that out if one of them is disabled or missing (qemuBlockBitmapChainIsValid).
+    await _change_bitmap(running, "disable", indexes[0])
     onto = f"{running.device}[{indexes[names.index(base)]}]" if base else None
     relative = libvirt.VIR_DOMAIN_BLOCK_REBASE_RELATIVE if base else 0
     await running.libvirt.call(running.domain.blockRebase, running.device, onto, 0, relative)
     await _await_job(running)
+
+
+async def remove_bitmap(running: Running) -> None:
+    """From the top, if it has one."""
+    top = next((await _disks(running))[running.device].iter("source"))
+    await _change_bitmap(running, "remove", top.attrib["index"])
+
+
+async def _change_bitmap(running: Running, verb: str, layer_index: str) -> None:
+    """libvirt has no call for this. If the layer has no bitmap, QEMU answers with an error, which is ignored."""
+    bitmap = {"node": f"libvirt-{layer_index}-format", "name": bitmaps.NAME}
+    command = json.dumps({"execute": f"block-dirty-bitmap-{verb}", "arguments": bitmap})
+    await running.libvirt.call(libvirt_qemu.qemuMonitorCommand, running.domain, command, 0)
 
 
 async def commit(running: Running, upper: Path, lower: Path) -> None:
