@@ -46,7 +46,7 @@ from scheduler.lifecycle.task_names import work_text
 from scheduler.networks.protection import policy_of
 from scheduler.public_names import zone_label
 from scheduler.records.networks import Direction, Protection
-from scheduler.records.types import LEAVE_ZONE, ServerRecord
+from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
 from scheduler.service.ports import ListPorts
 from scheduler.service.qos_policies import ListQosPolicies, QosPolicyDetails
 from scheduler.service.server_details import ServerDetails, silence_of, stall_of
@@ -87,8 +87,14 @@ def server_state(record: ServerRecord, silence: str, stall: Stall | None) -> Bad
     """A server that can't be seen, or that waits, must not look healthy."""
     if stall and not silence:
         return Badge(stall.label, "bad")
+    if _awaits_file(record) and not silence:
+        return Badge("importing", "warn")
     words = {"dead": "host down", "silent": "host silent", "fenced": "host fenced"}
     return Badge(words.get(silence, silence), "bad") if silence else state_badge(record.state)
+
+
+def _awaits_file(record: ServerRecord) -> bool:
+    return record.state is ServerState.BUILDING and bool(record.options.importing)
 
 
 def list_page(table: Block, buttons: Sequence[Button]) -> Page:
@@ -143,8 +149,11 @@ async def servers(visit: Visit) -> Page:
         actions=ACTIONS,
         offers=lambda one, path: offers(one.record, path, busy=bool(one.work), admin=admin),
     )
-    page = list_page(table, things.list_buttons(visit, "/servers/create", "/servers/adopt"))
-    return replace(page, blocks=await with_hint(visit, table, SummarizeServers, "servers", "/servers/show"))
+    page = list_page(
+        table, [*things.list_buttons(visit, "/servers/create", "/servers/import"), Button("/servers/adopt")]
+    )
+    blocks = await with_hint(visit, table, SummarizeServers, "servers", "/servers/show")
+    return replace(page, blocks=blocks, scripts=["server-import.js"])
 
 
 def server_page(visit: Visit, server: ServerDetails, blocks: Sequence[Block]) -> Page:
@@ -185,6 +194,9 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
         yield Notice(f"It has left zone {zone_label(record.zone)}, and returns when a host there can take it.")
     elif record.home_host:
         yield Notice("It was moved for the maintenance of its host, and returns afterwards.")
+    if _awaits_file(record):
+        advice = "If the upload broke off, import the same file with the same options again, or delete the server."
+        yield Notice("Its import is not finished", "warn", [advice])
     if record.rescue_image:
         yield Notice(f"It runs the rescue system {record.rescue_image}", "warn")
     if record.locked_by:

@@ -122,11 +122,11 @@ class Routes(list[Route]):
 
         return add
 
-    def query(self, path: str, rule: Rule) -> Callable[[H], H]:
+    def query(self, path: str, rule: Rule, *, takes_file: bool = False) -> Callable[[H], H]:
         """POST that changes nothing: blocks for a form's preview, or a mapping that a script gets as JSON."""
 
         def add(handler: H) -> H:
-            self.append(Route("query", path, "", rule, handler))
+            self.append(Route("query", path, "", rule, handler, takes_file=takes_file))
             return handler
 
         return add

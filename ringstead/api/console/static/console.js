@@ -31,7 +31,7 @@ function localize(root) {
   return root;
 }
 
-const fragment = (html) => localize(element("template", { innerHTML: html }).content);
+export const fragment = (html) => localize(element("template", { innerHTML: html }).content);
 
 function debounced(work) {
   let timer;
@@ -43,7 +43,7 @@ function debounced(work) {
 
 // ------------------------------------------------------------------------------------------------------------- requests
 
-async function request(address, options = {}) {
+export async function request(address, options = {}) {
   const headers = { "X-CSRF-Token": tokenOf(document), Accept: "application/json" };
   const response = await fetch(address, { ...options, headers }).catch(() => null);
   const answer = await response?.json().catch(() => null);
@@ -319,7 +319,11 @@ async function begin(button, subjects, run) {
   onSubmit(form, run);
   openDialog(form);
   if (form.dataset.preview) keepPreview(form);
+  whenOpen.get(button.dataset.action)?.(form);
 }
+
+/** By an action's address: what a page's script does with the form once it is shown. */
+export const whenOpen = new Map();
 
 /** By an action's address: what a page's script does with the form's values before they are posted. */
 export const beforePost = new Map();
