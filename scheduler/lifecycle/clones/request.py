@@ -64,7 +64,7 @@ def clone_server(
         store.add(connection, replace(identity, hostname=hostname_for(server.name), user_data=b""))
     plain = tuple((card["network"], "") for card in described["cards"] if not card["has_port"])
     missing = [f"volume {volumes[key].name}, which is not in the snapshot" for key in sorted(left_out) if snapshot]
-    missing += [f"the CD {source.iso}"] if source.iso else []
+    missing += [f"the CD {name}" for name in (source.iso, source.options.drivers_iso) if name]
     missing += [f"disk {each.disk}, which is not Ringstead's" for each in inside if not each.disk_id]
     missing += ["the NIC on a network that is not offered to its project"] if plain and not pool_networks else []
     ordered = {key: new_ids[key] for key in volumes.keys() & new_ids.keys() - {source.disk_id}}

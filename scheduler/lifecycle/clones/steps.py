@@ -10,6 +10,7 @@ from itertools import takewhile
 from sqlalchemy import Connection
 
 from scheduler.disk_ids import data_disk_id
+from scheduler.drivers.boot_settings import require_whole
 from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Hypervisor, HypervisorError, PowerState, WrongState
 from scheduler.lifecycle.backups.description import config_drive_id
@@ -50,7 +51,8 @@ async def capture(job: Job, pool_id: str, claimed: Sequence[str]) -> CloneData:
         if await _snapshot(job, hypervisor) is Consistency.NOT_FROZEN:
             notice = "the guest's file systems were not frozen, so the clone starts as after a power cut"
             data = replace(data, notices=(*data.notices, notice))
-        return replace(data, boot=await backup_verbs(hypervisor).boot_settings(data.clone_of))
+        require_whole(boot := await backup_verbs(hypervisor).boot_settings(data.clone_of))
+        return replace(data, boot=boot)
     except Exception:
         await job.tools.database.block(lambda: job.tools.claims.release(claimed, guard=job.fenced))
         raise

@@ -13,11 +13,13 @@ from sqlalchemy import update
 
 from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.libvirt.nvram import Nvram
 from scheduler.lifecycle.actions.backups import _Export
 from scheduler.lifecycle.backups.operations import snapshot_id
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.backups import BackupRecord
+from scheduler.records.hardware import VirtualHardware
 from scheduler.records.tables import TASKS
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.service import backups, images, servers, volumes
@@ -30,6 +32,7 @@ from tests.support.exports import exported
 from tests.support.guest import IDLE_READY, READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHosts, needs_hosts
 from tests.support.sizes import full_size_only
+from tests.support.tpm import endorsement_key, needs_swtpm
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
@@ -266,3 +269,14 @@ async def test_a_running_server_and_its_snapshot_are_cloned(site: Site, hosts: T
     assert await verbs.boot_settings(server(site, "then").id) == boot
     await site.do(servers.DeleteServer("web", "demo"))
     assert [await holds(site, name) for name in ("then", "now", "now-data")] == [{3: 1}, {3: 1, 5: 2}, {5: 2}]
+
+
+@full_size_only
+@needs_swtpm
+async def test_a_clone_has_the_keys_of_its_sources_tpm(site: Site) -> None:
+    """Also after it has started."""
+    await site.server("web", image="idle", zone="z3", hardware=VirtualHardware(tpm=True))
+    await site.do(CloneServer("web", "demo", NewClone("twin", start=True)))
+    found = [await pool_of(site).hosts.vm(server(site, name).id) for name in ("web", "twin")]
+    original, copy = (endorsement_key(Nvram.unpack(each.report.nvram).tpm) for each in found)
+    assert original == copy

@@ -16,6 +16,7 @@ from scheduler.drivers.hypervisor import PowerAction, Unreachable
 from scheduler.drivers.networking import networking_of
 from scheduler.first_boot.keys import generate
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
+from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnet_pools import PoolSettings
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
@@ -72,6 +73,7 @@ from scheduler.service import (
     volumes,
 )
 from scheduler.service import security_groups as groups
+from scheduler.service.clones import CloneServer
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.pools import SetPool
 from scheduler.service.previews import PreviewServer
@@ -379,7 +381,7 @@ async def test_a_server_that_names_no_network(site: Site, default: DefaultNetwor
 
 
 async def test_new_cards_are_in_the_default_group_unless_told_otherwise(site: Site) -> None:
-    """At creation, when an added card asks for it, and when a restore names another network."""
+    """At creation, when an added card asks for it, and when a restore names another network. A clone has its source's."""
     await add_network(site, "dmz", "demo", 1, protection=Protection.SECURITY_GROUPS)
     await site.server("usual", network="dmz")
     await site.server("closed", network="dmz", no_security_group=True)
@@ -387,10 +389,16 @@ async def test_new_cards_are_in_the_default_group_unless_told_otherwise(site: Si
     await site.backup("night", server="plain")
     await site.do(backups.RestoreNewServer("night", "demo", "restored", network="dmz"))
     await site.do(networks.AddCard("plain", "demo", NewCard("dmz", default_group=True)))
+    for name in ("usual", "closed"):
+        await site.do(CloneServer(name, "demo", NewClone(f"{name}-2")))
     [default] = site.records(SecurityGroupRecord)
     names = {each.id: each.name for each in site.records(ServerRecord)}
     found = {names[port.server_id]: port.group_ids for port in site.records(PortRecord)}
-    assert found == {"closed": (), **dict.fromkeys(("usual", "restored", "plain"), (default.id,))}
+    assert found == {
+        "closed": (),
+        "closed-2": (),
+        **dict.fromkeys(("usual", "usual-2", "restored", "plain"), (default.id,)),
+    }
     both = NewServer(
         "both", "demo", "small", "debian", network="dmz", security_groups=["default"], no_security_group=True
     )
@@ -406,6 +414,8 @@ async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> No
     await site.do(backups.RestoreNewServer("night", "bob", "by-root"))
     assert (networks_of(site, "by-bob"), networks_of(site, "by-root")) == ([], [ETH0])
     assert "not offered to project bob" in str(site.records(TaskRecord, id=work.task_id)[0].data)
+    await as_bob(site, CloneServer("web", "bob", NewClone("clone")))
+    assert networks_of(site, "clone") == []
     bypass = backups.RestoreNewServer("night", "bob", "third", network="private (VLAN 1)")
     assert "is managed by Ringstead" in await site.refused(bypass)
     await site.ask(servers.LockServer("web", "bob"))
