@@ -20,6 +20,8 @@ from scheduler.records.types import Firmware
 KIND: Final = "kind"
 FIRMWARE: Final = "firmware"
 HARDWARE: Final = "hardware"
+ADOPTED: Final = "adopted"
+"""Present if the VM has devices from before its adoption, which the settings do not describe."""
 PROBLEM: Final = "problem"
 """Present if a part of the settings is lost. It says which."""
 UNNAMED_KIND: Final = XENAPI.name

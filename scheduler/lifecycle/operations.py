@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sqlalchemy import Connection, bindparam, func, select
+from sqlalchemy import Connection, func, select
 
 from old_imports import renamed_in
 from ring.messages import short
@@ -57,11 +57,6 @@ __getattr__ = renamed_in(__name__)
 
 NAME_CHARACTERS_MAX: Final = 63
 _SETTLED: Final = frozenset({ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED})
-_OPEN_CLONES: Final = select(tables.TASKS.c.id, tables.TASKS.c.data).where(
-    tables.TASKS.c.state == TaskState.OPEN.value,
-    ~tables.TASKS.c.cancelled,
-    tables.TASKS.c.data["clone_of"].as_string() == bindparam("source"),
-)
 
 
 class Busy(SchedulerError):
@@ -248,8 +243,8 @@ def idle_server(
 
 def check_not_cloned(connection: Connection, server: ServerRecord) -> None:
     """Busy while a clone is copied from the server."""
-    if task := connection.execute(_OPEN_CLONES, {"source": server.id}).first():
-        clone = TaskData.of(task.data).subject_name
+    if task := tasks.open_clone(connection, server.id):
+        clone = task.data.subject_name
         raise Busy(f"server {server.name} is being cloned; wait for task {task.id}, or delete server {clone}")
 
 

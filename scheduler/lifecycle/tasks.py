@@ -60,6 +60,11 @@ _HELD: Final = and_(
 )
 _CARRY_ON: Final = update(TASKS).where(_HELD)
 _RENEW: Final = _CARRY_ON.returning(TASKS.c.cancelled)
+_OPEN_CLONES: Final = select(TASKS.c.id).where(
+    TASKS.c.state == TaskState.OPEN.value,
+    ~TASKS.c.cancelled,
+    TASKS.c.data["clone_of"].as_string() == bindparam("source"),
+)
 _LOCK: Final = select(TASKS.c.id).where(_HELD).with_for_update()
 
 
@@ -75,6 +80,12 @@ def submit(
 def open_task(connection: Connection, subject: str) -> TaskRecord | None:
     """The oldest open task of a subject."""
     return next(iter(store.all_of(connection, TaskRecord, subject=subject, state=TaskState.OPEN)), None)
+
+
+def open_clone(connection: Connection, server_id: str) -> TaskRecord | None:
+    """A build that copies from this server. A move of the server would discard the snapshots that it reads."""
+    number = connection.scalar(_OPEN_CLONES, {"source": server_id})
+    return None if number is None else store.find(connection, TaskRecord, number)
 
 
 def open_subjects(connection: Connection) -> frozenset[str]:

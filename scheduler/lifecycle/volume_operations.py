@@ -30,6 +30,7 @@ from scheduler.lifecycle.operations import (
     TransactionContext,
     WrongStateForThis,
     check_name,
+    check_not_cloned,
     check_zone,
     idle_server,
 )
@@ -297,6 +298,7 @@ def detach_volume(desk: TransactionContext, name: str, project: str) -> tuple[Vo
         raise InUse(f"server {server.name} boots from volume {volume.name}; deleting the server frees it")
     if holder := store.find(desk.connection, ServerRecord, volume.server_id):
         desk.not_locked(holder)
+        check_not_cloned(desk.connection, holder)
     desk.not_busy("server", volume.server_id, volume.server_id)
     return volume, desk.submit("detach", volume.id, volume.project, **DetachData(from_server=volume.server_id))
 

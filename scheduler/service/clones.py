@@ -32,7 +32,7 @@ class CloneServer(InProject[ServerWork]):
             known = references.repeated(desk.connection, ServerRecord, check_id(wanted.id), self.project, seen)
             if known and (begun := first_task(desk, known.id)):
                 return known, begun
-            return clone_server(desk, source, wanted, inventory, pool_networks=context.is_operator)
+            return clone_server(desk, source, wanted, inventory, by_operator=context.is_operator)
 
         work = await begin_work(context, create)
         await await_claim(context.controller, work.task_id, f"server {wanted.name} is not created")

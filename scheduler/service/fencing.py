@@ -249,7 +249,7 @@ class EvacuateServer(InProject[ServerWork]):
         pools = context.controller.tools.pools
 
         def work(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-            server = operations.idle_server(desk, self.name, self.project, rescued_too=True)
+            server = operations.idle_server(desk, self.name, self.project, rescued_too=True, cloned_too=True)
             if not server.host_id or pools.host(server.host_id).live:
                 raise RequestError(f"the host of server {server.name} answers; migrate the server instead")
             require_fenced(pools, server.host_id, [server.id])

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.boot_settings import (
+    ADOPTED,
     FIRMWARE,
     HARDWARE,
     KIND,
@@ -109,6 +110,7 @@ class Backups:
         is_lost = snapshot is None and placed.vm.hardware.has_tpm and not holds_tpm(placed.report.nvram)
         return {
             **({PROBLEM: str(lost_tpm(placed.vm.name))} if is_lost else {}),
+            **({ADOPTED: True} if placed.vm.adopted else {}),
             KIND: LIBVIRT,
             HARDWARE: placed.vm.hardware.unversioned().chosen(),
             "machine": pinned(placed.vm),

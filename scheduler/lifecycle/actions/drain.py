@@ -298,7 +298,7 @@ async def _claim_groups(job: Job, plan: MovePlan, looks: int) -> tuple[list[Move
     for group_id, moves in groups.items():
         servers = [move.server.request.server_id for move in moves]
         if not any(id(move) in first for move in moves) or await job.tools.database.transact(
-            lambda c, servers=servers: any(tasks.open_task(c, server) is not None for server in servers)  # type: ignore[misc]
+            lambda c, servers=servers: any(tasks.open_task(c, key) or tasks.open_clone(c, key) for key in servers)  # type: ignore[misc]
         ):
             continue
         key = f"task{job.task.id}.{looks}.{group_id}"
@@ -335,9 +335,9 @@ def _submit(job: Job, connection: Connection, plan: MovePlan, failed: list[str],
     goal = job.data(HostsData)
     for move in (*alone, *groups):
         server_id = move.server.request.server_id
-        if tasks.open_task(connection, server_id) is not None:
-            continue
         live = _is_live(job.tools, move.server.host_id)
+        if tasks.open_task(connection, server_id) or (live and tasks.open_clone(connection, server_id)):
+            continue
         to_hosts = () if server_id in failed and not goal.returns_to else (move.to.host_id,)
         data = MoveData(to_hosts=to_hosts, copy_disks=live, any_zone=goal.any_zone)
         data = replace(data, forced=not goal.returns_to, temporary=goal.temporary)

@@ -37,7 +37,7 @@ async def plan_level(job: Job) -> Outcome:
         children = {}
         for move in plan.waves[0] if plan.waves else ():
             server_id = move.server.request.server_id
-            if tasks.open_task(connection, server_id) is None:
+            if not (tasks.open_task(connection, server_id) or tasks.open_clone(connection, server_id)):
                 there = MoveData(to_hosts=(move.to.host_id,))
                 task = tasks.submit(connection, "migrate", server_id, job.task.project, there, job.tools.now_s())
                 children[server_id] = task.id
@@ -76,6 +76,6 @@ def _loose(
             continue
         if store.count_of(connection, SnapshotRecord, server_id=server_id):
             continue
-        if tasks.open_task(connection, server_id) is None:
+        if not (tasks.open_task(connection, server_id) or tasks.open_clone(connection, server_id)):
             found[server_id] = replace(request, leaves_zone=False)
     return found

@@ -15,14 +15,14 @@ from scheduler.first_boot.servers import first_boot_of
 from scheduler.lifecycle.backups.description import config_drive_id, describe, is_data_disk, vm_of
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import inherited_metadata
-from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone, idle_server
+from scheduler.lifecycle.operations import Busy, TransactionContext, check_name, check_zone, idle_server
 from scheduler.lifecycle.snapshot_operations import snapshot_of
 from scheduler.lifecycle.storage_choice import saved_type
 from scheduler.lifecycle.task_data import CloneData
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.networks import ports
 from scheduler.records import store
-from scheduler.records.networks import PortRecord
+from scheduler.records.networks import NetworkRecord, PortRecord
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
 
 
@@ -43,9 +43,9 @@ class NewClone:
 
 
 def clone_server(
-    desk: TransactionContext, source: ServerRecord, wanted: NewClone, inventory: PoolInventory, *, pool_networks: bool
+    desk: TransactionContext, source: ServerRecord, wanted: NewClone, inventory: PoolInventory, *, by_operator: bool
 ) -> tuple[ServerRecord, TaskRecord]:
-    """Record the clone and have it built. Without `pool_networks` it gets no NIC on a pool's own network.
+    """Record the clone and have it built. Only an operator's clone gets NICs on the pool's own networks.
 
     Raises Busy, WrongStateForThis, NameTaken, NoSuchRecord, RequestError, Gone.
     """
@@ -55,8 +55,10 @@ def clone_server(
     volumes = {each.id: each for each in store.all_of(connection, VolumeRecord, server_id=source.id)}
     left_out = volumes.keys() - {source.disk_id} if snapshot or wanted.no_volumes else set()
     disks = {key: disk for key, disk in _disks_of(source, snapshot, inventory).items() if key not in left_out}
+    if absent := volumes.keys() - left_out - disks.keys():
+        raise Busy(f"the pool does not show volume {volumes[min(absent)].name} in server {source.name} yet; try again")
     server, new_ids = _add_server(desk, source, wanted, disks, volumes)
-    tagged = new_ids | _add_ports(desk, source, server)
+    tagged = new_ids | _add_ports(desk, source, server, by_operator=by_operator)
     tag_devices(connection, server, {tagged[key]: tag for key, tag in source.device_tags.items() if key in tagged})
     described, inside = describe(connection, source, inventory), vm_of(source, inventory).disks
     if described["first_boot"]:  # the user data has run on these disks already
@@ -66,7 +68,7 @@ def clone_server(
     missing = [f"volume {volumes[key].name}, which is not in the snapshot" for key in sorted(left_out) if snapshot]
     missing += [f"the CD {name}" for name in (source.iso, source.options.drivers_iso) if name]
     missing += [f"disk {each.disk}, which is not Ringstead's" for each in inside if not each.disk_id]
-    missing += ["the NIC on a network that is not offered to its project"] if plain and not pool_networks else []
+    missing += ["the NIC on a network that is not offered to its project"] if plain and not by_operator else []
     ordered = {key: new_ids[key] for key in volumes.keys() & new_ids.keys() - {source.disk_id}}
     ordered[config_drive_id(source)] = config_drive_id(server)
     data = CloneData(
@@ -78,7 +80,7 @@ def clone_server(
         stopped=not wanted.start,
         volume_order=tuple(ordered[each.disk_id] for each in inside if each.disk_id in ordered),
         only_hosts=tuple(host.id for host in store.all_of(connection, HostRecord, pool_id=source.pool_id)),
-        plain_cards=plain if pool_networks else (),
+        plain_cards=plain if by_operator else (),
         notices=tuple(f"server {server.name} lacks {each}" for each in missing),
     )
     return server, desk.submit("build", server.id, server.project, **data)
@@ -176,12 +178,18 @@ def _add_volume(desk: TransactionContext, original: VolumeRecord, wanted: NewClo
     return volume
 
 
-def _add_ports(desk: TransactionContext, source: ServerRecord, server: ServerRecord) -> dict[str, str]:
-    """Ports like the source's, with new addresses. Returns their MACs, by the source's."""
+def _add_ports(
+    desk: TransactionContext, source: ServerRecord, server: ServerRecord, *, by_operator: bool
+) -> dict[str, str]:
+    """Ports like the source's, with new addresses. Returns their MACs, by the source's.
+
+    Only an operator may switch port security off on another project's network, so a member's clone has it on there.
+    """
     macs = {}
     for old in ports.ports_of(desk.connection, source.id):
         (new,) = ports.add_cards(desk.connection, desk.new_id, server, [ports.NewCard(old.network_id)], old.group_ids)
-        same = {"port_security": old.port_security, "qos_policy_id": old.qos_policy_id, "up": old.up}
+        may_loosen = by_operator or store.get(desk.connection, NetworkRecord, old.network_id).project == server.project
+        same = {"port_security": old.port_security or not may_loosen, "qos_policy_id": old.qos_policy_id, "up": old.up}
         store.change(desk.connection, PortRecord, new.id, **same)
         macs[old.mac] = new.mac
     return macs

@@ -10,7 +10,7 @@ from itertools import takewhile
 from sqlalchemy import Connection
 
 from scheduler.disk_ids import data_disk_id
-from scheduler.drivers.boot_settings import require_whole
+from scheduler.drivers.boot_settings import ADOPTED, firmware_of, require_whole
 from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Hypervisor, HypervisorError, PowerState, WrongState
 from scheduler.lifecycle.backups.description import config_drive_id
@@ -43,19 +43,22 @@ async def capture(job: Job, pool_id: str, claimed: Sequence[str]) -> CloneData:
     data, hypervisor = job.data(CloneData), job.tools.pools.hypervisor(pool_id)
     if data.boot is not None:
         return data
+    notices = list(data.notices)
     try:
         if data.from_snapshot:
             instant = instant_verbs(hypervisor)
             assert instant is not None, "the request is refused in other pools"
-            return replace(data, boot=await instant.boot_settings(data.clone_of, data.from_snapshot))
-        if await _snapshot(job, hypervisor) is Consistency.NOT_FROZEN:
-            notice = "the guest's file systems were not frozen, so the clone starts as after a power cut"
-            data = replace(data, notices=(*data.notices, notice))
-        require_whole(boot := await backup_verbs(hypervisor).boot_settings(data.clone_of))
-        return replace(data, boot=boot)
+            boot = await instant.boot_settings(data.clone_of, data.from_snapshot)
+        else:
+            if await _snapshot(job, hypervisor) is Consistency.NOT_FROZEN:
+                notices.append("the guest's file systems were not frozen, so the clone starts as after a power cut")
+            require_whole(boot := await backup_verbs(hypervisor).boot_settings(data.clone_of))
     except Exception:
         await job.tools.database.block(lambda: job.tools.claims.release(claimed, guard=job.fenced))
         raise
+    if ADOPTED in boot:
+        notices.append("the clone of an adopted VM has virtio devices; `ringstead server hardware` chooses others")
+    return replace(data, boot=boot, notices=tuple(notices))
 
 
 async def _snapshot(job: Job, hypervisor: Hypervisor) -> Consistency:
@@ -65,17 +68,21 @@ async def _snapshot(job: Job, hypervisor: Hypervisor) -> Consistency:
     await job.tools.database.transact(job.fenced)
     if (instant := instant_verbs(hypervisor)) is not None:
         return await instant.snapshot_together(wanted)
-    is_off = True
-    for disk_id, snapshot_id, name in wanted:
-        await hypervisor.delete_disk(snapshot_id)
-        vm = await hypervisor.find_server(data.clone_of)
-        is_off = vm is None or vm.power is PowerState.HALTED
-        if len(wanted) > 1 and not is_off:
+
+    async def consistency() -> Consistency:
+        if (vm := await hypervisor.find_server(data.clone_of)) is None or vm.power is PowerState.HALTED:
+            return Consistency.UNUSED
+        if len(wanted) > 1:
             raise WrongState(
                 "XCP-ng pools cannot snapshot several disks at one instant; stop the server, or leave its volumes out"
             )
+        return Consistency.NOT_FROZEN
+
+    await consistency()
+    for disk_id, snapshot_id, name in wanted:
+        await hypervisor.delete_disk(snapshot_id)
         await hypervisor.snapshot_disk(disk_id, snapshot_id, name)
-    return Consistency.UNUSED if is_off else Consistency.NOT_FROZEN
+    return await consistency()  # it may have been started meanwhile
 
 
 def data_disks(server: ServerRecord, srs: Mapping[str, str]) -> tuple[DiskSpec, ...]:
@@ -115,4 +122,5 @@ def note_end(connection: Connection, task: TaskRecord) -> None:
     data = CloneData.of(task.data)
     store.change(connection, TaskRecord, task.id, data=replace(data, boot=None))
     if task.state is TaskState.DONE and (source := store.find(connection, ServerRecord, data.clone_of)) is not None:
-        store.change(connection, ServerRecord, task.subject, image_id=source.image_id)
+        firmware = firmware_of(data.boot) if data.from_snapshot and data.boot else source.firmware
+        store.change(connection, ServerRecord, task.subject, image_id=source.image_id, firmware=firmware)

@@ -20,7 +20,7 @@ from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import Firmware, ServerRecord, ServerState, VolumeRecord
-from scheduler.service import quotas, servers
+from scheduler.service import quotas, servers, volumes
 from scheduler.service.clones import CloneServer
 from scheduler.service.errors import ServiceError
 from scheduler.service.service import Caller
@@ -98,6 +98,7 @@ async def test_a_clone_that_fails_or_is_deleted_leaves_nothing(site: Site, monke
     await site.ask(clone())
     await copied.wait()
     assert "is being cloned" in await site.refused(servers.DeleteServer(*WEB))
+    assert "is being cloned" in await site.refused(volumes.DetachVolume("data", "demo"))
     await site.ask(servers.DeleteServer("twin", "demo"))
     may_fail.set()
     assert (await site.attempt(clone("other"))).error == "the pool refuses"

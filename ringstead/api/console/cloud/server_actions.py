@@ -301,7 +301,7 @@ async def _clone_form(visit: Visit) -> Form:
     same = {"": "As the server"}
     volumes = Field("volumes", "Copy its attached volumes too", "checkbox", value=True)
     fields = [
-        things.name_field(f"{(await _server(visit)).record.name}-clone"),
+        things.name_field(f"{(await _server(visit)).record.name[:50]}-clone"),
         select("zone", "Zone", await things.zone_choices(visit) | same),
         select("storage", "Storage", STORAGES | same),
         *[volumes] * (not visit.text("snapshot", "")),

@@ -8,6 +8,7 @@ the controller into the server's disks. The script packs an OVF and its files as
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -54,13 +55,18 @@ async def _form(visit: Visit) -> Form:
     return Form(fields, "A VM from VMware, VirtualBox or Proxmox. Keep this page open while its file is sent.")
 
 
+def _all(visit: Visit, name: str) -> list[str]:
+    """This form's fields are in the query, of which `Visit.all` has only the last value."""
+    return visit.request.query_params.getlist(name)
+
+
 def _wanted(visit: Visit, vm_name: str) -> NewImport:
-    targets = {source: visit.exact(f"network_{index}", "") for index, source in enumerate(visit.all("vm_networks"))}
+    targets = {source: visit.exact(f"network_{index}", "") for index, source in enumerate(_all(visit, "vm_networks"))}
     return NewImport(
         visit.text("new_name", vm_name),
         visit.project,
         networks={source: target for source, target in targets.items() if target},
-        security_groups=tuple(visit.all("groups")),
+        security_groups=tuple(_all(visit, "groups")),
         keep_macs=visit.flag("keep_macs"),
         **{name: visit.text(name, "") for name in ("zone", "storage", "flavor", "disk_bus", "nic_model")},
     )
@@ -77,14 +83,21 @@ def _machine(head: bytes, packed: Sequence[str]) -> Machine:
     return machine
 
 
-async def _file_fields(visit: Visit, machine: Machine, wanted: NewImport) -> list[Field]:
-    """The part of the form that depends on the file."""
-    names, several = [*(await things.network_choices(visit)).values()], len(machine.networks) > 1
+async def _network_choices(visit: Visit) -> things.Choices:
+    """The plan shows what is chosen, so a network goes by its id only if its name is ambiguous."""
+    managed = await things.network_choices(visit)
+    counts = Counter([*managed.values(), NO_NETWORK])
+    choices = dict((name, name) if counts[name] == 1 else (key, f"{name} ({key[:8]})") for key, name in managed.items())
     for link in things.pools_of(visit).links.values() if visit.admin else ():
         if link.inventory is not None and import_verbs(link.hypervisor):
-            names += [network.name for network in link.inventory.networks]
-    choices = {"": "Choose one" if several else "The default network", **{name: name for name in names}}
-    choices[NO_NETWORK] = "None: leave its NICs out"
+            choices |= {network.name: network.name for network in link.inventory.networks}
+    return choices | {NO_NETWORK: "None: leave its NICs out"}
+
+
+async def _file_fields(visit: Visit, machine: Machine, wanted: NewImport) -> list[Field]:
+    """The part of the form that depends on the file."""
+    several = len(machine.networks) > 1
+    choices = {"": "Choose one" if several else "The default network"} | await _network_choices(visit)
     fields = [Field("vm_name", "", "hidden", value=machine.server_name)]
     for index, source in enumerate(machine.networks):
         target = select(f"network_{index}", f"Network for {source}", choices, wanted.networks.get(source, ""))
@@ -94,9 +107,11 @@ async def _file_fields(visit: Visit, machine: Machine, wanted: NewImport) -> lis
 
 @routes.query("/servers/import/plan", cloud(PlanImport.action), takes_file=True)
 async def show_plan(visit: Visit) -> Sequence[Block]:
-    machine = await trio.to_thread.run_sync(_machine, await read_body(visit.request, HEAD_BYTES), visit.all("packed"))
+    machine = await trio.to_thread.run_sync(_machine, await read_body(visit.request, HEAD_BYTES), _all(visit, "packed"))
     wanted = _wanted(visit, machine.server_name)
     plan = await visit.ask(PlanImport(wanted, machine))
+    if plan.problem and visit.flag("final"):
+        raise Refused(f"It can't be imported like this: {plan.problem}.", 409)
     blocks: list[Block] = [Custom("fields.html", {"fields": await _file_fields(visit, machine, wanted)})]
     if len(machine.networks) > max(1, len(wanted.networks)):
         blocks.append(Notice("The VM is on several networks. Choose one of yours for each.", "warn"))

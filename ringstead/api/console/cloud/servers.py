@@ -149,9 +149,7 @@ async def servers(visit: Visit) -> Page:
         actions=ACTIONS,
         offers=lambda one, path: offers(one.record, path, busy=bool(one.work), admin=admin),
     )
-    page = list_page(
-        table, [*things.list_buttons(visit, "/servers/create", "/servers/import"), Button("/servers/adopt")]
-    )
+    page = list_page(table, things.list_buttons(visit, "/servers/create", "/servers/import", "/servers/adopt"))
     blocks = await with_hint(visit, table, SummarizeServers, "servers", "/servers/show")
     return replace(page, blocks=blocks, scripts=["server-import.js"])
 

@@ -45,7 +45,8 @@ whenOpen.set(ACTION, (form) => {
   });
 });
 
-// The form may be sent before its plan has arrived. A file without a plan is not uploaded.
+// The form may be sent before its plan has arrived. A file that would be refused is not uploaded.
 beforePost.set(ACTION, async (values) => {
+  values.set("final", "1");
   values.set("vm_name", (await fetchPlan(values)).querySelector("[name=vm_name]").value);
 });
