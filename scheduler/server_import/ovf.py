@@ -269,6 +269,8 @@ def _notes(root: Element, items: list[Element], machine: Machine) -> Iterator[st
             yield f"the medium in {name!r}"
         elif kind not in _REPLACED and _subtype(item) not in ("vmware.vmci", "vmware.vtpm"):
             yield f"the device {name!r}"
+        elif kind == _NIC and _text(item, "AutomaticAllocation") == "false":
+            yield f"the unplugged state of {name!r}: it is connected"
         elif kind in (_CPU, _MEMORY) and {_text(item, "Reservation"), _text(item, "Limit")} - {"", "0", "-1"}:
             yield "reservations and limits of processors and memory"
     if (unused := len(root.findall("DiskSection/Disk")) - len(machine.disks)) > 0:

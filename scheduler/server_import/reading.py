@@ -14,6 +14,8 @@ from scheduler.server_import.stream import Batch, Piece, Reader, uncompressed
 HEAD_BYTES: Final = 4 << 20
 """The beginning of a file, which holds its whole description."""
 _HEAD_CONTENT_BYTES_MAX: Final = 4 * HEAD_BYTES
+_PIECE_BYTES: Final = 4096
+"""The end of each compressed frame copies the rest of its piece, and a frame can be a few bytes."""
 
 
 class Export(Protocol):
@@ -33,7 +35,8 @@ def open_export(chunks: Iterable[Piece]) -> Export:
 
 def describe(head: bytes) -> Machine:
     """The machine in the file whose first HEAD_BYTES these are. Raises BadFile."""
-    content = uncompressed(Reader([head[:HEAD_BYTES]], "the file"))
+    pieces = (head[start : start + _PIECE_BYTES] for start in range(0, HEAD_BYTES, _PIECE_BYTES))
+    content = uncompressed(Reader(pieces, "the file"))
     bounded = iter(lambda: content.read(_HEAD_CONTENT_BYTES_MAX - content.position), b"")
     return replace(_export(Reader(bounded, content.name)).machine, fingerprint=fingerprint(head))
 

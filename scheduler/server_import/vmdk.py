@@ -180,7 +180,7 @@ def _streamed(file: Reader, header: Header) -> _Grains:
             yield value // header.grain, file.take(size_bytes)
             continue
         kind = int.from_bytes(file.take(SECTOR - _MARKER.size)[:4], "little")
-        if kind == _GRAIN_TABLE and len(tables) < header.table_count:
+        if kind == _GRAIN_TABLE and len(tables) <= header.table_count:  # some writers add an empty one
             entries = _read_table(file)
             tables[sector + 1] = sum((position + 1) * at for position, at in entries), sum(at for _, at in entries)
         elif kind == _DIRECTORY:

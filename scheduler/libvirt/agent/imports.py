@@ -35,6 +35,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import opened
+from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.wire import BROKEN, PIECE_BYTES, first_error
@@ -90,7 +91,14 @@ async def _fill(host: Host, vm: Vm, call: ImportDisks, source: trio.abc.Stream) 
 @asynccontextmanager
 async def _writable(host: Host, disk: Disk, *contexts: str) -> AsyncIterator[tuple[int, NbdClient]]:
     """With its socket. It sends no disconnect request, which could land inside a write that the worker had begun."""
-    async with opened(host.storage(disk.sr), disk) as image, qemu.served(image, writable=True) as stream:
+    storage = host.storage(disk.sr)
+    # Direct I/O, where guests have it, halves QEMU's work and leaves nothing for the final sync.
+    is_direct = isinstance(storage, Directory) and (await storage.element(disk)).findall("driver[@cache='none']")
+    direct = ",file.cache.direct=on" if is_direct else ""
+    async with (
+        opened(storage, disk) as image,
+        qemu.served(replace(image, options=image.options + direct), writable=True) as stream,
+    ):
         client = NbdClient(stream, f"disk {disk.name}")
         await client.handshake("", None, contexts)
         yield stream.socket.fileno(), client
