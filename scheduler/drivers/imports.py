@@ -17,13 +17,20 @@ class ImportState(StrEnum):
     BLANK = "blank"
     PARTIAL = "partial"
     DONE = "done"
+    DISKS_ONLY = "disks only"
+    """As DONE, but the file's UEFI variables or TPM state were unusable."""
     DAMAGED = "damaged"
     """Its file was refused. Like DONE, this is final."""
 
     @property
     def may_start(self) -> bool:
         """Whether the VM's disks are whole."""
-        return self in (ImportState.NONE, ImportState.DONE)
+        return self is ImportState.NONE or self.is_done
+
+    @property
+    def is_done(self) -> bool:
+        """Whether an import has filled them."""
+        return self in (ImportState.DONE, ImportState.DISKS_ONLY)
 
 
 class ImportVerbs(Protocol):

@@ -72,6 +72,16 @@ def confined(
     return [sys.executable, "-I", "-S", __file__, *files, str(bytes_max), str(int(cpu_s_max) + 1), *words]
 
 
+def confine_self() -> None:
+    """For a Python process without threads: it keeps the libraries, and the sockets that it has open."""
+    seccomp = _libseccomp()
+    _checked(_libc.prctl(_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))))
+    if _has_landlock():
+        _restrict_files(dict.fromkeys((*_LIBRARIES, os.path.dirname(os.__file__)), _READ))
+    if seccomp is not None:
+        _restrict_calls(seccomp, " recvfrom sendto sendmsg")
+
+
 def gaps() -> list[tuple[str, str]]:
     """What a confined program can still do on this machine, each with its remedy."""
     found = [] if _has_landlock() else [("read and change the node's files", "Use Linux 5.13 or later with Landlock.")]
@@ -103,11 +113,11 @@ def _restrict_files(rights: dict[str, int]) -> None:
     _checked(_libc.syscall(_RESTRICT_SELF, ruleset, 0))
 
 
-def _restrict_calls(seccomp: ctypes.CDLL) -> None:
+def _restrict_calls(seccomp: ctypes.CDLL, more: str = "") -> None:
     """Other calls fail as on an old kernel, so that libraries fall back: from clone3 to clone, from io_uring to poll."""
     seccomp.seccomp_init.restype = ctypes.c_void_p
     context = ctypes.c_void_p(seccomp.seccomp_init(_FAIL_WITH | errno.ENOSYS))
-    rules = [(name, b"") for name in _CALLS.split()]
+    rules = [(name, b"") for name in (_CALLS + more).split()]
     rules += [(name, struct.pack("IIQQ", index, _MASKED_EQUAL, *test)) for name, index, *test in _GUARDED_CALLS]
     for name, condition in rules:
         if (number := seccomp.seccomp_syscall_resolve_name(name.encode())) >= 0:  # this architecture has it

@@ -66,6 +66,13 @@ def machine_of(files: Mapping[str, str], sizes: Mapping[str, int]) -> Machine:
         notes.append(r"UEFI variables without efitype=4m: the guest must boot from \EFI\BOOT\BOOTX64.EFI")
     if TPM_STATE in settings and TPM_STATE not in state:
         notes.append("the TPM's state: have BitLocker's recovery key at hand")
+    machine, boot_order = value("machine", name="type"), [*value("boot", name="order").split(";"), value("bootdisk")]
+    if is_secure and "q35" not in machine:
+        notes.append("the chipset i440fx: secure boot needs q35")
+    elif "." in machine:
+        notes.append(f"the version of the machine type {printable(machine)}")
+    if any(_DRIVE.fullmatch(key) for key in boot_order) and sizes.keys().isdisjoint(boot_order):
+        notes.append("the boot drive: it is not in the backup, so the server may not boot")
     if "qemu-server.fw" in files:
         notes.append("firewall rules: use security groups")
     return Machine(
@@ -74,11 +81,11 @@ def machine_of(files: Mapping[str, str], sizes: Mapping[str, int]) -> Machine:
         number(value("vcpus", "0"), "vcpus") or cores,
         number(value("memory", "512", "current"), "memory"),
         "uefi-secure" if is_secure else "uefi" if is_uefi else "bios",
-        _disks(sizes, [*value("boot", name="order").split(";"), value("bootdisk")], value("scsihw", "lsi")),
+        _disks(sizes, boot_order, value("scsihw", "lsi")),
         tuple(_nic(settings[f"net{index}"]) for index in range(32) if f"net{index}" in settings),
         is_windows=value("ostype").startswith("w"),
         has_tpm=has_tpm,
-        is_q35="q35" in value("machine", name="type"),
+        is_q35="q35" in machine,
         firmware_state=state,
         notes=tuple(notes),
     )

@@ -95,9 +95,12 @@ def read_header(file: Reader, disk: Disk) -> Header:
 def batches(file: Reader, disk: Disk) -> Iterator[Batch]:
     """All data that is not zeros. Raises BadFile."""
     header = read_header(file, disk)
-    grains = (_streamed if header.flags & _COMPRESSED else _sparse)(file, header)
+    stored = (_streamed if header.flags & _COMPRESSED else _sparse)(file, header)
+    grains = islice(stored, header.grain_count)
     while some := list(islice(grains, _BATCH_BYTES // (header.grain * SECTOR))):
         yield partial(_extents, file.name, disk.key, header, some)
+    if next(stored, None):
+        raise damaged(f"{file.name} has more grains than its disk")
 
 
 def _extents(name: str, key: str, header: Header, grains: list[tuple[int, Piece]]) -> list[Extent]:

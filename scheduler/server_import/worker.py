@@ -2,7 +2,7 @@
 
 Problem: the file is a member's, and inflating it takes every core that it can get. The agent must stay responsive.
 
-Idea: a process with limited memory gets the sockets and nothing else. It takes a `Job` as JSON in its argument, and prints a
+Idea: a sandboxed process with limited memory and time gets only the sockets. It takes a `Job` as JSON, and prints a
 `Result`. One thread parses and hashes. Others inflate and send, and do not wait for each write's reply.
 
 Invariant: it ends when its standard input does, so it never writes on after its agent has died.
@@ -10,6 +10,7 @@ Invariant: it ends when its standard input does, so it never writes on after its
 
 from __future__ import annotations
 
+import codecs
 import errno
 import json
 import os
@@ -21,10 +22,12 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from itertools import chain
 from typing import Final
 
+from scheduler.images import sandbox
 from scheduler.server_import.machine import BadFile
 from scheduler.server_import.reading import HEAD_BYTES, fingerprint, open_export
 from scheduler.server_import.stream import CHUNK_BYTES, Batch, Extent, Piece
@@ -50,6 +53,7 @@ class Job:
     fingerprint: str
     disks: list[int]
     state_bytes_max: int
+    cpu_s_max: int
 
 
 @dataclass(frozen=True)
@@ -127,16 +131,29 @@ def _write_all(batches: Iterable[Batch], targets: Mapping[str, _NbdDisk | _State
 def _run(job: Job) -> Result:
     source = socket.socket(fileno=job.source)
     source.settimeout(SILENCE_S)  # which leaves it non-blocking, as the agent needs it
+    servers = [_NbdDisk(each) for each in job.disks]
+    _confine(job)
     head = b"".join(_received(source, min(HEAD_BYTES, job.size_bytes)))
     if fingerprint(head) != job.fingerprint:
         return Result(failure="the file has changed since the import was planned")
     export = open_export(chain([head], _received(source, job.size_bytes - len(head))))
-    disks = {disk.key: _NbdDisk(each) for disk, each in zip(export.machine.disks, job.disks, strict=True)}
+    disks = {disk.key: each for disk, each in zip(export.machine.disks, servers, strict=True)}
     state = {key: _State(job.state_bytes_max) for key in export.machine.firmware_state}
     _write_all(export.batches(), {**disks, **state})
     for disk in disks.values():
         disk.wait(0)
     return Result(firmware_state={key: each.data.rstrip(b"\0").hex() for key, each in state.items()})
+
+
+def _confine(job: Job) -> None:
+    for encoding in ("utf-8-sig", "utf-16", "cp1252"):  # nothing can be imported afterwards
+        codecs.lookup(encoding)
+    limits = {resource.RLIMIT_DATA: MEMORY_BYTES_MAX, resource.RLIMIT_CPU: job.cpu_s_max, resource.RLIMIT_CORE: 0}
+    for kind, limit in limits.items():
+        with suppress(ValueError):  # it is lower already
+            resource.setrlimit(kind, (limit, limit))
+    sandbox.confine_self()
+    threading.Thread(target=_end_with_agent, daemon=True).start()
 
 
 def _end_with_agent() -> None:
@@ -146,8 +163,6 @@ def _end_with_agent() -> None:
 
 def main() -> None:
     """Do one job."""
-    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
-    threading.Thread(target=_end_with_agent, daemon=True).start()
     try:
         result = _run(Job(**json.loads(sys.argv[1])))
     except BadFile as error:

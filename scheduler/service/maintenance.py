@@ -54,7 +54,7 @@ class ShowMaintenance(Request[HostMaintenance]):
         here = await context.controller.read(partial(servers_on, host.id))
         return HostMaintenance(
             _problem(tools.pools, host),
-            tuple(sorted(server.name for server in here if server.state in RUNNING)),
+            tuple(sorted(server.name for server in here if server.state in RUNNING and not server.options.importing)),
             _router_count(context, host),
             tuple(sorted(server.name for server in await servers_away(tools, host.id))),
         )

@@ -24,6 +24,7 @@ from scheduler.drivers.network_plan import SERVICE_MAC
 from scheduler.errors import NoValidHost, RequestError, SchedulerError
 from scheduler.lifecycle import import_operations, server_operations, tasks
 from scheduler.lifecycle.backups.description import macs_in_use
+from scheduler.lifecycle.hardware_choice import hosts_without_hardware
 from scheduler.lifecycle.import_operations import NO_NETWORK, target_of
 from scheduler.lifecycle.import_operations import NewImport as NewImport
 from scheduler.lifecycle.networking import hosts as network_hosts
@@ -49,6 +50,9 @@ from scheduler.service.tasks import WAIT_S_MAX, await_claim
 A = TypeVar("A", covariant=True)
 
 BUILD_S_MAX: Final = 300.0
+_FRESH_FIRMWARE: Final = (
+    "the file's UEFI variables or TPM state were unusable, so the server has new ones and stays off"
+)
 
 
 @dataclass(frozen=True)
@@ -81,17 +85,24 @@ class PlanImport(_Import[ImportPlan]):
         server = await context.request(lambda desk: import_operations.new_server(desk, wanted, machine))
         plan = ImportPlan(tuple(_lines(wanted, machine, server)), _notes(wanted, machine, server))
 
-        def rehearse(desk: TransactionContext) -> BuildData | None:
+        def rehearse(desk: TransactionContext) -> tuple[BuildData, list[NetworkRecord]] | None:
             if import_operations.begun(desk, wanted, machine):
                 return None
             with desk.connection.begin_nested() as savepoint:
                 build = _record(context, desk, server, wanted, machine)
+                own = ports.ports_of(desk.connection, server.id)
+                networks = [store.get(desk.connection, NetworkRecord, port.network_id) for port in own]
                 savepoint.rollback()
-            return build
+            return build, networks
 
         try:
-            if (build := await context.request(rehearse)) is not None:
-                await _check_room(context, server, build)
+            if (found := await context.request(rehearse)) is not None:
+                build, networks = found
+                if build.plain_cards and networks:
+                    plan = replace(
+                        plan, notes=(*plan.notes, "the order of NICs: those on the hosts' bridges come first")
+                    )
+                await _check_room(context, server, build, networks)
         except (SchedulerError, ServiceError) as error:
             return replace(plan, problem=context.readable(str(error)))
         return plan
@@ -157,13 +168,15 @@ class EndImport(InProject[ServerWork]):
             server = references.owned(connection, ServerRecord, server_id, self.project, lock=True)
             if state is ImportState.DAMAGED:
                 task_id = server_operations.delete_server(desk, server_id, self.project)[1].id
-            elif state is not ImportState.DONE:
+            elif not state.is_done:
                 raise WrongStateForThis(f"the host of server {server.name} does not have the whole file")
             elif server.options.importing:
                 desk.not_busy("server", server.name, server_id)
                 options = replace(server.options, importing="")
                 store.change(connection, ServerRecord, server_id, state=ServerState.STOPPED, options=options)
-                if self.start:
+                if state is ImportState.DISKS_ONLY:
+                    store.change(connection, ServerRecord, server_id, fault=_FRESH_FIRMWARE)
+                elif self.start:
                     task_id = server_operations.power(desk, server_id, self.project, PowerAction.START)[1].id
             return ServerWork(server_details(connection, store.get(connection, ServerRecord, server_id)), task_id)
 
@@ -265,9 +278,12 @@ def _record(
     return BuildData(stopped=True, only_hosts=tuple(sorted(hosts)), plain_cards=tuple(plain))
 
 
-async def _check_room(context: Context, server: ServerRecord, build: BuildData) -> None:
-    """QuotaExceeded, NoValidHost."""
-    tools, request = context.controller.tools, request_of(server, (), None, hosts=build.only_hosts)
+async def _check_room(context: Context, server: ServerRecord, build: BuildData, networks: list[NetworkRecord]) -> None:
+    """QuotaExceeded, NoValidHost, Unenforceable."""
+    tools = context.controller.tools
+    unfit = hosts_without_hardware(tools.pools, server.options) | await network_hosts.unfit_hosts(tools.pools, networks)
+    network_hosts.require_one(build.only_hosts, unfit)
+    request = request_of(server, (), None, hosts={*build.only_hosts} - unfit.keys())
     quota, used = await tools.database.block(lambda: tools.claims.quota(server.project))
     after = replace(
         used,
@@ -279,7 +295,7 @@ async def _check_room(context: Context, server: ServerRecord, build: BuildData) 
     check_project_quota(server.project, quota, used, after)
     found = await tools.database.block(lambda: context.controller.chooser.explain(request))
     if found.placement is None:
-        reasons = (each.reason for each in found.verdicts if each.host_id in build.only_hosts and context.is_operator)
+        reasons = (each.reason for each in found.verdicts if each.host_id in request.host_ids and context.is_operator)
         raise NoValidHost(": ".join(["no host can take it now", *islice(reasons, 1)]), {})
 
 

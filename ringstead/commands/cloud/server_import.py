@@ -96,6 +96,8 @@ def import_(
     if damage:
         controller.follow(answer["task"], quiet=True)
         raise RingsteadError(f"{file}: {damage}")
+    if answer["server"]["fault"]:
+        click.echo(f"warning: {answer['server']['fault']}", err=True)
     finish(controller, answer | {"task": answer["task"] or None}, "server", wait=True, as_json=as_json)
 
 

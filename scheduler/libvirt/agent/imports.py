@@ -43,6 +43,8 @@ from scheduler.server_import import worker
 from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES
 
 _ZEROED_BYTES: Final = 64 << 20
+_BYTES_PER_CPU_S_MIN: Final = 10 << 20
+"""A tenth of the usual speed. It ties the work that a file can cause to its project's quota."""
 _MALLOC: Final = {"MALLOC_MMAP_THRESHOLD_": str(16 << 20), "MALLOC_TRIM_THRESHOLD_": str(64 << 20)}
 """Otherwise glibc returns each buffer to the kernel, and the next one faults all its pages in."""
 
@@ -55,7 +57,7 @@ async def import_disks(host: Host, call: ImportDisks, channel: Channel) -> str:
     async with host.locked_vm(call.server_id) as vm:
         if vm.import_state is ImportState.NONE:
             raise WrongState(f"server {vm.name} was not built for an import; delete it, and import the file again")
-        if vm.import_state is ImportState.DONE:
+        if vm.import_state.is_done:
             return ""
         if vm.import_state is ImportState.DAMAGED:
             return "an earlier attempt found the file damaged; copy or export it again"
@@ -63,9 +65,9 @@ async def import_disks(host: Host, call: ImportDisks, channel: Channel) -> str:
             with trio.CancelScope(shield=True):
                 await host.vms.save(replace(vm, import_state=ImportState.PARTIAL))
             result = await _fill(host, vm, call, source)
-        damage = result.damage or await _keep_firmware_state(host, vm, result)
-        await host.vms.save(replace(vm, import_state=ImportState.DAMAGED if damage else ImportState.DONE))
-        return damage
+        state = ImportState.DAMAGED if result.damage else await _keep_firmware_state(host, vm, result)
+        await host.vms.save(replace(vm, import_state=state))
+        return result.damage
 
 
 async def _fill(host: Host, vm: Vm, call: ImportDisks, source: trio.abc.Stream) -> worker.Result:
@@ -79,7 +81,8 @@ async def _fill(host: Host, vm: Vm, call: ImportDisks, source: trio.abc.Stream) 
                 await _zero(host, disk)
             descriptor, targets[descriptor] = await stack.enter_async_context(_writable(host, disk))
         async with _socket_of(source) as plain:
-            job = worker.Job(plain, call.size_bytes, call.fingerprint, list(targets), nvram.IMPORT_BYTES_MAX)
+            cpu_s_max = 60 + sum(each.size_bytes for each in targets.values()) // _BYTES_PER_CPU_S_MIN
+            job = worker.Job(plain, call.size_bytes, call.fingerprint, list(targets), nvram.IMPORT_BYTES_MAX, cpu_s_max)
             result = await _run(job)
         if result.failure:
             raise TryAgain(f"host {host.name}: {result.failure}")
@@ -151,20 +154,16 @@ async def _run(job: worker.Job) -> worker.Result:
     return worker.Result(**json.loads(done.stdout))
 
 
-async def _keep_firmware_state(host: Host, vm: Vm, result: worker.Result) -> str:
-    """Returns why it cannot be used, or nothing."""
-    if not result.firmware_state:
-        return ""
-    variables, tpm = (
-        bytes.fromhex(result.firmware_state.get(key, "")).ljust(nvram.IMPORT_BYTES_MAX, b"\0")
-        for key in (UEFI_VARIABLES, TPM_STATE)
-    )
-    try:
-        state = nvram.Nvram(nvram.imported_variables(variables), nvram.imported_tpm(tpm))
-    except Refused as error:
-        return f"{error}; remove that disk from the VM, and back it up again"
-    await trio.to_thread.run_sync(host.vms.files(vm.server_id).write_nvram, state.pack())
-    return ""
+async def _keep_firmware_state(host: Host, vm: Vm, result: worker.Result) -> ImportState:
+    """A part that is unusable stays fresh: the disks are worth having without it."""
+    readers, kept = {UEFI_VARIABLES: nvram.imported_variables, TPM_STATE: nvram.imported_tpm}, {}
+    for key, data in result.firmware_state.items():
+        with suppress(Refused):
+            kept[key] = readers[key](bytes.fromhex(data).ljust(nvram.IMPORT_BYTES_MAX, b"\0"))
+    if kept:
+        state = nvram.Nvram(kept.get(UEFI_VARIABLES, b""), kept.get(TPM_STATE, b""))
+        await trio.to_thread.run_sync(host.vms.files(vm.server_id).write_nvram, state.pack())
+    return ImportState.DONE if len(kept) == len(result.firmware_state) else ImportState.DISKS_ONLY
 
 
 HANDLERS: Final[Handlers] = {ImportDisks: import_disks}

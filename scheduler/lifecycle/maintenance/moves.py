@@ -29,7 +29,7 @@ def leaving(
     can_move = pool.traits.on(host.hypervisor).migrates_live
     alike = {each.uuid for each in pool.hosts if can_move and each.hypervisor == host.hypervisor}
     others = {each.uuid for pool in pools for each in pool.hosts} - alike
-    idle = {server.id for server in servers if server.state not in RUNNING}
+    idle = {server.id for server in servers if server.state not in RUNNING or server.options.importing}
     needed = _with_groups(requests, requests.keys() - idle)
     light = {s.id for s in servers if s.state is ServerState.STOPPED and not has_local_disk(pool, s.id)}
     excluded = _with_groups(requests, requests.keys() - light)

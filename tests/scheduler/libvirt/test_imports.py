@@ -133,8 +133,9 @@ async def test_networks_and_mac_addresses(cloud, hosts):
     assert await problem(name="twin", networks={"": "none"}) == ""
 
 
+@full_size_only
 async def test_uefi_variables_and_the_tpm_come_along(cloud, hosts, tmp_path):
-    """From disks as Proxmox prepares them."""
+    """From disks as Proxmox prepares them. Unusable ones do not cost the server its disks."""
     (state := tmp_path / "tpm").write_bytes(bytes(4 * MIB))
     await trio.run_process(
         ["swtpm_setup", "--tpm2", "--tpmstate", f"file://{state}", "--overwrite"], capture_stdout=True
@@ -147,6 +148,8 @@ async def test_uefi_variables_and_the_tpm_come_along(cloud, hosts, tmp_path):
     assert kept.variables == variables
     assert kept.tpm
     assert kept.tpm in state.read_bytes()
+    file = b"".join(vma(settings, dict.fromkeys(drives, Content.of(DATA))))
+    assert "were unusable" in (await cloud.ask(upload(file, replace(WANTED, name="odd")))).record.fault
 
 
 @full_size_only

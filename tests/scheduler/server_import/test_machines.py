@@ -95,6 +95,7 @@ memory: 512
         "the CD in ide2 (local:iso/setup.iso)",
         "disk scsi3 (/dev/disk/by-id/big): it is not in the backup",
         "the settings cpu, net0 rate",
+        "the version of the machine type pc-q35-8.1",
     ]
 
 
