@@ -34,8 +34,9 @@ from scheduler.libvirt import nvram
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage import qemu
-from scheduler.libvirt.agent.storage.base import opened
+from scheduler.libvirt.agent.storage.base import QemuImage, Storage, opened
 from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.wire import BROKEN, PIECE_BYTES, first_error
@@ -94,17 +95,21 @@ async def _fill(host: Host, vm: Vm, call: ImportDisks, source: trio.abc.Stream) 
 @asynccontextmanager
 async def _writable(host: Host, disk: Disk, *contexts: str) -> AsyncIterator[tuple[int, NbdClient]]:
     """With its socket. It sends no disconnect request, which could land inside a write that the worker had begun."""
-    storage = host.storage(disk.sr)
-    # Direct I/O, where guests have it, halves QEMU's work and leaves nothing for the final sync.
-    is_direct = isinstance(storage, Directory) and (await storage.element(disk)).findall("driver[@cache='none']")
-    direct = ",file.cache.direct=on" if is_direct else ""
-    async with (
-        opened(storage, disk) as image,
-        qemu.served(replace(image, options=image.options + direct), writable=True) as stream,
-    ):
+    async with _image(host.storage(disk.sr), disk) as image, qemu.served(image, writable=True) as stream:
         client = NbdClient(stream, f"disk {disk.name}")
         await client.handshake("", None, contexts)
         yield stream.socket.fileno(), client
+
+
+@asynccontextmanager
+async def _image(storage: Storage, disk: Disk) -> AsyncIterator[QemuImage]:
+    """Opened as its guest would. Direct I/O halves QEMU's work, and leaves nothing for the final sync."""
+    if isinstance(storage, RingStorage):
+        yield await storage.image(disk, disk.server_id)
+        return
+    is_direct = isinstance(storage, Directory) and (await storage.element(disk)).findall("driver[@cache='none']")
+    async with opened(storage, disk) as image:
+        yield replace(image, options=f"{image.options},file.cache.direct=on") if is_direct else image
 
 
 async def _zero(host: Host, disk: Disk) -> None:

@@ -126,9 +126,9 @@ class RingStorage:
         SubElement(element, "backingStore")
         return element
 
-    async def image(self, disk: Disk) -> QemuImage:
-        """See `Storage.image`."""
-        export = await self.call(ExportRingDisk(disk.disk_id))
+    async def image(self, disk: Disk, server_id: str = "") -> QemuImage:
+        """See `Storage.image`. Writing to a finished disk needs the id of the server that has it."""
+        export = await self.call(ExportRingDisk(disk.disk_id, server_id))
         options = {"driver": "nbd", "server.type": "unix", "server.path": export.socket, "export": export.name}
         options["reconnect-delay"] = str(RECONNECT_S)
         return QemuImage("driver=raw" + "".join(f",file.{k}={v.replace(',', ',,')}" for k, v in options.items()))
