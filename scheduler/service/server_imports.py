@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from itertools import islice
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final
 
 import trio
 
@@ -47,21 +47,10 @@ from scheduler.service.servers import ServerWork
 from scheduler.service.service import Context, InProject, Request, Resource
 from scheduler.service.tasks import WAIT_S_MAX, await_claim
 
-A = TypeVar("A", covariant=True)
-
 BUILD_S_MAX: Final = 300.0
 _FRESH_FIRMWARE: Final = (
     "the file's UEFI variables or TPM state were unusable, so the server has new ones and stays off"
 )
-
-
-@dataclass(frozen=True)
-class _Import(Request[A]):
-    wanted: NewImport
-
-    @property
-    def resource(self) -> Resource:
-        return Resource("server", self.wanted.name, self.wanted.project)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +63,16 @@ class ImportPlan:
 
 
 @dataclass(frozen=True)
-class PlanImport(_Import[ImportPlan]):
+class PlanImport(Request[ImportPlan]):
     """What an import would do. Nothing is created or claimed."""
 
     action: ClassVar[str] = "server.import-plan"
+    wanted: NewImport
     machine: Machine
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.wanted.name, self.wanted.project)
 
     async def perform(self, context: Context) -> ImportPlan:
         wanted, machine = self.wanted, self.machine
@@ -118,11 +112,16 @@ class ImportBegun:
 
 
 @dataclass(frozen=True)
-class BeginImport(_Import[ImportBegun]):
+class BeginImport(Request[ImportBegun]):
     """Have the server built with blank disks, or find the one of an earlier attempt."""
 
     action: ClassVar[str] = "server.import"
+    wanted: NewImport
     machine: Machine
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.wanted.name, self.wanted.project)
 
     async def perform(self, context: Context) -> ImportBegun:
         wanted, machine = self.wanted, self.machine
@@ -184,13 +183,18 @@ class EndImport(InProject[ServerWork]):
 
 
 @dataclass(frozen=True)
-class UploadImport(_Import[ServerDetails]):
+class UploadImport(Request[ServerDetails]):
     """A whole import from a stream. After an interruption, the same request finishes the same server."""
 
     action: ClassVar[str] = "server.import-upload"
+    wanted: NewImport
     size_bytes: int
     pieces: AsyncIterator[bytes]
     start: bool = False
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.wanted.name, self.wanted.project)
 
     async def perform(self, context: Context) -> ServerDetails:
         head, project = bytearray(), self.wanted.project

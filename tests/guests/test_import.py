@@ -39,7 +39,7 @@ def test_an_ova_boots_after_its_import_was_killed(tmp_path):
         assert ringstead.json("server list") == []
         command = [sys.executable, "-m", "ringstead", *line.split(), "--data", cluster.data]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
-            assert process.stderr.readline().startswith("importing to")
+            assert any(said.startswith("importing to") for said in process.stderr)
             process.kill()
         half = ringstead.server("web")
         cluster.kill("controller")

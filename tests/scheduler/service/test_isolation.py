@@ -78,6 +78,7 @@ from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.pools import SetPool
 from scheduler.service.previews import PreviewServer
 from scheduler.service.project_images import UpdateImage
+from scheduler.service.server_imports import PlanImport, UploadImport
 from scheduler.service.service import Caller, InProject, Request, Resource
 from scheduler.service.stats import ListServerStats
 from tests.scheduler.service.fields import build, references_of
@@ -126,6 +127,7 @@ KINDS = {
     "certificate": CertificateRecord,
 }
 FILLED: dict[str, dict[str, Any]] = {
+    "BeginImport": {"machine.firmware": "bios", "machine.vcpus": 1},
     "AddRule": {"wanted.protocol": "any"},
     "AddRules": {"wanted.protocol": "any"},
     "AddRulesToGroups": {"wanted.wanted.protocol": "any"},
@@ -288,6 +290,8 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
             assert request.action in OPEN_LISTS or not may(BOB, request.action, Resource(noun, "any"))
             continue
         for path, kind in references_of(request):
+            if request in (PlanImport, UploadImport) and kind != "project":  # they share the code of BeginImport
+                continue
             if request is PreviewServer and path[1] in NOT_PREVIEWED:
                 continue
             usual = (

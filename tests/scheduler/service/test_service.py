@@ -17,6 +17,7 @@ from trio.testing import MockClock
 
 import scheduler.service
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.import_operations import NewImport
 from scheduler.lifecycle.operations import NewServer
 from scheduler.metadata import METADATA
 from scheduler.placement.claim import Quota
@@ -44,6 +45,7 @@ MODULES = [
 REQUESTS = sorted(requests_in(Request), key=lambda kind: kind.__name__)
 SAMPLES: dict[Any, Any] = {
     NewServer: NewServer("web", "demo", "small", "debian"),
+    NewImport: NewImport("web", "demo"),
     PowerAction: PowerAction.START,
     str: "web",
     int: 1,
