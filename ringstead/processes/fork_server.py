@@ -103,6 +103,7 @@ class ForkServer:
             raise ForkServerGone
         word_read, word_write = os.pipe2(os.O_CLOEXEC)
         try:
+            become_subreaper()
             socket.send_fds(self._connection, [request], [word_read, output, passed])
             answer = self._connection.recv(_PID.size)
             if len(answer) != _PID.size:
@@ -117,6 +118,7 @@ class ForkServer:
             self.close()
             raise ForkServerGone from error
         finally:
+            become_subreaper(False)  # or it would inherit the orphans of services, such as swtpm's, and never reap them
             os.close(word_read)
             os.close(word_write)
 
@@ -205,10 +207,10 @@ def _flush() -> None:
             stream.flush()
 
 
-def become_subreaper() -> None:
-    """Orphans among this process's descendants become its children. Raises OSError."""
+def become_subreaper(is_on: bool = True) -> None:
+    """While it is on, orphans among this process's descendants become its children. Raises OSError."""
     libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
+    if libc.prctl(_PR_SET_CHILD_SUBREAPER, int(is_on), 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
 
 
