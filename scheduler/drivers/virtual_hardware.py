@@ -36,7 +36,8 @@ def why_unfit(host: HostFacts, hardware: VirtualHardware, *, needs_choice: bool 
     if not host.machine_types and (needs_choice or not hardware.is_plain):
         if host.hypervisor in ("", "xen"):
             return f"host {host.name} runs Xen, and only QEMU hosts offer a choice of virtual hardware and CDs"
-        return f"host {host.name} runs an earlier version of Ringstead, which lacks this virtual hardware; upgrade it"
+        if needs_choice or not hardware.is_usual:
+            return f"host {host.name} runs an earlier version of Ringstead, which lacks this hardware; upgrade it"
     if hardware.has_tpm and not host.offers_tpm:
         return f"host {host.name} offers no TPM; it needs swtpm and swtpm-tools, libvirt 9 and ringstead-tpm.socket"
     if VERSIONED_MACHINE.fullmatch(hardware.machine_type) and hardware.machine_type not in host.machine_types:

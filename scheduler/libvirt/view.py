@@ -30,7 +30,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.definitions import Definition, in_use, newest, removed_srs
-from scheduler.libvirt.machine_types import pinned
+from scheduler.libvirt.machine_types import to_boot
 from scheduler.libvirt.model import (
     DISKS_MAX,
     OVERHEAD_MIB,
@@ -265,7 +265,9 @@ class View:
             home=placed.host,
             firmware=vm.firmware,
             pci_addresses=pci_addresses(vm) if hypervisor != "xen" else (),
-            machine_type="" if vm.adopted or hypervisor == "xen" else pinned(vm) or vm.chipset,
+            machine_type=""
+            if vm.adopted or hypervisor == "xen"
+            else to_boot(vm, self.hosts[placed.host].report.host.machine_types),
             stall=report.stall if self.is_live(placed.host) else None,
             ending=report.ending,
         )

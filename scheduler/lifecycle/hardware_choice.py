@@ -1,9 +1,9 @@
-"""The virtual hardware that a server gets from its options and its image. Pure.
+"""The virtual hardware that a server gets from its options and its image.
 
 Problem: an option must never be dropped. But images carry properties from other clouds, and work on Xen without them.
 
-Idea: options limit placement. An image's properties apply once the host is known, as far as it can provide them. The
-record then says what the server has, and that limits every later move.
+Idea: options limit placement, and an image's properties only steer it. They apply once the host is known, as far as it
+can provide them. The record then says what the server has, and that limits every later move.
 """
 
 from __future__ import annotations
@@ -12,14 +12,17 @@ from dataclasses import replace
 
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.virtual_hardware import why_unfit
+from scheduler.errors import RequestError
 from scheduler.lifecycle.pools import Pools
+from scheduler.lifecycle.storage_choice import ring_problem
+from scheduler.lifecycle.tools import Tools
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import Firmware, ServerOptions
 
 
 def combined(chosen: VirtualHardware, image: VirtualHardware, firmware: Firmware, host: HostFacts) -> VirtualHardware:
     """Where the image's wishes conflict, it loses its machine type first, and then gets SATA, which every guest drives."""
-    if not host.machine_types:
+    if not host.machine_types or (image.is_usual and chosen.bus != "scsi"):
         return chosen
     if image.machine_type not in host.machine_types:
         image = image.unversioned()
@@ -40,4 +43,25 @@ def hosts_without_hardware(pools: Pools, options: ServerOptions) -> dict[str, st
     if not options.drivers_iso and options.hardware.is_plain:
         return {}
     hosts = (host for link in pools.links.values() if link.inventory for host in link.inventory.hosts)
-    return {host.uuid: reason for host in hosts if (reason := why_unfit(host, options.hardware, needs_choice=True))}
+    return {
+        host.uuid: reason
+        for host in hosts
+        if (reason := why_unfit(host, options.hardware, needs_choice=bool(options.drivers_iso)))
+    }
+
+
+def _is_upgraded(tools: Tools) -> bool:
+    """Release 0.3 would drop the hardware from its records. The ring proves the upgrade while devices are down."""
+    return tools.has_format_4() or not ring_problem(tools.pools)
+
+
+def check_upgraded(tools: Tools, options: ServerOptions | None = None) -> None:
+    """RequestError while nodes can go back to release 0.3, unless these options need nothing newer."""
+    if not _is_upgraded(tools) and (options is None or options.drivers_iso or not options.hardware.is_usual):
+        raise RequestError("virtual hardware and CDs can be chosen after `ringstead upgrade finish` on every node")
+
+
+def host_for_image(tools: Tools, host_id: str) -> HostFacts:
+    """The host for `combined`. Until the upgrade is finished, it offers images nothing."""
+    host = tools.pools.host(host_id)
+    return host if _is_upgraded(tools) else replace(host, machine_types=())

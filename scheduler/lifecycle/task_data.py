@@ -36,6 +36,8 @@ class Uses(JsonFields):
     frozen: str = ""
     backup: str = ""
     scratch: str = ""
+    image: str = ""
+    drivers_image: str = ""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -40,7 +40,6 @@ from scheduler.lifecycle.task_data import (
     AttachData,
     DetachData,
     ExtendData,
-    ImageData,
     NewSnapshotData,
     SnapshotData,
     Uses,
@@ -496,9 +495,8 @@ def remove_image(desk: TransactionContext, name: str) -> ImageRecord:
     building = store.count_of(desk.connection, ServerRecord, image_id=image.id, state=ServerState.BUILDING)
     building += store.count_of(desk.connection, VolumeRecord, image_id=image.id, state=VolumeState.CREATING)
     open_tasks = store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN)
-    building += sum(
-        task.kind in ("rebuild", "rescue") and ImageData.of(task.data).image == image.id for task in open_tasks
-    )
+    readers = (Uses.of(task.data) for task in open_tasks if task.kind in ("rebuild", "rescue", "build", "cd"))
+    building += sum(image.id in (uses.image, uses.drivers_image) for uses in readers)
     if building or image.state is ImageState.SAVING:
         raise InUse(f"image {image.name} is being used; wait until that is done")
     pass_firmware_to_volumes(desk.connection, image)

@@ -116,6 +116,12 @@ class VirtualHardware:
         )
         return ", ".join(filter(None, parts))
 
+    @property
+    def is_usual(self) -> bool:
+        """Whether it names only what QEMU hosts of every release give a server."""
+        usual = {("os_type", "linux"), ("tpm", False), ("disk_bus", "virtio"), ("nic_model", "virtio")}
+        return replace(self, scsi_model="").chosen().items() <= usual | {("machine_type", "pc")}
+
     def chipset(self, firmware: str) -> str:
         """One of CHIPSETS."""
         return "q35" if firmware == "uefi-secure" else chipset_of(self.machine_type)

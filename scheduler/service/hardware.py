@@ -9,6 +9,7 @@ from scheduler.drivers.virtual_hardware import why_unfit
 from scheduler.errors import RequestError
 from scheduler.lifecycle.change_operations import Work
 from scheduler.lifecycle.creation_operations import ready_iso
+from scheduler.lifecycle.hardware_choice import check_upgraded
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_not_offloaded, idle_server
 from scheduler.lifecycle.task_data import CdData, HardwareData
 from scheduler.records.hardware import PLAIN, VirtualHardware
@@ -22,6 +23,7 @@ LATEST: Final = "latest"
 
 def _check_host(context: Context, server: ServerRecord, hardware: VirtualHardware) -> None:
     check_not_offloaded(server)
+    check_upgraded(context.controller.tools)
     host = context.controller.tools.pools.host(server.host_id)
     if reason := why_unfit(replace(host, name=f"of server {server.name}"), hardware, needs_choice=True):
         raise RequestError(reason)

@@ -28,7 +28,7 @@ from scheduler.lifecycle import (
 )
 from scheduler.lifecycle.change_operations import label_server, note_server
 from scheduler.lifecycle.failover.history import failovers
-from scheduler.lifecycle.hardware_choice import hosts_without_hardware
+from scheduler.lifecycle.hardware_choice import check_upgraded, hosts_without_hardware
 from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
@@ -168,7 +168,9 @@ async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str]
         lambda c: (network_hosts.networks_wanted(c, pools, wanted), network_hosts.wanted_obstacle(c, wanted))
     )
     unfit = network_hosts.without_xcp(pools, obstacle) | await network_hosts.unfit_hosts(pools, networks)
-    unfit |= hosts_without_hardware(pools, ServerOptions(hardware=wanted.hardware, drivers_iso=wanted.drivers_iso))
+    options = ServerOptions(hardware=wanted.hardware, drivers_iso=wanted.drivers_iso)
+    check_upgraded(context.controller.tools, options)
+    unfit |= hosts_without_hardware(pools, options)
     return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit), unfit
 
 

@@ -28,12 +28,12 @@ from scheduler.lifecycle.actions.drive import present_guest
 from scheduler.lifecycle.actions.servers import read_server, start_again
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
-from scheduler.lifecycle.hardware_choice import combined, firmware_for
+from scheduler.lifecycle.hardware_choice import combined, firmware_for, host_for_image
 from scheduler.lifecycle.task_data import ImageData, RebuildData, RestoreData, StartData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.hardware import PLAIN, VirtualHardware
+from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, VolumeRecord
 
 SHUTDOWN_S_MAX: Final = 60.0
@@ -149,8 +149,11 @@ async def discard_prepared(job: Job) -> Outcome:
 def _rebuilt_hardware(subject: Subject, image: ImageRecord) -> Hardware:
     """What its owner chose stays. The rest follows the new image."""
     server, named = subject.server, subject.job.data(RebuildData).firmware
-    host = subject.job.tools.pools.host(server.host_id)
-    virtual = combined(server.options.chosen_hardware, VirtualHardware.named(image.properties), named, host)
+    host = host_for_image(subject.job.tools, server.host_id)
+    wishes = VirtualHardware.named(image.properties)
+    if server.options.hardware.has_tpm:  # `tpm=False` deletes the TPM's keys, which only the owner may ask for
+        wishes, host = replace(wishes, tpm=wishes.tpm or None), replace(host, offers_tpm=True)
+    virtual = combined(server.options.chosen_hardware, wishes, named, host)
     hardware = from_image.hardware(firmware_for(virtual, named, installs=image.is_iso), image)
     return replace(hardware, virtual=virtual) if host.machine_types else hardware
 
@@ -186,7 +189,9 @@ async def configure_rebuilt(job: Job) -> Outcome:
     has_drive = job.data(RebuildData).drive or await subject.guest() is not None
     await subject.write_drive(await subject.guest(pending=True) if has_drive else None)
     settle = first_boot.commit_pending if has_drive else first_boot.forget_pending
-    changes = await subject.hardware_changes(hardware.virtual or PLAIN, server.options.chosen_hardware)
+    changes = await subject.hardware_changes(
+        hardware.virtual or server.options.hardware, server.options.chosen_hardware
+    )
     return Outcome(changes=[*changes, subject.change(firmware=hardware.firmware), lambda c: settle(c, server.id)])
 
 

@@ -43,7 +43,15 @@ from scheduler.lifecycle.volume_operations import delete_volume
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import SourceKind
-from scheduler.records.types import Firmware, ServerRecord, ServerState, TaskData, VolumeRecord, VolumeState
+from scheduler.records.types import (
+    Firmware,
+    ServerOptions,
+    ServerRecord,
+    ServerState,
+    TaskData,
+    VolumeRecord,
+    VolumeState,
+)
 
 
 async def fill_disks(job: Job) -> Outcome:
@@ -112,7 +120,8 @@ async def exchange_server_disks(job: Job) -> Outcome:
     boot, subject, changes = job.data(RestoreData).boot, await Subject.of(job), []
     notices = await restore_boot_settings(hypervisor, server_id, boot)
     if boot and kind_of(boot) == kind_of_pool(hypervisor) and hardware_of(boot) != subject.server.options.hardware:
-        changes = await subject.hardware_changes(hardware_of(boot), hardware_of(boot))
+        saved = ServerOptions.of((await read_manifest(job)).server["options"])
+        changes = await subject.hardware_changes(hardware_of(boot), saved.chosen_hardware)
     return Outcome(
         data=RestoreProgress(boot={}, notices=(*job.task.data.notices, *notices)),
         changes=[

@@ -7,6 +7,7 @@ cut off at any point. Where a server is, its claim says; the record repeats it f
 from __future__ import annotations
 
 import contextlib
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, cast
 
@@ -36,6 +37,7 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.drivers.stalls import Ending
+from scheduler.drivers.virtual_hardware import why_unfit
 from scheduler.errors import NoValidHost, RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
@@ -45,7 +47,13 @@ from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.networks import match_cards, put_cards, read_ports_to_build, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.clones import steps as clones
-from scheduler.lifecycle.hardware_choice import combined, firmware_for
+from scheduler.lifecycle.hardware_choice import (
+    check_upgraded,
+    combined,
+    firmware_for,
+    host_for_image,
+    hosts_without_hardware,
+)
 from scheduler.lifecycle.machine import MACHINES, Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
 from scheduler.lifecycle.observed.adoption import identified
@@ -68,13 +76,15 @@ from scheduler.lifecycle.tools import Job, Outcome, mac_of
 from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.networks import ports
 from scheduler.networks.guest_services import read_services
+from scheduler.placement.request import ServerRequest
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
-from scheduler.records.hardware import PLAIN
+from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import (
     GroupRecord,
     ImageRecord,
     ImageState,
+    ServerOptions,
     ServerRecord,
     ServerState,
     SnapshotRecord,
@@ -129,7 +139,7 @@ async def claim_server(job: Job) -> Outcome:
         if copies := [volume for volume in volumes if volume.source_snapshot_id or volume.source_volume_id]:
             copied = await job.tools.database.look_up(lambda c: {each.id: storage_of_copy(c, each) for each in copies})
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering, copied=copied)
-        await job.tools.database.block(lambda: job.tools.chooser.book(request, job.claim_key, guard=job.fenced))
+        await _book_new(job, server, request)
         held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.AGAIN, "the claim was released by somebody else")
@@ -147,6 +157,24 @@ async def claim_server(job: Job) -> Outcome:
     if clones.is_clone(job.task):
         data = await clones.capture(job, pool, [server.id, *(volume.id for volume in volumes)])
     return Outcome(data=replace(data, host=host, pool=pool), changes=[note])
+
+
+def _wished_hardware(job: Job, server: ServerRecord) -> VirtualHardware:
+    image = job.data(BuildData).image_hardware
+    return PLAIN if image is PLAIN or image.is_usual else server.options.hardware.over(image.unversioned())
+
+
+async def _book_new(job: Job, server: ServerRecord, request: ServerRequest) -> None:
+    """On a host that has its image's hardware, if one has room."""
+
+    async def book(wanted: ServerRequest) -> None:
+        await job.tools.database.block(lambda: job.tools.chooser.book(wanted, job.claim_key, guard=job.fenced))
+
+    check_upgraded(job.tools, server.options)
+    if lacking := hosts_without_hardware(job.tools.pools, ServerOptions(hardware=_wished_hardware(job, server))):
+        with suppress(NoValidHost):
+            return await book(replace(request, excluded_host_ids=request.excluded_host_ids.union(lacking)))
+    return await book(request)
 
 
 async def create_server(job: Job) -> Outcome:
@@ -179,7 +207,7 @@ async def create_server(job: Job) -> Outcome:
         return replace(disk, copies=copies.get(disk.disk_id, copies.get(server.disk_id, ())))
 
     cd = from_image.cd(images, server, image, root.sr)
-    data, host = job.data(BuildData), job.tools.pools.host(held.host.host_id)
+    data, host = job.data(BuildData), host_for_image(job.tools, held.host.host_id)
     drivers = await from_image.read_image(job, data.drivers_image) if data.drivers_image else None
     drivers_cd = from_image.cd(images, server, drivers, root.sr, drivers=True)
     hardware = combined(server.options.hardware, data.image_hardware, server.firmware, host)
@@ -213,7 +241,11 @@ async def create_server(job: Job) -> Outcome:
     # Without volumes the attach stage is skipped, because even an empty stage writes a task mark to the pool.
     event = Event.OK if volumes else Event.ARRIVED
     fields = {"vm_uuid": vm.uuid, "firmware": firmware, "options": replace(server.options, hardware=hardware)}
-    return Outcome(event, changes=[lambda c: store.change(c, ServerRecord, server.id, **fields)])
+    outcome = Outcome(event, changes=[lambda c: store.change(c, ServerRecord, server.id, **fields)])
+    if why_unfit(host, _wished_hardware(job, server)):
+        notice = "its host lacks some of the hardware that its image asks for; `ringstead server show` says what it has"
+        return replace(outcome, data=TaskData(notices=(*job.task.data.notices, notice)))
+    return outcome
 
 
 async def _new_disk(job: Job, volume: VolumeRecord) -> DiskSpec:

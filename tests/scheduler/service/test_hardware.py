@@ -31,6 +31,9 @@ async def test_xcp_refuses_options_and_ignores_properties(tmp_path):
                 await cloud.create("other", **wanted)
         with pytest.raises(ServiceError, match="only QEMU hosts"):
             await cloud.ask(ChangeHardware("web", "demo", WINDOWS))
+        vars(cloud.controller.tools)["has_format_4"] = lambda: False
+        with pytest.raises(ServiceError, match="upgrade finish"):
+            await cloud.create("early", hardware=WINDOWS)
 
 
 def test_an_earlier_agent_gets_only_plain_hardware():
@@ -38,6 +41,7 @@ def test_an_earlier_agent_gets_only_plain_hardware():
     earlier = replace(QEMU, machine_types=())
     assert (why_unfit(earlier, PLAIN), why_unfit(QEMU, WINDOWS)) == ("", "")
     assert "upgrade it" in why_unfit(earlier, WINDOWS)
+    assert not why_unfit(earlier, VirtualHardware(disk_bus="virtio", nic_model="virtio"))
 
 
 def test_properties_never_make_an_image_unusable():
