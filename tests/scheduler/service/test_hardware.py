@@ -16,7 +16,7 @@ from scheduler.service.hardware import ChangeHardware
 from tests.scheduler.served import served_cloud
 
 WINDOWS = VirtualHardware("windows")
-QEMU = HostFacts("h", "h", "", 0, 0, 0, 1, True, True, hypervisor="kvm", machine_types=("pc-q35-7.2",))
+QEMU = HostFacts("h", "h", "", 0, 0, 0, 1, True, True, hypervisor="kvm", machine_types=("pc-q35-7.2",), offers_tpm=True)
 
 
 async def test_xcp_refuses_options_and_ignores_properties(tmp_path):
