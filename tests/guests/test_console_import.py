@@ -83,7 +83,7 @@ def test_an_ovf_is_imported_and_cloned(tab: Tab, tmp_path: Path) -> None:
 def test_a_cancelled_upload_is_repeated(tab: Tab, tmp_path: Path) -> None:
     """The server shows as importing until the same file has finished it."""
     ringstead, path = Operator(tab.cluster), tmp_path / "vzdump.vma.zst"
-    path.write_bytes(zstd.compress(b"".join(backup(40))))
+    path.write_bytes(zstd.compress(b"".join(backup(120))))
     choose(tab, path)
     tab.sees("the USB device usb0")
     tools, network = (

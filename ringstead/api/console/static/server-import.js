@@ -47,6 +47,8 @@ whenOpen.set(ACTION, (form) => {
 
 // The form may be sent before its plan has arrived. A file that would be refused is not uploaded.
 beforePost.set(ACTION, async (values) => {
+  const form = document.querySelector("dialog form");
   values.set("final", "1");
   values.set("vm_name", (await fetchPlan(values)).querySelector("[name=vm_name]").value);
+  if (!form.isConnected) throw new Error("The import was cancelled.");
 });
