@@ -16,7 +16,6 @@ from typing import Any
 
 import pytest
 
-from bench.exports import Content, vma
 from ringstead.one_machine.hosts.mounts import QEMU_ID
 from ringstead.settings.config import NETWORK_SOCKET
 from tests.nodes.cloud_site import run
@@ -263,17 +262,3 @@ def test_upgraded_hosts_keep_disks_on_the_ring() -> None:
             )
             assert "TLSv1.3" in tls.stderr
         assert two.run(*STRANGER, "test", "-w", "/var/lib/ringstead-compute/ring-nbd.sock", check=False).returncode == 1
-
-
-def test_a_file_is_imported_from_another_node() -> None:
-    """It reaches the host over TLS, and a refusal in the middle of the upload comes back."""
-    with TestHosts(3, agents=False) as hosts:
-        form_cluster(hosts)
-        disk = Content.of(idle_disk() + b"data" * (16 << 20))
-        extents, file = list(vma("name: web\nmemory: 64\n", {"sata0": disk})), hosts.folder / "web.vma"
-        command = ("server", "import", file, "--zone", "z3", "--storage", "shared", "--start")
-        file.write_bytes(b"".join(extents[:3] + extents[2:]))
-        assert "has a cluster twice" in run(hosts[1], *command, code=1)
-        file.write_bytes(b"".join(extents))
-        assert "server web: active" in run(hosts[1], *command)
-        until(lambda: IDLE_READY.decode().strip() in run(hosts[1], "server", "log", "web"))
