@@ -9,12 +9,10 @@ It is a secret, and members can supply it. So no error quotes it, and all sizes 
 
 from __future__ import annotations
 
-import base64
 import struct
 import zlib
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Final
 
 from scheduler.drivers.hypervisor import Refused
 
@@ -109,19 +107,3 @@ def imported_tpm(disk: bytes) -> bytes:
     if not is_whole_tpm(state):
         raise Refused("the TPM state is damaged, encrypted, or not that of a TPM 2.0")
     return state
-
-
-def with_imported(boot: Mapping[str, Any], variables: bytes, tpm: bytes) -> dict[str, Any]:
-    """A new server's boot settings with another hypervisor's state. An empty part stays fresh. Raises Refused."""
-    return _with(boot, Nvram(imported_variables(variables), imported_tpm(tpm)))
-
-
-def _with(boot: Mapping[str, Any], nvram: Nvram) -> dict[str, Any]:
-    return {**boot, "nvram": base64.b64encode(nvram.pack()).decode()}
-
-
-def without_tpm(boot: Mapping[str, Any]) -> dict[str, Any]:
-    """Boot settings of any driver, changed so that the server that gets them keeps its own TPM."""
-    if "nvram" not in boot:
-        return dict(boot)
-    return _with(boot, replace(Nvram.unpack(base64.b64decode(boot["nvram"])), tpm=b""))

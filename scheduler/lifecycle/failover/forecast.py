@@ -8,6 +8,7 @@ from dataclasses import replace
 from scheduler.drivers.replication import ring_verbs
 from scheduler.lifecycle.actions.drain import requests_on, together
 from scheduler.lifecycle.failover.plan import FailoverPlan, in_order, obstacles
+from scheduler.lifecycle.hardware_choice import hosts_without_hardware
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.request import ServerRequest
 from scheduler.public_names import zone_label
@@ -39,6 +40,8 @@ async def plan_for(
         if server.zone and not server.may_leave_zone:
             why = f"no other host in zone {zone_label(server.zone)} can take it" if server.id in plan.stranded else why
             why += f"; `ringstead server set {server.name} --leave-zone` lets it leave its zone"
+        if server.options.hardware.has_tpm and hosts_without_hardware(tools.pools, server.options).keys() - lost:
+            why += "; it has a TPM, which needs swtpm and this version of Ringstead on the host"
         stranded[server.id] = why
     groups = [tuple(move.server.request.server_id for move in moves) for moves in together(plan.moves).values()]
     return FailoverPlan(targets, stranded, frozenset(plan.stranded), {key: group for group in groups for key in group})
