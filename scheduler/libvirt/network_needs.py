@@ -19,6 +19,8 @@ PROGRAMS: Final = {
 }
 """With the names of Debian's packages."""
 MODULES: Final = ("br_netfilter", "vxlan", "veth", "nf_tables", "act_mirred")
+IPTABLES: Final = {4: "iptables", 6: "ip6tables"}
+"""By IP version, as br_netfilter's settings name them."""
 DEFAULT_NEIGHBOURS: Final = 1024
 """The size of the kernel's neighbour tables, unless it is set."""
 NEIGHBOURS: Final = 262_144
@@ -54,5 +56,5 @@ def neighbour_table_size(root: Path = Path("/")) -> int:
 
 def filtered_ip_versions() -> list[int]:
     """The IP versions whose bridged packets pass this machine's IP firewall."""
-    paths = {v: Path(f"/proc/sys/net/bridge/bridge-nf-call-{name}") for v, name in ((4, "iptables"), (6, "ip6tables"))}
+    paths = {v: Path(f"/proc/sys/net/bridge/bridge-nf-call-{name}") for v, name in IPTABLES.items()}
     return [version for version, path in paths.items() if path.exists() and int(path.read_text())]

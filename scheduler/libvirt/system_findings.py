@@ -10,13 +10,13 @@ from typing import Final
 
 from scheduler.drivers.checks import Finding, Status
 from scheduler.libvirt.calls.checks import Confinement, DroppedTraffic, Firewall, Inspection
+from scheduler.libvirt.network_needs import IPTABLES
 
-TRUST_COMMANDS: Final = {
+_TRUST_COMMANDS: Final = {
     "ufw": "ufw allow from {}",
     "firewalld": "firewall-cmd --permanent --zone=trusted --add-source={} && firewall-cmd --reload",
 }
 """For the firewalls that close a host's ports by default: how to admit another machine."""
-_IPTABLES: Final = {4: "iptables", 6: "ip6tables"}
 
 
 def of_system(name: str, seen: Inspection) -> Iterator[Finding]:
@@ -57,15 +57,18 @@ def _firewall(subject: str, seen: Firewall) -> Iterator[Finding]:
     for each in seen.dropped:
         versions = " and ".join(f"IPv{version}" for version in each.ip_versions)
         text = f"it {'drops' if each.is_certain else 'may drop'} guests' {versions} packets on {each.bridge}"
+        text += ": test packets from an address outside your subnets were lost"
         status = Status.FAILURE if each.is_certain and 4 in each.ip_versions else Status.WARNING
         yield Finding("networks", subject + who, status, text, _bridge_remedy(each, seen.managers))
 
 
 def _bridge_remedy(dropped: DroppedTraffic, managers: Sequence[str]) -> str:
     """Docker can switch the setting on again when it starts, so it gets a rule."""
-    bridge, programs = dropped.bridge, [_IPTABLES[version] for version in dropped.ip_versions]
+    bridge, programs = dropped.bridge, [IPTABLES[version] for version in dropped.ip_versions]
     settings = " ".join(f"net.bridge.bridge-nf-call-{each}=0" for each in programs)
     remedy = f"Run `sysctl -w {settings}` there, and keep that in /etc/sysctl.d."
+    if dropped.has_own_option:
+        return f"{remedy} Also run `ip link set {bridge} type bridge nf_call_iptables 0 nf_call_ip6tables 0`."
     if "ufw" in managers:
         return f"{remedy} Or run `ufw route allow in on {bridge} out on {bridge}`."
     if "Docker" in managers:
@@ -74,13 +77,16 @@ def _bridge_remedy(dropped: DroppedTraffic, managers: Sequence[str]) -> str:
     return remedy
 
 
-def of_closed_ports(name: str, manager: str, closed: Mapping[str, Sequence[str]]) -> Finding:
-    """For a host with one of the TRUST_COMMANDS. `closed` has what the host at each address can't connect to there."""
-    subject = f"ports of {name} ({manager})"
+def of_closed_ports(name: str, firewall: Firewall | None, closed: Mapping[str, Sequence[str]]) -> Finding:
+    """`closed` has the services of this host that the host at each address can't connect to."""
+    subject = f"ports of {name}"
     if not (sources := sorted(address for address, each in closed.items() if each)):
         return Finding("networks", subject, Status.OK, "the other hosts reach its agent and disk service")
     targets = sorted({target for each in closed.values() for target in each})
-    remedy = f"Run `{TRUST_COMMANDS[manager].format(sources[0])}` there, and the same for each address of every node."
+    remedy = "Open these ports in the firewalls between the hosts, and see in `ringstead status` that the services run."
+    if managers := _TRUST_COMMANDS.keys() & (firewall.managers if firewall else ()):
+        command = _TRUST_COMMANDS[min(managers)].format(sources[0])
+        remedy = f"Run `{command}` there, and the same for each address of every node."
     return Finding(
         "networks", subject, Status.FAILURE, f"{', '.join(sources)} cannot reach {', '.join(targets)}", remedy
     )

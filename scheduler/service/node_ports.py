@@ -55,6 +55,8 @@ class SetNodePorts(Request[NodePorts]):
             raise Unenforceable("only routers on libvirt hosts can restrict the nodes' ports; use the nodes' firewalls")
         if self.restricted and status.without_node_filter:
             raise Unenforceable(f"upgrade these hosts first: {', '.join(status.without_node_filter)}")
+        if self.restricted and not tools.has_format_4():  # an older controller would send plans without the filter
+            raise Unenforceable("upgrade all nodes first, and run `ringstead upgrade finish` on each")
         await tools.database.transact(self._change)
         await keeper.apply_for(tools, list(status.active))
         return await ShowNodePorts().perform(context)

@@ -29,6 +29,8 @@ class DroppedTraffic:
     ip_versions: tuple[int, ...]
     is_certain: bool = True
     """False if another bridge stood in for it, so that rules with its name did not apply."""
+    has_own_option: bool = False
+    """The bridge's option `nf_call_iptables` or `nf_call_ip6tables` is on, which overrides the host's setting."""
 
 
 @dataclass(frozen=True)

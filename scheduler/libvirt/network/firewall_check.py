@@ -23,7 +23,7 @@ from scheduler.libvirt.calls.checks import DroppedTraffic, Firewall
 from scheduler.libvirt.network import devices
 from scheduler.libvirt.network.local import UPLINK
 from scheduler.libvirt.network.namespaces import HOST, Namespace, ProgramFailed
-from scheduler.libvirt.network_needs import filtered_ip_versions
+from scheduler.libvirt.network_needs import IPTABLES, filtered_ip_versions
 
 ATTEMPTS: Final = 10
 ATTEMPT_S: Final = 0.2
@@ -40,13 +40,18 @@ _MARKS: Final = {"Docker": ("DOCKER-USER",), "ufw": ("ufw-user-input",), "firewa
 
 async def check_firewall(bridges: Sequence[str]) -> Firewall:
     """Only one may run at a time. Raises HypervisorError and OSError."""
-    links, versions, dropped = await devices.links_of(HOST), filtered_ip_versions(), []
-    for name in bridges if versions else ():
+    links, everywhere, dropped = await devices.links_of(HOST), filtered_ip_versions(), []
+    for name in bridges:
         if devices.is_up(links, name) and (info := links[name].get("linkinfo", {})).get("info_kind") == "bridge":
+            options = info["info_data"]
+            own = {version for version, program in IPTABLES.items() if options.get(f"nf_call_{program}")}
+            if not (versions := sorted({*everywhere, *own})):
+                continue
             # Under STP a new port waits half a minute, and then makes all switches flush their tables.
-            has_stp = bool(info["info_data"]["stp_state"])
-            if lost := await _lost_versions(_STAND_IN if has_stp else name, links[name]["mtu"], versions):
-                dropped.append(DroppedTraffic(name, lost, is_certain=not has_stp))
+            # With VLAN filtering, it may be in no VLAN.
+            is_plain = not options["stp_state"] and not options.get("vlan_filtering")
+            if lost := await _lost_versions(name if is_plain else _STAND_IN, links[name]["mtu"], versions):
+                dropped.append(DroppedTraffic(name, lost, is_certain=is_plain, has_own_option=bool(own)))
     return Firewall(await _managers(), tuple(dropped))
 
 
@@ -62,7 +67,7 @@ async def _lost_versions(bridge: str, mtu: int, versions: Sequence[int]) -> tupl
     try:
         await _clean_up()
         if bridge == _STAND_IN:
-            await HOST.batch("ip", f"link add name {bridge} up type bridge")
+            await HOST.batch("ip", f"link add name {bridge} up type bridge nf_call_iptables 1 nf_call_ip6tables 1")
         for number in _ENDS:
             await _join(number, bridge, mtu)
         return tuple([version for version in versions if not await _arrives(version)])

@@ -57,19 +57,15 @@ async def _check_tunnels(hosts: Sequence[tuple[Agent, Report, Inspection]]) -> l
 
 
 async def _check_ports(hosts: Sequence[tuple[Agent, Report, Inspection]]) -> list[Finding]:
-    """Whether the hosts with ufw or firewalld admit the others, as migrations and disks on the ring need."""
-    guarded = {
-        (agent.name, manager): [a for a in (agent.address, report.ring_address) if a and not a.startswith(UNIX)]
-        for agent, report, seen in hosts
-        for manager in (seen.firewall.managers if seen.firewall else ())
-        if manager in system_findings.TRUST_COMMANDS
+    """Whether the hosts reach each other's agents and disk services, as migrations and disks on the ring need."""
+    services = {
+        agent.name: {each for each in (agent.address, report.ring_address) if each and not each.startswith(UNIX)}
+        for agent, report, _ in hosts
     }
-    if not guarded:
-        return []
     closed: dict[str, tuple[str, ...]] = {}
 
     async def ask(agent: Agent, source: str) -> None:
-        others = tuple(address for (name, _), each in guarded.items() if name != agent.name for address in each)
+        others = tuple(address for name, each in services.items() if name != agent.name for address in each)
         with suppress(HypervisorError):  # release 0.3 lacks this call
             closed[source] = await agent.call(TryPorts(others))
 
@@ -78,10 +74,10 @@ async def _check_ports(hosts: Sequence[tuple[Agent, Report, Inspection]]) -> lis
             nursery.start_soon(ask, agent, report.host.address)
     return [
         system_findings.of_closed_ports(
-            *key, {source: [a for a in each if a in own] for source, each in closed.items()}
+            agent.name, seen.firewall, {key: sorted(own & {*closed[key]}) for key in closed}
         )
-        for key, own in guarded.items()
-        if len(closed) > 1
+        for agent, report, seen in hosts
+        if (own := services[agent.name]) and closed.keys() - {report.host.address}
     ]
 
 

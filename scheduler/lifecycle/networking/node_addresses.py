@@ -29,13 +29,13 @@ def _merged(old: Nodes, listed: Nodes, pools: Pools) -> Nodes:
     fabric = cluster_fabric(pools)
     reported, carriers = (fabric.status().addresses, fabric.network.hosts) if fabric else ({}, frozenset())
     sources = list(listed.addresses.items())
+    is_complete = all(link.inventory for link in pools.links.values())
     for link in pools.links.values():
-        if link.inventory is None:
-            sources += old.addresses.items()
-            continue
-        for host in link.inventory.hosts:
+        for host in link.inventory.hosts if link.inventory else ():
             last = old.addresses.get(host.name, ()) if host.uuid in carriers else ()
             sources.append((host.name, (host.address, *reported.get(host.uuid, last))))
+    if not is_complete:
+        sources += [(name, old.addresses[name]) for name in old.addresses.keys() - dict(sources).keys()]
     found: defaultdict[str, set[str]] = defaultdict(set)
     for name, addresses in sources:
         found[name].update(_routable(addresses))

@@ -186,12 +186,13 @@ async def test_a_controller_that_stalls_before_a_revert_does_not_repeat_it(api, 
 
 
 async def test_a_check_names_what_these_hosts_lack(api):
-    """They emulate, and share no storage. How full their own storage is depends on the machine."""
+    """They emulate, confine no guest, and share no storage. How full their own storage is depends on the machine."""
     check = await api.cloud.ask(CheckPool("hosts"))
-    troubles = {(each.area, each.subject) for each in check.findings if each.status is not Status.OK}
+    troubles = {(each.area, each.subject) for each in check.findings if each.remedy}
     troubles -= {("storage", "host-1-local"), ("storage", "host-2-local")}
     assert check.usable
-    assert troubles == {("hypervisors", "host-1"), ("hypervisors", "host-2"), ("storage", "all hosts")}
+    unconfined = {("permissions", "AppArmor on host-1"), ("permissions", "AppArmor on host-2")}
+    assert troubles == {("hypervisors", "host-1"), ("hypervisors", "host-2"), ("storage", "all hosts"), *unconfined}
 
 
 async def add_demo_image(api, tmp_path):

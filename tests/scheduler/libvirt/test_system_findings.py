@@ -8,7 +8,7 @@ import pytest
 from scheduler.drivers.checks import Status
 from scheduler.libvirt import system_findings
 from scheduler.libvirt.agent.system_checks import missing_rules, on_nfs3
-from scheduler.libvirt.calls.checks import Confinement
+from scheduler.libvirt.calls.checks import Confinement, Firewall
 from tests.scheduler.libvirt.test_findings import SEEN, troubles
 
 
@@ -58,6 +58,8 @@ def test_hosts_with_one_uuid_are_named():
 
 def test_closed_ports_get_their_firewalls_command():
     """It names a host that is kept out."""
-    found = system_findings.of_closed_ports("one", "ufw", {"192.0.2.2": [], "192.0.2.3": ["192.0.2.1:6301"]})
+    found = system_findings.of_closed_ports(
+        "one", Firewall(("ufw",)), {"192.0.2.2": [], "192.0.2.3": ["192.0.2.1:6301"]}
+    )
     assert (found.status, "`ufw allow from 192.0.2.3`" in found.remedy) == (Status.FAILURE, True)
-    assert system_findings.of_closed_ports("one", "ufw", {"192.0.2.2": []}).status is Status.OK
+    assert system_findings.of_closed_ports("one", None, {"192.0.2.2": []}).status is Status.OK

@@ -323,6 +323,7 @@ async def _check_form(visit: Visit) -> Form:
         select("kind", "Check", _CHECKS, monitor.kind),
         *[_enabled_field(monitor)] * (not monitor.enabled),
         Field("path", "Path", value=monitor.path, help="For HTTP and HTTPS."),
+        Field("domain", "Host header", value=monitor.domain, help="Such as shop.example. It implies HTTP/1.1."),
         Field("codes", "Good statuses", value=monitor.codes, help="Such as 200,204 or 200-399."),
         *(Field(name, label, "number", value=str(getattr(monitor, name))) for name, label in _CHECK_FIGURES.items()),
     ]
@@ -338,11 +339,14 @@ async def set_check(visit: Visit) -> Done:
             await visit.ask(balancers.RemoveMonitor(*target(visit), pool))
         return Done("The pool has no health check now")
     path, codes = (visit.text(name) if kind in HTTP_CHECKS else None for name in ("path", "codes"))
+    domain = visit.text("domain", "") if kind in HTTP_CHECKS else None
     delay_s, timeout_s, fall, rise = (visit.integer(name, least=1) for name in _CHECK_FIGURES)
     settings = wanted.MonitorSettings(
         enabled=visit.flag("enabled") or None,
         path=path,
         codes=codes,
+        domain=domain,
+        http_version="1.1" if domain else None,
         delay_s=delay_s,
         timeout_s=timeout_s,
         fall=fall,

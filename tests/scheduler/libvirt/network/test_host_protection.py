@@ -136,7 +136,7 @@ def test_dockers_rules_are_found_until_the_remedy_is_applied(hosts, iptables):
 
 
 def test_a_bridge_with_stp_gets_a_stand_in(hosts):
-    """Only the IP version that nftables drops is named."""
+    """Only the IP version that nftables drops is named. The bridge's own option counts like the host's setting."""
     host = hosts[0]
     host.namespaces.ip("link add name br1 up type bridge stp_state 1")
     host.run("sysctl", "-w", "net.bridge.bridge-nf-call-iptables=1", "net.bridge.bridge-nf-call-ip6tables=1")
@@ -144,5 +144,8 @@ def test_a_bridge_with_stp_gets_a_stand_in(hosts):
     found = host.call(CheckFirewall(("br1",)))
     assert found == Firewall((), (DroppedTraffic("br1", (6,), is_certain=False),))
     assert apply_remedy(host, found) is Status.WARNING
+    assert host.call(CheckFirewall(("br1",))) == Firewall()
+    host.namespaces.ip("link set br1 type bridge nf_call_ip6tables 1")
+    apply_remedy(host, host.call(CheckFirewall(("br1",))))
     assert host.call(CheckFirewall(("br1",))) == Firewall()
     host.run("nft", "delete table ip6 own")
