@@ -346,7 +346,7 @@ async def set_check(visit: Visit) -> Done:
         path=path,
         codes=codes,
         domain=domain,
-        http_version="1.1" if domain else None,
+        http_version="1.1" if domain and present and domain != present.domain else None,
         delay_s=delay_s,
         timeout_s=timeout_s,
         fall=fall,
