@@ -5,7 +5,7 @@ Problem: a merge rewrites a file for minutes, perhaps under a running guest, and
 Idea: nobody can notice a merge, so it can be given up at any moment, and it gives way when anybody else wants the disk.
 Without a domain, a layer is written into the hidden one below it (`layers.mergeable`), which is then renamed over it. A
 domain pulls hidden layers up into its top (`storage/pulls.py`), the only file that AppArmor lets it write. Below a snapshot
-a pull frees no space, so there a domain without AppArmor merges downwards.
+a pull frees no space. There, and when a pull lacks room or time, a domain without AppArmor merges downwards.
 
 Rejected: merging the top downwards. After QEMU's switch to the lower file, a power cut would leave a record that names the
 stale upper one. See docs/decisions/disks-are-qcow2-chains.md for more.
@@ -14,9 +14,11 @@ stale upper one. See docs/decisions/disks-are-qcow2-chains.md for more.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import takewhile
 from typing import Final
 
@@ -71,31 +73,39 @@ async def merge_all(host: Host, storage: Directory) -> bool:
         return {each for each in found if each not in entries or entries[each].disk.holder in ("", host.uuid)}
 
     wanted = await storage.transact(wanting)
-    for disk_id in storage.merge_faults.keys() - wanted:
+    for disk_id in {*storage.merge_faults, *storage.paces} - wanted:
+        storage.paces.pop(disk_id, None)
         _note(host, storage, disk_id, "")
     return all([await _try_merge(host, storage, disk_id) for disk_id in sorted(wanted)])
 
 
 async def merge_briefly(host: Host, disks: Iterable[tuple[str, str]]) -> None:
     """Right after a deletion, without locks: small merges of these SRs and disk ids end before the caller answers."""
-    with trio.move_on_after(BRIEF_S):
-        for sr, disk_id in disks:
-            if isinstance(storage := host.storages.get(sr), Directory):
+    deadline = trio.current_time() + BRIEF_S
+    for sr, disk_id in disks:
+        if isinstance(storage := host.storages.get(sr), Directory):
+            with trio.move_on_at(deadline) as brief:
                 await _try_merge(host, storage, disk_id)
+            if brief.cancelled_caught and disk_id not in storage.merge_faults:
+                await _note_error(host, storage, disk_id, TryAgain("the host has not finished merging them"))
 
 
 async def _try_merge(host: Host, storage: Directory, disk_id: str) -> bool:
-    """A failure is reported at once, and a delay once the chain is too long."""
     try:
         is_done = await merge(host, storage, disk_id)
     except (HypervisorError, OSError) as error:
-        with suppress(HypervisorError, OSError):  # the storage's report tells what is wrong with it
-            found = await storage.transact(lambda: _survey(storage, disk_id))
-            if found.excess_count or not isinstance(error, TryAgain | Gone | WrongState):
-                _note(host, storage, disk_id, f"disk {found.name} has {found.layer_count} layers: {error}")
+        await _note_error(host, storage, disk_id, error)
         return False
     _note(host, storage, disk_id, "")
     return is_done
+
+
+async def _note_error(host: Host, storage: Directory, disk_id: str, error: Exception) -> None:
+    """A failure is reported at once, and a delay once the chain is too long."""
+    with suppress(HypervisorError, OSError):  # the storage's report tells what is wrong with it
+        found = await storage.transact(lambda: _survey(storage, disk_id))
+        if (found.excess_count and not found.has_backup) or not isinstance(error, TryAgain | Gone | WrongState):
+            _note(host, storage, disk_id, f"disk {found.name} has {found.layer_count} layers: {error}")
 
 
 def _note(host: Host, storage: Directory, disk_id: str, fault: str) -> None:
@@ -151,27 +161,32 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
     is_open = vm is not None and slot is not None and await host.domain(vm) is not None
     has_jobs = is_open and not (await host.machine()).is_xen
     running = await host.writing(disk) if has_jobs and disk is not None else None
-    may_pull = True
+    may_pull, pace = True, storage.paces.setdefault(disk_id, pulls.Pace())
     while True:
         entry = None if disk is None else await storage.settle(disk_id, running)
-        found = await storage.transact(lambda: _survey(storage, disk_id))
+        bytes_max = pace.bytes_max(entry.top if entry else "", trio.current_time())
+        found = await storage.transact(partial(_survey, storage, disk_id, bytes_max))
         idle = [upper for upper in found.uppers if not is_open or upper.name not in found.in_use]
         if fitting := [upper for upper in idle if upper.name in found.fitting]:
             await _merge_files(storage, disk_id, entry, fitting[0])
         elif running is None or entry is None:
             break
         elif found.has_backup:
-            return True  # deleting its snapshot starts a merge, and a cheaper one
-        elif found.below_snapshots and not await live.is_confined(running):
-            await _commit(storage, entry, found.below_snapshots[0], running)
+            raise TryAgain("a merge is cheaper once the running backup has ended")
+        elif found.commits and not await live.is_confined(running):
+            await _commit(storage, entry, found.commits[0], running)
         elif found.pull_depth and may_pull:
             may_pull = False  # a busy guest fills each new top
+            pace.top, pace.pull_bytes = entry.top, found.pull_bytes
             await _pull(storage, entry, found, running)
+            pace.top = ""
         else:
             break
         host.changed()
-    if idle or (found.excess_count and running is not None and not found.pull_depth):
-        raise NextSr(f"storage {storage.name} has too little free space for the merge")
+    if idle:
+        raise NextSr(_no_room(storage))
+    if running is not None and found.obstacle:
+        raise NextSr(f"{found.obstacle}; stopping its server for a while also merges them")
     if found.excess_count and running is None:
         raise TryAgain("they are merged once its server stops")
     return not found.excess_count
@@ -190,22 +205,24 @@ class _Survey:
     """The layers that can be merged downwards, lowest first."""
     fitting: set[str]
     """Those of them for which there is room. A merge that fills the storage pauses every guest on it."""
-    below_snapshots: list[Layer]
-    """Those of the fitting ones that a domain can merge, and that a snapshot reads."""
+    commits: list[Layer]
+    """Those of the fitting ones that a domain without AppArmor should merge."""
     has_backup: bool
     excess_count: int
     pull_depth: int
+    pull_bytes: int
+    obstacle: str
+    """Why fewer layers are pulled than are due."""
 
 
-def _survey(storage: Directory, disk_id: str) -> _Survey:
+def _survey(storage: Directory, disk_id: str, pull_bytes_max: int = sys.maxsize) -> _Survey:
     folder = storage.folder
-    layers, space = folder.all_layers(), os.statvfs(folder.path)
+    layers, room_bytes = folder.all_layers(), _room_bytes(storage)
     members = {key: entry for key, entry in folder.entries().items() if entry.family == disk_id}
     chains = {key: chain(layers, entry.top) for key, entry in members.items()}
     in_use, mergeable = chains.get(disk_id, []), folder.mergeable(layers)
     names = dict.fromkeys(name for each in chains.values() for name in reversed(each))
     taken = {name: (folder.layers / name).stat().st_blocks * 512 for name in names}
-    room_bytes = max(0, space.f_bavail * space.f_frsize - FREE_BYTES_MIN)
     uppers = [mergeable[name] for name in names if name in mergeable]
     fitting = [each for each in uppers if min(taken[each.name], each.size_bytes - taken[each.backing]) <= room_bytes]
     branches = {layer.backing for layer in layers.values() if layer.name not in in_use}
@@ -216,18 +233,46 @@ def _survey(storage: Directory, disk_id: str) -> _Survey:
     spare = {upper.backing for upper in uppers}
     measured = [pulls.Measured(layers[name].size_bytes, taken[name], name in spare) for name in pullable]
     excess_count = pulls.excess(sum(each.is_spare for each in measured[2:]), len(in_use))
+    # A pull may take hours, and frees nothing until it ends. Half of the room is left to the guests.
+    due, depth = (
+        pulls.depth(measured[0], measured[1:], excess_count, limit) if measured else 0
+        for limit in (sys.maxsize, min(room_bytes // 2, pull_bytes_max))
+    )
+    obstacle = ""
+    if due > max(depth, 1):
+        is_cramped = room_bytes // 2 < pull_bytes_max
+        obstacle = _no_room(storage) if is_cramped else "snapshots or backups come too often for the merge to end"
+    committed = (set(in_use[1:]) if obstacle else of_snapshots) - branches
     return _Survey(
         members[disk_id].disk.name if disk_id in members else disk_id,
         max(map(len, chains.values()), default=0),
         in_use,
         uppers,
         {upper.name for upper in fitting},
-        [upper for upper in fitting if upper.name in of_snapshots - branches],
+        [upper for upper in fitting if upper.name in committed],
         any(key.startswith(BACKUP_DISK) and entry.top in in_use[1:2] for key, entry in members.items()),
         excess_count,
-        # A pull may take hours, and frees nothing until it ends. Half of the room is left to the guests.
-        pulls.depth(measured[0], measured[1:], excess_count, room_bytes // 2) if measured else 0,
+        depth,
+        sum(each.taken_bytes for each in measured[1 : depth + 1]),
+        obstacle,
     )
+
+
+def _room_bytes(storage: Directory) -> int:
+    space = os.statvfs(storage.folder.path)
+    return max(0, space.f_bavail * space.f_frsize - FREE_BYTES_MIN)
+
+
+def _no_room(storage: Directory) -> str:
+    return f"storage {storage.name} has too little free space for the merge"
+
+
+async def _keep_room(storage: Directory) -> None:
+    """Guests and other hosts use the same free space. Raises NextSr when a quarter of it is left."""
+    floor_bytes = await trio.to_thread.run_sync(_room_bytes, storage) // 4
+    while await trio.to_thread.run_sync(_room_bytes, storage) > floor_bytes:  # noqa: ASYNC110
+        await trio.sleep(WATCH_S)
+    raise NextSr(_no_room(storage))
 
 
 async def _merge_files(storage: Directory, disk_id: str, entry: Entry | None, upper: Layer) -> None:
@@ -264,7 +309,11 @@ async def _pull(storage: Directory, entry: Entry, found: _Survey, running: Runni
     folder, disk_id, pull = storage.folder, entry.disk.disk_id, Pull(entry.top, found.in_use[1])
     await storage.transact(lambda: folder.commit(replace(folder.get(disk_id), pull=pull)))
     try:
-        await live.pull(running, [*found.in_use, ""][found.pull_depth + 1])
+        with first_error():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_keep_room, storage)
+                await live.pull(running, [*found.in_use, ""][found.pull_depth + 1])
+                nursery.cancel_scope.cancel()
     finally:
         with trio.CancelScope(shield=True):
             await storage.settle(disk_id, running)

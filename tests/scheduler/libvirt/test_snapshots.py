@@ -294,6 +294,28 @@ async def test_a_long_chain_shrinks_without_a_write_to_a_backing_file(guest: Gue
     await guest.restart_agent()
 
 
+@full_size_only
+async def test_a_pull_without_room_is_reported_or_becomes_a_commit(guest: Guest) -> None:
+    """The first under AppArmor, and the second without."""
+    cramped = "from scheduler.libvirt.agent import merging; merging._room_bytes = lambda storage: 6 << 20\n"
+    await guest.restart_agent("-c", cramped + CONFINED)
+    for snapshot_id, value in (("a", 1), ("b", 2)):
+        guest.write(value, value, 2)
+        await guest.pool.snapshot_disk("d", snapshot_id, snapshot_id)
+    for snapshot_id in ("a", "b"):
+        await guest.pool.delete_disk(snapshot_id)
+
+    async def faults() -> list[str]:
+        return [fault for sr in (await guest.pool.inventory(fresh=True)).srs for fault in sr.merge_faults]
+
+    await until(faults)
+    assert (await faults())[0].startswith("disk d has 3 layers: storage host-1-local has too little free space")
+    await guest.restart_agent("-c", cramped + "from ringstead.cli import main; main()")
+    await until(lambda: trio.to_thread.run_sync(lambda: len(guest.open_layers()) == 2))
+    assert (await faults(), await guest.at_rest()) == ([], [0, 1, 2, 2])
+    await guest.restart_agent()
+
+
 @pytest.mark.parametrize("through", ["directory", pytest.param("iSCSI", marks=full_size_only)])
 async def test_snapshots_move_with_a_running_server(hosts: TestHosts, guest: Guest, through: str) -> None:
     """The server goes back to one after moving there and back. On iSCSI, one of its disks is of each kind."""

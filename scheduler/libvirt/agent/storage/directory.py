@@ -28,8 +28,8 @@ import trio
 
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError, NextSr, Progress, Refused, SrFacts, TryAgain
-from scheduler.libvirt.agent.files import sync
-from scheduler.libvirt.agent.storage import bitmaps, live, qemu
+from scheduler.libvirt.agent.files import Unreadable, sync
+from scheduler.libvirt.agent.storage import bitmaps, live, pulls, qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running, require_seen
 from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
@@ -64,6 +64,8 @@ class Directory:
         self.has_unmerged = False
         self.merge_faults: dict[str, str] = {}
         """By disk id: why its chain is not being shortened."""
+        self.paces: dict[str, pulls.Pace] = {}
+        """By disk id."""
         self._working = Locks()
         self.real_path, self.file_system = path, 0
         """Without symbolic links, and its device number; as of the last report."""
@@ -315,8 +317,10 @@ class Directory:
         """
         if running is None:
             into = self.folder.layers / pull.into
-            await qemu.img("rebase", "-u", "-f", "qcow2", "-F", "qcow2", "-b", pull.backing, into)
-            await trio.to_thread.run_sync(sync, into)
+            with suppress(Unreadable):  # a host of an earlier release, which knows no pulls, has deleted the old layers
+                await self.transact(lambda: self.folder.chain(pull.backing))
+                await qemu.img("rebase", "-u", "-f", "qcow2", "-F", "qcow2", "-b", pull.backing, into)
+                await trio.to_thread.run_sync(sync, into)
         else:
             await live.end_merge(running)
             if (await self.transact(lambda: self.folder.layer(pull.into))).backing != pull.backing:

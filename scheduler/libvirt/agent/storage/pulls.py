@@ -12,6 +12,8 @@ that pile up below it.
 
 from __future__ import annotations
 
+import math
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -24,6 +26,8 @@ SMALL_BYTES: Final = 64 << 20
 """A layer of this size is copied in about a second, so it waits for no others."""
 SMALL_TOP_BYTES: Final = 4 << 20
 """A pull ends with a new top, so pulling one layer only frees what the top covers. Less than this is not worth it."""
+PACED_S: Final = 7 * 86400
+_PACED_BYTES_MIN: Final = 4 << 30
 _ZEROS_SPEEDUP: Final = 16
 """A rough guess at how much faster QEMU pulls zeros than data."""
 
@@ -36,6 +40,26 @@ class Measured:
     taken_bytes: int
     is_spare: bool = False
     """Hidden, and only the layer above lies on it."""
+
+
+@dataclass(slots=True)
+class Pace:
+    """Keeps one disk's pulls short enough to end between two snapshots.
+
+    An interrupted pull goes on where it was, unless a snapshot has taken its top. Then its copies only waste space.
+    """
+
+    top: str = ""
+    """Of the pull that has not ended."""
+    pull_bytes: int = 0
+    _bytes_max: int = 0
+    _until_s: float = -math.inf
+
+    def bytes_max(self, top: str, now_s: float) -> int:
+        """For the next pull into that top."""
+        if self.top not in ("", top) and self.pull_bytes > _PACED_BYTES_MIN:
+            self.top, self._bytes_max, self._until_s = "", self.pull_bytes // 2, now_s + PACED_S
+        return self._bytes_max if now_s < self._until_s else sys.maxsize
 
 
 def excess(spare_count: int, chain_length: int) -> int:
@@ -60,6 +84,6 @@ def depth(top: Measured, below: Sequence[Measured], excess_count: int, room_byte
         cost_max = max(cost_max, layer.taken_bytes + (top.size_bytes - layer.size_bytes) // _ZEROS_SPEEDUP)
         largest_bytes = max(largest_bytes, layer.taken_bytes)
         is_balanced = cost_max <= max(SMALL_BYTES, 2 * (top.taken_bytes + pulled_bytes - largest_bytes))
-        if layer.is_spare and (is_needed or is_balanced):
+        if layer.is_spare and ((is_needed and count > 1) or is_balanced):
             chosen = count
     return 0 if chosen == 1 and top.taken_bytes < SMALL_TOP_BYTES else chosen

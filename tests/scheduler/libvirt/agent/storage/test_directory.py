@@ -22,6 +22,7 @@ from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage import directory, qemu
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import label
+from scheduler.libvirt.agent.storage.layers import Pull, new_name
 from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Access
@@ -216,6 +217,16 @@ async def test_a_merge_waits_for_room(path: Path, tmp_path: Path, monkeypatch: p
     assert await merging.merge_all(host, storage)
     assert (await storage.report()).facts.merge_faults == ()
     assert len(await storage.chain("d")) == 1
+
+
+async def test_a_pull_is_not_undone_onto_a_missing_layer(path: Path, tmp_path: Path) -> None:
+    """A host of an earlier release deletes the layers that a pull has skipped."""
+    _, storage = host_at(tmp_path / "a", path)
+    await made(storage)
+    await write(storage, 1)
+    entry = await storage.settle("d", None)
+    await storage.transact(lambda: storage.folder.commit(replace(entry, pull=Pull(entry.top, new_name()))))
+    assert await first_kibs(storage, "d", tmp_path) == [1, 0, 0, 0]
 
 
 async def test_a_merge_that_gives_way_keeps_track_of_changes(

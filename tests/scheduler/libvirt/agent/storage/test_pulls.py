@@ -3,7 +3,7 @@
 import pytest
 
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX
-from scheduler.libvirt.agent.storage.pulls import SPARE_MAX, Measured, depth, excess
+from scheduler.libvirt.agent.storage.pulls import PACED_S, SPARE_MAX, Measured, Pace, depth, excess
 
 GIB, SIZE = 1 << 30, 8 << 40
 TOP = Measured(SIZE, 0)
@@ -31,6 +31,14 @@ def test_a_pull_takes_what_fits() -> None:
     """A full chain shrinks without its large base, and in parts if space is short."""
     below = spare(*[1] * 62, 1000)
     assert [depth(TOP, below, excess(62, 64), room * GIB) for room in (5000, 10, 1)] == [62, 10, 0]
+    assert depth(Measured(SIZE, 5 << 20), below, excess(62, 64), GIB) == 0, "one layer alone shortens nothing"
+
+
+def test_a_pull_that_loses_its_top_halves_the_next_ones_for_a_while() -> None:
+    """One that was only interrupted goes on."""
+    pace = Pace("a", 100 * GIB)
+    limits = [min(SIZE, pace.bytes_max(*each)) for each in (("a", 0), ("b", 0), ("c", 1), ("d", PACED_S))]
+    assert limits == [SIZE, 50 * GIB, 50 * GIB, SIZE]
 
 
 def test_large_layers_are_not_copied_for_a_small_gain() -> None:
