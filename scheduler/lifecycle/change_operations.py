@@ -81,7 +81,7 @@ def resize_server(
             raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
         wanted = replace(wanted, disk_bytes=disk_bytes)
     bytes_max = (traits or {}).get(server.pool_id, Traits()).disk_bytes_max
-    if wanted.disk_bytes > max(bytes_max, server.disk_bytes):
+    if (wanted.disk_bytes or 0) > max(bytes_max, server.disk_bytes):
         raise RequestError(f"a disk in the pool of server {server.name} has at most {bytes_max >> 30} GiB")
     before = ServerSize(flavor=server.flavor, memory_mib=server.memory_mib, vcpus=server.vcpus, options=server.options)
     wanted = replace(wanted, resized_from=before if revertible and flavor_name else ServerSize())
