@@ -11,8 +11,13 @@ from scheduler.records.hardware import VERSIONED_MACHINE, VirtualHardware
 class HardwareVerbs(Protocol):
     """Of a pool whose hosts have `HostFacts.machine_types`. Every verb can be repeated."""
 
-    async def change(self, server_id: str, hardware: VirtualHardware, *, newest_machine: bool = False) -> None:
-        """Give it to a halted server. Its machine type keeps its version, unless another or the newest is asked for."""
+    async def change(
+        self, server_id: str, hardware: VirtualHardware, *, newest_machine: bool = False, drop_tpm: bool = False
+    ) -> None:
+        """Give it to a halted server. Its machine type keeps its version, unless another or the newest is asked for.
+
+        Only `drop_tpm` deletes the state of a TPM that it no longer has.
+        """
         ...
 
     async def check_drive(self, server_id: str, *, drivers: bool) -> None:

@@ -32,8 +32,8 @@ async def set_hardware(host: Host, call: SetHardware, channel: Channel) -> None:
             if changed.hardware.has_tpm and not vm.hardware.has_tpm:
                 await tpm.create(host, changed)
             await host.vms.save(changed)
-            if changed.hardware.tpm is False:  # a TPM that only goes with Windows or an image can come back
-                await trio.to_thread.run_sync(host.vms.files(vm.server_id).tpm.remove)
+        if call.drop_tpm:
+            await trio.to_thread.run_sync(host.vms.files(vm.server_id).tpm.remove)
 
 
 async def insert_cd(host: Host, call: InsertCd, channel: Channel) -> None:

@@ -31,6 +31,9 @@ from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDi
 from scheduler.libvirt.model import Disk, Slot, Vm, VmSnapshot
 from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 
+NVRAM_BYTES_MAX: Final = 32 << 20
+"""Of all snapshots on a host. Guests can fill their NVRAM, and the host's report must fit into one frame."""
+
 
 def snapshot_record(disk: Disk, snapshot_id: str, name: str, server_id: str = "") -> Disk:
     """The record of a new snapshot of that disk."""
@@ -130,6 +133,8 @@ async def snapshot_vm(host: Host, call: SnapshotVm, channel: Channel) -> None:
         nvram = await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)
         if vm.hardware.has_tpm and not holds_tpm(nvram):
             raise lost_tpm(vm.name)
+        if nvram and len(nvram) + sum(len(s.nvram) for each in host.vms for s in each.snapshots) > NVRAM_BYTES_MAX:
+            raise Refused(f"host {host.name} has no room for the UEFI variables and TPM of more snapshots; delete some")
         made = VmSnapshot(call.snapshot_id, str(uuid.uuid4()), call.name, tuple(listed), True, vm.firmware, nvram)
         vm = await host.vms.save(_with(vm, call.snapshot_id, made))
         try:

@@ -78,10 +78,13 @@ class TpmFiles:
         with _LOCK:
             self.folder.mkdir(0o700, exist_ok=True)
             sync(self.folder.parent)
-            write_file(self.copy, Nvram(tpm=state).pack(), 0o600)
+            if present := self.read():  # a crash or a full disk below must not lose it
+                write_file(self.copy, Nvram(tpm=present).pack(), 0o600)
             with suppress(FileNotFoundError):
                 shutil.rmtree(self.working.parent)
             sync(self.folder)
+            if state != present:
+                write_file(self.copy, Nvram(tpm=state).pack(), 0o600)
 
     def prepare(self) -> bool:
         """Make a new working folder with the state. False if there is no state. Raises OSError."""

@@ -144,7 +144,9 @@ class Vms:
         files, known = self.files(server_id), self._nvram.get(server_id)
         if (variables := files.read_variables()) is None:
             variables = Nvram.unpack(known[1]).variables if known else files.nvram.read_bytes()
-        nvram = Nvram(variables, files.tpm.read())
+        if not (tpm := files.tpm.read()) and known and (vm := self.find(server_id)) and vm.hardware.has_tpm:
+            tpm = Nvram.unpack(known[1]).tpm  # a failed read must not erase the controller's copy
+        nvram = Nvram(variables, tpm)
         digest = xxhash.xxh3_128_digest(nvram.variables) + xxhash.xxh3_128_digest(nvram.tpm)
         if known is None or known[0] != digest:
             with suppress(OSError):

@@ -17,6 +17,7 @@ class SetHardware(Call[None]):
     hardware: VirtualHardware
     machine: str
     fast_io: bool
+    drop_tpm: bool = False
 
 
 @dataclass(frozen=True)

@@ -43,6 +43,7 @@ class HardwareChanges:
         hardware: VirtualHardware,
         *,
         newest_machine: bool = False,
+        drop_tpm: bool = False,
         saved: tuple[str, bool] | None = None,
     ) -> None:
         """See `HardwareVerbs.change`. `saved` is a backup's `Vm.machine` and `Vm.fast_io`."""
@@ -55,8 +56,8 @@ class HardwareChanges:
         elif saved is not None:
             vm = replace(vm, machine=saved[0] or vm.machine, fast_io=saved[1] and modern.fast_io)
         vm = replace(vm, machine=machine_types.pinned(vm) or modern.machine)
-        if vm != placed.vm and view.hosts[placed.host].report.host.machine_types:
-            await self._hosts.call(placed.host, SetHardware(server_id, hardware, vm.machine, vm.fast_io))
+        if (drop_tpm or vm != placed.vm) and view.hosts[placed.host].report.host.machine_types:
+            await self._hosts.call(placed.host, SetHardware(server_id, hardware, vm.machine, vm.fast_io, drop_tpm))
 
     async def check_drive(self, server_id: str, *, drivers: bool) -> None:
         """See `HardwareVerbs.check_drive`."""

@@ -22,7 +22,9 @@ async def change_hardware(job: Job) -> Outcome:
     if not (await subject.vm()).machine_type and not (wanted.disk_bus and wanted.nic_model):
         raise Refused(f"server {server.name} was adopted, and would lose its devices; name a disk bus and a NIC model")
     hardware = wanted.over(server.options.hardware)
-    await hardware_verbs(subject.hypervisor).change(server.id, hardware, newest_machine=data.newest_machine)
+    await hardware_verbs(subject.hypervisor).change(
+        server.id, hardware, newest_machine=data.newest_machine, drop_tpm=wanted.tpm is False
+    )
     if server.device_tags:
         await refresh_drive(job, server)
     return Outcome(changes=await subject.hardware_changes(hardware, wanted.over(server.options.chosen_hardware)))

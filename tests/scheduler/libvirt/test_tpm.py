@@ -89,6 +89,9 @@ async def test_a_lost_state_never_becomes_a_new_tpm(hosts, pool):
     with pytest.raises(HypervisorError, match=r"(?i)tpm"):
         await pool.power("s1", PowerAction.START)
     shutil.rmtree(files.folder)
+    assert await state_of(pool)
+    hosts[0].kill_agent()
+    hosts[0].start_agent()
     with pytest.raises(Refused, match=r"TPM state of server .* is missing"):
         await pool.power("s1", PowerAction.START)
     with pytest.raises(Refused, match=r"TPM state of server .* is missing"):
@@ -106,14 +109,14 @@ async def test_only_an_explicit_removal_deletes_the_state(hosts, pool):
     uuid, sr = await place_of(pool, hosts[0])
     await pool.create_server(idle_spec("s1", sr, hardware=WITH_TPM), uuid)
     state, saved = await state_of(pool), await pool.backups.boot_settings("s1")
-    await pool.changes.set_hardware("s1", Hardware(nvram={}, virtual=VirtualHardware()))
+    await pool.changes.set_hardware("s1", Hardware(nvram={}, virtual=VirtualHardware(tpm=False)))
     await move(pool, hosts[1])
     await pool.changes.set_hardware("s1", WITH_TPM)
     assert await state_of(pool) == state
-    await pool.virtual_hardware.change("s1", VirtualHardware(tpm=False))
+    await pool.virtual_hardware.change("s1", VirtualHardware(tpm=False), drop_tpm=True)
     await pool.changes.set_hardware("s1", WITH_TPM)
     assert endorsement_key(await state_of(pool)) != endorsement_key(state)
-    await pool.virtual_hardware.change("s1", VirtualHardware(tpm=False))
+    await pool.virtual_hardware.change("s1", VirtualHardware(tpm=False), drop_tpm=True)
     await pool.backups.set_boot_settings("s1", saved)
     assert await state_of(pool) == state
 
