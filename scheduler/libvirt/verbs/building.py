@@ -63,7 +63,7 @@ def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:
         nics=tuple(Nic(position, bridge_of(view, nic.network), nic.mac) for position, nic in enumerate(spec.nics)),
         system_uuid=spec.server_id if _UUID.fullmatch(spec.server_id) else "",
         hardware=spec.hardware.virtual or PLAIN,
-        drivers_cd=spec.drivers_cd and Slot(1, spec.drivers_cd.disk_id, spec.drivers_cd.sr, read_only=True),
+        drivers_cd=None if (cd := spec.drivers_cd) is None else Slot(1, cd.disk_id, cd.sr, read_only=True),
     )
 
 
