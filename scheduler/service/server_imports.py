@@ -24,7 +24,7 @@ from scheduler.drivers.network_plan import SERVICE_MAC
 from scheduler.errors import NoValidHost, RequestError, SchedulerError
 from scheduler.lifecycle import import_operations, server_operations, tasks
 from scheduler.lifecycle.backups.description import macs_in_use
-from scheduler.lifecycle.hardware_choice import hosts_without_hardware
+from scheduler.lifecycle.hardware_choice import check_upgraded, hosts_without_hardware
 from scheduler.lifecycle.import_operations import NO_NETWORK, target_of
 from scheduler.lifecycle.import_operations import NewImport as NewImport
 from scheduler.lifecycle.networking import hosts as network_hosts
@@ -241,6 +241,7 @@ def _record(
 ) -> BuildData:
     """Write the server and its ports. Each NIC gets the defaults and checks of a new server's only NIC."""
     connection, pools = desk.connection, context.controller.tools.pools
+    check_upgraded(context.controller.tools)
     import_operations.check_networks(wanted, machine)
     store.add(connection, server)
     ports.lock(connection)
