@@ -27,7 +27,7 @@ from scheduler.lifecycle.task_data import FAILOVER, RestartData, Uses
 from scheduler.lifecycle.task_names import subject_names
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
-from scheduler.records.tables import SNAPSHOTS, TASK_BACKUP, TASK_SNAPSHOT, TASKS
+from scheduler.records.tables import SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
 from scheduler.records.types import TaskData, TaskRecord, TaskState
 
 # Every stage of every task runs these, so they are built once.
@@ -63,7 +63,7 @@ _RENEW: Final = _CARRY_ON.returning(TASKS.c.cancelled)
 _OPEN_CLONES: Final = select(TASKS.c.id).where(
     TASKS.c.state == TaskState.OPEN.value,
     ~TASKS.c.cancelled,
-    TASKS.c.data["clone_of"].as_string() == bindparam("source"),
+    bindparam("source") == TASK_CLONE_OF,
 )
 _LOCK: Final = select(TASKS.c.id).where(_HELD).with_for_update()
 

@@ -261,6 +261,7 @@ TASKS = Table(
 )
 TASK_ACTION = TASKS.c.data["action"].as_string()
 """The name of a `power` task's action, for queries that do not read whole tasks."""
+TASK_CLONE_OF = TASKS.c.data["clone_of"].as_string()
 TASK_BACKUP = TASKS.c.data["backup"].as_string()
 """The id of the backup that a task reads or writes."""
 TASK_SERVERS = (TASKS.c.data["server"].as_string(), TASKS.c.data["from_server"].as_string())

@@ -92,7 +92,7 @@ def _disks_of(source: ServerRecord, snapshot: str, inventory: PoolInventory) -> 
     vms = [vm for vm in inventory.vms if vm.snapshot_id == snapshot] if snapshot else [vm_of(source, inventory)]
     ids = [each.disk_id for vm in vms for each in vm.disks]
     if snapshot and not all(ids):
-        raise RequestError("XCP-ng pools cannot clone from a snapshot; clone the server itself, or restore a backup")
+        raise RequestError("this pool cannot clone from a snapshot; clone the server itself, or restore a backup")
     found = {facts[key].snapshot_of if snapshot else key: facts[key] for key in ids if key in facts}
     if source.disk_id not in found or any(key and key not in facts for key in ids):
         raise Gone(f"the pool lacks a disk of {'this snapshot of ' if snapshot else ''}server {source.name}")

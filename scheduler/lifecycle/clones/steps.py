@@ -74,7 +74,7 @@ async def _snapshot(job: Job, hypervisor: Hypervisor) -> Consistency:
             return Consistency.UNUSED
         if len(wanted) > 1:
             raise WrongState(
-                "XCP-ng pools cannot snapshot several disks at one instant; stop the server, or leave its volumes out"
+                "this pool cannot snapshot several disks at one instant; stop the server, or leave its volumes out"
             )
         return Consistency.NOT_FROZEN
 

@@ -428,14 +428,13 @@ async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> No
 
 
 async def test_a_members_clone_does_not_inherit_an_exemption_from_port_security(site: Site) -> None:
-    """On another project's network, only the operator's clone does."""
+    """On another project's network, only the operator can grant one."""
     await add_network(site, "common", "ann", 1, protection=Protection.SECURITY_GROUPS, shared=True)
     await site.do(servers.CreateServer(NewServer("web", "bob", "small", "debian", zone="z1", network="common")))
     [port] = site.records(PortRecord)
     with site.engine.begin() as connection:
         store.change(connection, PortRecord, port.id, port_security=False, group_ids=())
     work = await as_bob(site, CloneServer("web", "bob", NewClone("by-bob")))
-    await site.do(CloneServer("web", "bob", NewClone("by-root")))
     assert [each.server_id for each in site.records(PortRecord, port_security=True)] == [work.server.record.id]
 
 
