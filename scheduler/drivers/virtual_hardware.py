@@ -39,8 +39,8 @@ def hardware_verbs(hypervisor: Hypervisor) -> HardwareVerbs:
 def why_unfit(host: HostFacts, hardware: VirtualHardware, *, needs_choice: bool = False) -> str:
     """Empty if the host can provide it. With `needs_choice`, plain hardware needs a host that offers a choice, too."""
     if not host.machine_types and (needs_choice or not hardware.is_plain):
-        if host.hypervisor in ("", "xen"):
-            return f"host {host.name} runs Xen, and only QEMU hosts offer a choice of virtual hardware and CDs"
+        if host.hypervisor not in ("kvm", "emulation"):
+            return f"host {host.name} does not run QEMU, and only QEMU hosts offer a choice of virtual hardware and CDs"
         if needs_choice or not hardware.is_usual:
             return f"host {host.name} runs an earlier version of Ringstead, which lacks this hardware; upgrade it"
     if hardware.has_tpm and not host.offers_tpm:

@@ -18,7 +18,7 @@ from typing import Any, Final
 CHOICES: Final = {
     "os_type": ("linux", "windows"),
     "disk_bus": ("virtio", "scsi", "sata", "ide"),
-    "scsi_model": ("virtio-scsi", "lsilogic", "lsisas1068", "vmpvscsi"),
+    "scsi_model": ("virtio-scsi", "lsilogic", "vmpvscsi"),
     "nic_model": ("virtio", "e1000", "e1000e", "vmxnet3", "rtl8139"),
 }
 """The default comes first."""

@@ -42,9 +42,9 @@ _REPLACED: Final = (_CPU, _MEMORY, _IDE, "6", _NIC, _OTHER_CONTROLLER, "23", "24
 _BUSES: Final = {
     "ahci": "sata",
     "nvme": "NVMe",
-    "lsilogicsas": "lsisas1068",
     "virtualscsi": "vmpvscsi",
     "virtio": "virtio-scsi",
+    "lsilogicsas": "LSI Logic SAS",
     "lsilogic": "LSI Logic Parallel",
     "buslogic": "BusLogic",
 }

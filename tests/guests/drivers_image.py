@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from scheduler.images.demo import build
 
-DISK_MODULES = ("sd_mod", "sr_mod", "ata_piix", "ahci", "virtio_scsi", "sym53c8xx", "mptsas", "vmw_pvscsi")
+DISK_MODULES = ("sd_mod", "sr_mod", "ata_piix", "ahci", "virtio_scsi", "sym53c8xx", "vmw_pvscsi")
 OTHER_MODULES = ("e1000", "e1000e", "vmxnet3", "8139cp", "xhci_pci")
 
 if __name__ == "__main__":

@@ -112,9 +112,8 @@ def test_windows_hardware(ringstead: Operator, tmp_path: Path) -> None:
         ("--nic-model e1000e --machine-type q35", "ahci", "e1000e"),
         ("--disk-bus scsi --scsi-model vmpvscsi --nic-model vmxnet3", "vmw_pvscsi", "vmxnet3"),
         ("--disk-bus scsi --scsi-model lsilogic --nic-model rtl8139", "sym53c8xx", "8139cp"),
-        ("--disk-bus scsi --scsi-model lsisas1068", "mptsas", "virtio_net"),
     ],
-    ids=["sata", "vmpvscsi", "lsilogic", "lsisas1068"],
+    ids=["sata", "vmpvscsi", "lsilogic"],
 )
 def test_other_models(ringstead: Operator, options: str, disk_driver: str, nic_driver: str) -> None:
     """The guest boots, takes its key from the config drive, and goes on writing and talking after a move."""

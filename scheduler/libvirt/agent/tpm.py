@@ -30,7 +30,7 @@ from scheduler.drivers.hypervisor import NextHost
 from scheduler.libvirt.agent import tpm_launcher
 from scheduler.libvirt.agent.domain_xml import add, text_of
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.moving.tunnels import make_sockets_folder
+from scheduler.libvirt.agent.socket_folders import make_sockets_folder
 from scheduler.libvirt.agent.tpm_files import TpmFiles
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.nvram import lost_tpm

@@ -23,8 +23,9 @@ from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.moving.disks import copy_disks, take_disks, take_ring_disks
-from scheduler.libvirt.agent.moving.tunnels import make_sockets_folder, sockets_folder
+from scheduler.libvirt.agent.moving.tunnels import sockets_folder
 from scheduler.libvirt.agent.power import cut, require_bridges, require_room, state_of
+from scheduler.libvirt.agent.socket_folders import make_sockets_folder
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, Prepared, PrepareTarget
 from scheduler.libvirt.model import Move, Vm

@@ -8,7 +8,6 @@ The source's agent is libvirt's client on both hosts. If it dies, libvirt ends t
 
 from __future__ import annotations
 
-import os
 import shutil
 from contextlib import suppress
 from functools import partial
@@ -23,6 +22,7 @@ from scheduler.drivers.hypervisor import HypervisorError, MigrationFailed, Progr
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.socket_folders import make_sockets_folder
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.calls.host import AwaitChange
@@ -44,24 +44,6 @@ _FLAGS: Final = (
 def sockets_folder(host: Host, move: Move) -> Path:
     """Short, since the path of a socket has at most 107 bytes."""
     return host.settings.migration_folder / checked_id(move.move_id)[:13]
-
-
-async def make_sockets_folder(host: Host, folder: Path) -> Path:
-    """For this agent and QEMU alone: the guest's memory passes through it."""
-    _, group = (await host.machine()).qemu_ids or (-1, -1)
-
-    def make() -> None:
-        for parent in reversed(folder.parents):
-            if not parent.exists():
-                parent.mkdir(exist_ok=True)
-                parent.chmod(0o755)
-        folder.mkdir(0o700, exist_ok=True)
-        with suppress(PermissionError):  # a QEMU that runs as root needs no group
-            os.chown(folder, -1, group)
-        folder.chmod(0o770)
-
-    await trio.to_thread.run_sync(make)
-    return folder
 
 
 async def send_domain(host: Host, vm: Vm, move: Move, domain: Domain, prepared: Prepared, progress: Progress) -> None:
