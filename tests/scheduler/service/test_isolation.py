@@ -273,6 +273,7 @@ async def outcome(
 async def test_no_field_of_any_request_reaches_another_project(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The refusal is about that field and is the one for a name that nothing has; a list is empty; nothing changes."""
     allow_balancers(monkeypatch)
+    monkeypatch.setattr(servers, "hosts_without_hardware", lambda *_: {})  # or no request gets as far as its drivers CD
     await add_network(site, "public", "admin", 9, external=True)
     await furnish(site, "ann", 1)
     await furnish(site, "bob", 2)
