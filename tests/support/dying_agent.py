@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import threading
+from functools import wraps
 from pathlib import Path
 
 import libvirt
@@ -37,6 +38,7 @@ def count_steps(plan: Path) -> None:
                 passed[0] += 1
 
     def counted(function, *, before):
+        @wraps(function)  # the agent looks a method up again by its name
         def call(*arguments, **options):
             if before:
                 step()

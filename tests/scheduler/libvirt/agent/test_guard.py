@@ -12,6 +12,7 @@ import pytest
 
 from scheduler.drivers.hypervisor import NextSr, SrFacts
 from scheduler.libvirt.agent import takeover
+from scheduler.libvirt.agent.connection_pool import ConnectionPool
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.report import read_domains
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -41,7 +42,8 @@ async def test_a_listed_holder_counts_only_if_a_majority_confirms_it(
 
     host.storages["sr"] = SimpleNamespace(uuid="sr", name="sr", shared=True, report=report, find=find)
     monkeypatch.setattr(takeover, "cut", cut)
-    with closing(libvirt.open(host.libvirt.uri)) as host.libvirt._connection:  # it has one running domain
+    with closing(libvirt.open(host.libvirt.uri)) as connection:  # it has one running domain
+        host.libvirt._pool = ConnectionPool(host.libvirt.uri, connection)
         (domain,) = read_domains(host.libvirt.connection)
         await host.vms.save(Vm("s1", "owner", domain, "s1", 1, 1, 1, slots=(Slot(0, "d", "sr"),)))
         await takeover._guard(host)
