@@ -122,8 +122,10 @@ as-user:
 
 # The user `nobody` must be able to read this folder.
 PACKAGES_FOLDER ?= /var/tmp/ringstead-packages
+DEBIAN_FOLDER ?= /var/tmp/ringstead-debian
+DEBIAN ?= 13
 PROGRAM_FOLDERS := $(CURDIR)/build/conda/bin:$(CURDIR)/build/kubernetes/bin:$(CURDIR)/build/openstack-provider
-SUITES = RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) PATH="$$PATH:$(PROGRAM_FOLDERS)" \
+SUITES = RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) RINGSTEAD_DEBIAN=$(DEBIAN_FOLDER)/$(DEBIAN) PATH="$$PATH:$(PROGRAM_FOLDERS)" \
 	$(BIN)/python -m tests.suites $(if $(filter-out file,$(origin JOBS)),--jobs $(JOBS))
 ALIASES := boot interop kubernetes packer s3-tests terraform
 
@@ -183,6 +185,10 @@ build/drivers.qcow2: tests/guests/drivers_image.py build/demo.qcow2 | $(DEV_STAM
 
 build/xen/root.raw: tests/guests/xen/build.py | $(DEV_STAMP)
 	$(BIN)/python -m tests.guests.xen.build $(@D)
+
+.PHONY: debian-machine
+debian-machine: $(DEV_STAMP) mmdebstrap
+	$(BIN)/python -m tests.debian.build $(DEBIAN_FOLDER) $(DEBIAN)
 
 build/kernel/initrd: tests/networks/debian_kernel.py | $(DEV_STAMP)
 	$(BIN)/python -m tests.networks.debian_kernel $(@D)
@@ -252,14 +258,14 @@ s3-tests-checkout: build/s3-tests/$(S3_TESTS_COMMIT)
 
 # Only the full size needs these programs, so `.ci/install` leaves them out.
 apt-install = { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
-.PHONY: ceph clang debootstrap fio ipmitool iperf3 ping wirefilter
+.PHONY: ceph clang debootstrap fio ipmitool iperf3 mmdebstrap ping wirefilter
 clang:
 	@ls "$$(clang -print-runtime-dir)"/*fuzzer* >/dev/null 2>&1 || $(call apt-install,clang libclang-rt-dev)
 
 ping:
 	@command -v ping >/dev/null || $(call apt-install,iputils-ping)
 
-debootstrap fio iperf3 ipmitool:
+debootstrap fio iperf3 ipmitool mmdebstrap:
 	@command -v $@ >/dev/null || $(call apt-install,$@)
 
 wirefilter:

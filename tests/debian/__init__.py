@@ -1,0 +1,1 @@
+"""A whole Debian machine under QEMU, with systemd and AppArmor."""
