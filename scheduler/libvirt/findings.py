@@ -120,7 +120,7 @@ def _storage(reports: Sequence[Report]) -> Iterator[Finding]:
             remedy = "Guests are paused when it is full. Free some space, or move disks elsewhere."
             yield Finding("storage", facts.name, Status.WARNING, seen, remedy)
         else:
-            yield Finding("storage", facts.name, Status.OK, seen)
+            yield Finding("storage", facts.name, Status.OK, seen if facts.size_bytes else facts.type)
     broken = {(sr.facts.name, path) for report in reports for sr in report.srs for path in sr.broken_layers}
     for name, path in sorted(broken):
         remedy = "No space comes back until you restore that file, or delete its disk and that disk's snapshots."

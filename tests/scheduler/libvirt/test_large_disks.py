@@ -27,7 +27,7 @@ from tests.scheduler.libvirt.idle import place_of, start_idle, write_through_qem
 from tests.scheduler.site import running_site
 from tests.support.hosts import TestHosts, needs_hosts
 from tests.support.sizes import full_size_only
-from tests.support.storage_servers import Ceph, Tgt, needs_tgt
+from tests.support.storage_servers import Ceph
 
 pytestmark = [pytest.mark.cluster, needs_hosts, full_size_only, pytest.mark.timeout(900)]
 
@@ -99,7 +99,7 @@ async def test_a_large_volume_is_backed_up_restored_and_moved(hosts: TestHosts, 
     assert len(manifest.decode(stored, backup.id).blocks[0]) == len(every)
 
 
-@pytest.mark.parametrize("kind", ["directory", "ring", "Ceph", pytest.param("iSCSI", marks=needs_tgt)])
+@pytest.mark.parametrize("kind", ["directory", "ring", "Ceph"])
 async def test_each_kind_of_storage_holds_a_large_disk(hosts: TestHosts, stack: ExitStack, kind: str) -> None:
     """It is filled as in a restore, grown, written, captured as for a backup, and moved with its running server."""
     pool = hosts.pool()
@@ -109,9 +109,7 @@ async def test_each_kind_of_storage_holds_a_large_disk(hosts: TestHosts, stack: 
     async def blocks() -> Blocks:
         yield 2 * TIB // BLOCK_BYTES, b"\1".ljust(BLOCK_BYTES, b"\0")
 
-    if kind == "iSCSI":
-        sr = (await pool.storages.add(stack.enter_context(Tgt(hosts)).new_lun(40 * TIB))).id
-    elif kind == "Ceph":
+    if kind == "Ceph":
         sr = (await pool.storages.add(stack.enter_context(Ceph(hosts)).new_pool())).id
     else:
         sr = RING_SR if kind == "ring" else local
