@@ -33,7 +33,8 @@ def example(annotation: Any, *, full: bool, numbers: Iterator[int] | None = None
         hints = get_type_hints(annotation)
         wanted = [f for f in fields(annotation) if f.init and (full or f.default is f.default_factory is MISSING)]
         values = {f.name: part_of(hints[f.name]) for f in wanted if f.name != "stored"}
-        return annotation(**values | CHECKED.get(annotation.__name__, {}))
+        checked = CHECKED.get(annotation.__name__, {})
+        return annotation(**values | {name: value for name, value in checked.items() if name in hints})
     if origin in (Union, types.UnionType):
         return part_of(parts[0]) if full or type(None) not in parts else None
     if origin in (dict, Mapping):

@@ -115,6 +115,7 @@ def test_an_unknown_device_passes_nothing(hosts: NetworkHosts, request: pytest.F
     lan = overlay("lan", port("a", anti_spoofing=False), port("b", anti_spoofing=False))
     hosts.apply(hosts.plan(lan))
     a, b = hosts[0].guest(lan, "a"), hosts[0].guest(lan, "b")
+    hosts[0].set_stopped(stopped=True)  # or its next check of the network deletes the device
     stray = Machine("stray", hosts[0].log)
     request.addfinalizer(stray.close)
     stray.ip(f"link add eth0 type veth peer name stray netns {hosts[0].pid}", "link set eth0 up")
