@@ -212,7 +212,14 @@ async def _start(host: Host, vm: Vm) -> None:
         await host.libvirt.call(create_nvram, host.libvirt.connection, probe, nvram)
     await ports.plug_domain(host, vm, xml)
     async with tpm.attached(host, vm, xml) as xml:
-        await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
+        try:
+            await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
+        except Refused as error:
+            if not ring_slots(vm) or '"driver":"nbd"' not in str(error):
+                raise
+            # The ring answered a moment ago. QEMU's reason follows its option, which has the export's secret name.
+            reason = str(error).rpartition("}: ")[2]
+            raise TryAgain(f"host {host.name} cannot open a disk on the ring: {reason}") from error
     await ports.announce(host, vm)
 
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from scheduler.drivers.hypervisor import NextHost, NextSr, PowerAction, PowerState, Refused
+from scheduler.drivers.hypervisor import NextHost, NextSr, PowerAction, PowerState, Refused, TryAgain
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.stalls import Ending, StallReason
 from scheduler.libvirt.calls.servers import Power
@@ -190,6 +190,20 @@ async def test_a_guest_that_is_shut_down_with_its_host_returns(site: Site) -> No
     await site.pool.power("s1", PowerAction.START)
     host.virsh("destroy", DOMAIN)
     await reports(site, None, Ending.ORDERLY)
+
+
+async def test_a_start_is_repeated_if_only_qemu_misses_the_ring(site: Site) -> None:
+    """A refusal would leave the server off for good."""
+    await site.start()
+    await site.pool.power("s1", PowerAction.CUT)
+    socket = site.hosts[0].folder / "ring-nbd.sock"
+    away = socket.rename(socket.with_name("away"))
+    try:
+        with pytest.raises(TryAgain, match="cannot open a disk on the ring: Failed to connect"):
+            await site.pool.power("s1", PowerAction.START)
+    finally:
+        away.rename(socket)
+    await site.pool.power("s1", PowerAction.START)
 
 
 @full_size_only
