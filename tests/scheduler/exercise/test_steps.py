@@ -42,6 +42,8 @@ NOT_ON_POOLS = {
     "Notes": "the caller implements it",
     "PlanSource": "the caller implements it",
     "Fabric": "the simulator's pools lack it; `tests.networks` exercises it",
+    "HardwareVerbs": "the simulator's pools lack it",
+    "ImportVerbs": "the simulator's pools lack it",
     "InstantVerbs": "the simulator's pools lack it",
     "LimitVerbs": "the simulator's pools lack it",
     "RevertVerbs": "the simulator's pools lack it",
