@@ -115,7 +115,7 @@ def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
 @click.group(
     cls=Group,
     sections={
-        "Create and inspect": "create list show stats delete",
+        "Create and inspect": "create clone list show stats delete",
         "Log in": "ssh console log",
         "Power": "start stop reboot pause suspend resume",
         "Change": "set rename resize nic hardware insert eject",
