@@ -33,6 +33,7 @@ DESTRUCTIVE: Final = frozenset(
         "revert", "rebuild", "restore", "volume-restore", "capture",  # overwrite a disk or an image
         "volume-revert", "volume-upload",
         "delete", "volume-delete", "snapshot-delete",
+        "hardware", "cd", "eject",  # delete a TPM's state or a CD
         "migrate", "evacuate", "volume-move",  # delete the source
         "build", "volume-create", "restore-new",  # their rollback deletes what they made
         "power", "resize", "rescue", "unrescue", "detach",  # take the power or a disk from a running guest

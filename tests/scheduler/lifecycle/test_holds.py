@@ -19,6 +19,7 @@ from scheduler.lifecycle import (
     volume_operations,
 )
 from scheduler.lifecycle.executor import END_MARKS_S
+from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Remedy
 from scheduler.lifecycle.operations import TransactionContext
@@ -84,6 +85,15 @@ async def held_revert() -> tuple[World, TaskRecord]:
     world.go_back(older)
     await work(world)
     return world, world.task(task.id)
+
+
+def test_no_kind_of_task_may_run_twice_by_oversight() -> None:
+    """A new kind goes into DESTRUCTIVE, or into this list."""
+    assert MACHINES.keys() - holds.DESTRUCTIVE == {
+        "adopt", "adopt-vm", "attach", "backup", "backup-prune", "backup-recover", "backup-test", "backup-verify", "disown",
+        "drain", "extend", "failover", "level", "network-create", "network-delete", "network-extend", "nic-add",
+        "nic-remove", "pool-check", "rename", "restart", "snapshot", "snapshot-backup", "volume-adopt", "volume-snapshot",
+    }  # fmt: skip
 
 
 @pytest.mark.parametrize("name", REQUESTS)
