@@ -293,6 +293,8 @@ class VmFacts:
     """Why it is halted."""
     machine_type: str = field(default="", compare=False)
     """QEMU's. Empty on Xen, and for an adopted VM that has its own devices."""
+    import_state: str = ""
+    """An `ImportState`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -270,6 +270,7 @@ class View:
             else to_boot(vm, self.hosts[placed.host].report.host.machine_types),
             stall=report.stall if self.is_live(placed.host) else None,
             ending=report.ending,
+            import_state=vm.import_state,
         )
 
     def _attached(self, slot: Slot, device: str, plugged: bool, is_ours: bool) -> AttachedDisk:

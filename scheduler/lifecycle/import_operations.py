@@ -13,11 +13,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from sqlalchemy import Connection
+
 from ring.messages import short
 from scheduler import references
-from scheduler.drivers.imports import import_verbs
+from scheduler.drivers.imports import ImportState, import_verbs
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import RequestError
+from scheduler.lifecycle import tasks
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name, check_zone
 from scheduler.lifecycle.pools import Pools
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
@@ -27,6 +30,9 @@ from scheduler.server_import.devices import hardware_for
 from scheduler.server_import.machine import Machine
 
 NO_NETWORK: Final = "none"
+_FRESH_FIRMWARE: Final = (
+    "the file's UEFI variables or TPM state were unusable, so the server has new ones and stays off"
+)
 
 
 @dataclass(frozen=True)
@@ -105,6 +111,17 @@ def new_server(desk: TransactionContext, wanted: NewImport, machine: Machine) ->
         firmware=Firmware(machine.firmware),
         creator=desk.user,
     )
+
+
+def finish(connection: Connection, server_id: str, state: ImportState) -> None:
+    """Make a server whose host has the whole file a usual one, unless a task works on it."""
+    assert state.is_done
+    server = store.find(connection, ServerRecord, server_id, lock=True)
+    if server is None or server.state in (ServerState.ERROR, ServerState.DELETING):
+        return
+    if server.options.importing and tasks.open_task(connection, server_id) is None:
+        options, fault = replace(server.options, importing=""), _FRESH_FIRMWARE * (state is ImportState.DISKS_ONLY)
+        store.change(connection, ServerRecord, server_id, state=ServerState.STOPPED, options=options, fault=fault)
 
 
 def target_of(wanted: NewImport, source: str) -> str:

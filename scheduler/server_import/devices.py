@@ -44,4 +44,5 @@ def changes(machine: Machine, hardware: VirtualHardware) -> list[str]:
     return [
         *(f"the {bus} controller: its disks are on {bus_of(hardware)}" for bus in buses),
         *(f"the NIC model {model}: the guest gets {hardware.nic_model}" for model in models),
+        *(f"IDE for disk {disk.label}: it is on sata" for disk in machine.disks[3:] if hardware.bus == "ide"),
     ]

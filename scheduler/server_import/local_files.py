@@ -117,9 +117,8 @@ def _archive(first: str, descriptor: ovf.Descriptor, files: Mapping[str, Span]) 
         vmdk.read_header(uncompressed(Reader(chunks(own.values()), printable(file))), disk)
         members |= own
     parts: list[Part] = []
-    changed_s = int(max(span.path.stat().st_mtime for span in files.values()))  # a new export has another fingerprint
     for name, content in members.items():
         header = tarfile.TarInfo(name)
-        header.size, header.mtime = len(content), changed_s
+        header.size = len(content)
         parts += header.tobuf(tarfile.GNU_FORMAT), content, bytes(-header.size % tarfile.BLOCKSIZE)
     return parts

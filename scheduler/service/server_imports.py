@@ -48,9 +48,6 @@ from scheduler.service.service import Context, InProject, Request, Resource
 from scheduler.service.tasks import WAIT_S_MAX, await_claim
 
 BUILD_S_MAX: Final = 300.0
-_FRESH_FIRMWARE: Final = (
-    "the file's UEFI variables or TPM state were unusable, so the server has new ones and stays off"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,13 +166,11 @@ class EndImport(InProject[ServerWork]):
                 task_id = server_operations.delete_server(desk, server_id, self.project)[1].id
             elif not state.is_done:
                 raise WrongStateForThis(f"the host of server {server.name} does not have the whole file")
-            elif server.options.importing:
-                desk.not_busy("server", server.name, server_id)
-                options = replace(server.options, importing="")
-                store.change(connection, ServerRecord, server_id, state=ServerState.STOPPED, options=options)
-                if state is ImportState.DISKS_ONLY:
-                    store.change(connection, ServerRecord, server_id, fault=_FRESH_FIRMWARE)
-                elif self.start:
+            else:
+                if server.options.importing:  # or the watcher was first
+                    desk.not_busy("server", server.name, server_id)
+                    import_operations.finish(connection, server_id, state)
+                if self.start and state is ImportState.DONE and server.state is not ServerState.ACTIVE:
                     task_id = server_operations.power(desk, server_id, self.project, PowerAction.START)[1].id
             return ServerWork(server_details(connection, store.get(connection, ServerRecord, server_id)), task_id)
 

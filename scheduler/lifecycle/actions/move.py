@@ -371,7 +371,7 @@ async def restart_server(job: Job) -> Outcome:
     hypervisor = job.tools.pools.hypervisor(data.pool)
     verbs = fencing_verbs(hypervisor)
     taken = await verbs.take_over(server.id, data.host) if verbs else None
-    if server.state in (ServerState.STOPPED, ServerState.SUSPENDED):
+    if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or server.options.importing:
         return Outcome(data=MoveData(power=taken.power)) if taken else Outcome()
     await match_cards(job.tools, server.id, data.pool)
     vm = await hypervisor.power(server.id, PowerAction.START, data.host)

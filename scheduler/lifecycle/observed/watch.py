@@ -20,8 +20,9 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.device_places import places_in
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, PoolInventory
+from scheduler.drivers.imports import ImportState
 from scheduler.errors import ClaimStateError, Conflict, SchedulerError
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import import_operations, tasks
 from scheduler.lifecycle.observed.adoption import Ambiguous, DiskAdoption, adoptions
 from scheduler.lifecycle.observed.changes import (
     ServerChange,
@@ -87,6 +88,16 @@ class Watcher:
         await self._follow_volumes(records, known.pools)
         await self._follow_offloaded(records)
         await self._follow_copies(known.pools)
+        await self._follow_imports(records, known.pools)
+
+    async def _follow_imports(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
+        """Finish those whose sender has gone after its last byte, or which a restored database shows as unfinished."""
+        waiting = {server.id for server in records.servers if server.options.importing} - records.busy
+        for vm in (vm for inventory in pools.values() for vm in inventory.vms) if waiting else ():
+            if vm.server_id in waiting and (state := ImportState(vm.import_state)).is_done:
+                await self._tools.database.transact(
+                    partial(import_operations.finish, server_id=vm.server_id, state=state)
+                )
 
     async def _follow_copies(self, pools: Mapping[str, PoolInventory]) -> None:
         """Claim the stores in which the copies of disks on the ring are, and an incoming one's."""

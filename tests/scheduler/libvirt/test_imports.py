@@ -80,7 +80,7 @@ async def contents(hosts, server_id):
 
 
 async def test_a_repetition_finishes_the_server_and_never_overwrites_it(cloud, hosts):
-    """Nothing of the broken attempt stays. Afterwards not even an old database lets a file change or delete the server."""
+    """Nothing of the broken attempt stays. An old database lets no file change the server, and catches up by itself."""
     other = backup(b"x" * 15 * MIB)
     await refused(cloud, upload(other, stall=trio.lowlevel.checkpoint), "import the file again")
     half = (await cloud.server("web")).record
@@ -98,7 +98,12 @@ async def test_a_repetition_finishes_the_server_and_never_overwrites_it(cloud, h
     await cloud.controller.request(
         lambda desk: store.change(desk.connection, ServerRecord, half.id, state=half.state, options=half.options)
     )
-    assert (await cloud.ask(upload(other[:-1]))).record.state is ServerState.STOPPED
+    again = upload(other[:-1])
+    assert await hosts.pool().imports.fill(half.id, describe(other).fingerprint, again.size_bytes, again.pieces) == ""
+    await cloud.controller.refresher.look(fresh=True)
+    await cloud.controller.watcher.look()
+    found = (await cloud.server("web")).record
+    assert (found.state, found.options) == (ServerState.STOPPED, done.options)
     assert await contents(hosts, half.id) == [ROOT, DATA]
 
 
