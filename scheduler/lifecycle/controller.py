@@ -35,6 +35,7 @@ from scheduler.lifecycle.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.failover.keeper import FailoverKeeper
 from scheduler.lifecycle.fencing import Fencer
+from scheduler.lifecycle.hardware_choice import is_upgraded
 from scheduler.lifecycle.health.room import RoomCheck
 from scheduler.lifecycle.image_transfers import ImageTransfers
 from scheduler.lifecycle.machine import MACHINES
@@ -248,7 +249,8 @@ class Controller:
     def link(self, record: PoolRecord, hypervisor: Hypervisor) -> None:
         """Follow a pool from now on."""
         assert self._nursery is not None
-        link = self.tools.pools.links[record.id] = PoolLink(record, hypervisor)
+        link = PoolLink(record, hypervisor, is_upgraded=lambda: is_upgraded(self.tools))
+        self.tools.pools.links[record.id] = link
         scope = self._scopes[record.id] = trio.CancelScope()
         self._nursery.start_soon(self._follow, scope, record, hypervisor)
         self._nursery.start_soon(

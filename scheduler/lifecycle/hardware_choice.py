@@ -50,18 +50,18 @@ def hosts_without_hardware(pools: Pools, options: ServerOptions) -> dict[str, st
     }
 
 
-def _is_upgraded(tools: Tools) -> bool:
+def is_upgraded(tools: Tools) -> bool:
     """Release 0.3 would drop the hardware from its records. The ring proves the upgrade while devices are down."""
     return tools.has_format_4() or not ring_problem(tools.pools)
 
 
 def check_upgraded(tools: Tools, options: ServerOptions | None = None) -> None:
     """RequestError while nodes can go back to release 0.3, unless these options need nothing newer."""
-    if not _is_upgraded(tools) and (options is None or options.drivers_iso or not options.hardware.is_usual):
+    if not is_upgraded(tools) and (options is None or options.drivers_iso or not options.hardware.is_usual):
         raise RequestError("virtual hardware and CDs can be chosen after `ringstead upgrade finish` on every node")
 
 
 def host_for_image(tools: Tools, host_id: str) -> HostFacts:
     """The host for `combined`. Until the upgrade is finished, it offers images nothing."""
     host = tools.pools.host(host_id)
-    return host if _is_upgraded(tools) else replace(host, machine_types=())
+    return host if is_upgraded(tools) else replace(host, machine_types=())

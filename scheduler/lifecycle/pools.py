@@ -38,6 +38,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     VmFacts,
 )
+from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.stalls import Stall
 from scheduler.drivers.table import driver_of
@@ -90,6 +91,8 @@ class PoolLink:
     """The groups among those whose only obstacle is that no store can take the copy."""
     stalls: Mapping[str, Stall] = field(default_factory=dict)
     """By server id: why an active server is paused, or waits to start again."""
+    is_upgraded: Callable[[], bool] = field(default=lambda: True, repr=False, compare=False)
+    """Whether nodes can no longer go back to release 0.3."""
     judged_ring: JudgedRing | None = field(default=None, init=False, repr=False, compare=False)
     _disks: PoolDisks | None = field(default=None, init=False, repr=False, compare=False)
 
@@ -102,8 +105,11 @@ class PoolLink:
 
     @property
     def traits(self) -> Traits:
-        """As last seen."""
-        return self.inventory.traits if self.inventory else Traits()
+        """As last seen. Release 0.3 cannot back up a disk that no VHD holds."""
+        traits = self.inventory.traits if self.inventory else Traits()
+        if traits.disk_bytes_max > VHD_BYTES_MAX and not self.is_upgraded():
+            return replace(traits, disk_bytes_max=VHD_BYTES_MAX)
+        return traits
 
 
 @dataclass
@@ -432,7 +438,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
                 used_bytes=min(facts.used_bytes, facts.size_bytes),
                 foreign_bytes=foreign.get(facts.uuid, 0),
                 thin=facts.type in THIN_SR_TYPES if facts.thin is None else facts.thin,
-                disk_bytes_max=link.traits.disk_bytes_max,
+                disk_bytes_max=VHD_BYTES_MAX if facts.type == "iscsi" else link.traits.disk_bytes_max,
                 over_subscription=thin_ratio,
                 shared=facts.shared,
                 image_ids=frozenset(images.get(facts.uuid, ())),

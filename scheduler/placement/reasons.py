@@ -60,7 +60,7 @@ _ADVICE: Final[Mapping[str, tuple[str, str]]] = {
     SR_SPACE: ("storage lacks room", "ask for less, delete volumes or snapshots, or add storage"),
     DISK_SIZE: (
         "the pool takes no disk of that size",
-        f"above {VHD_BYTES_MAX >> 30} GiB, choose libvirt hosts, which must all be upgraded",
+        f"above {VHD_BYTES_MAX >> 30} GiB, choose libvirt hosts and no iSCSI storage, and finish any upgrade",
     ),
     NO_LIMITS: ("the storage cannot enforce the limits of its volume type", "choose a type without limits"),
     SR_TYPE: ("no usable storage is of the requested kind", "choose another volume type or storage"),

@@ -50,7 +50,7 @@ def hosts() -> Iterator[TestHosts]:
 
 @pytest.fixture(scope="module")
 def stack(hosts: TestHosts) -> Iterator[ExitStack]:
-    """Storage servers stay to the end: erasing 8 TiB on iSCSI, to remove that storage, would take hours."""
+    """Storage servers stay as long as the hosts."""
     with ExitStack() as made:
         yield made
 
@@ -90,6 +90,9 @@ async def test_a_large_volume_is_backed_up_restored_and_moved(hosts: TestHosts, 
         assert "2040 GiB" in await site.refused(UploadVolume("data", "demo", "image"))
         assert "2040 GiB" in await site.refused(backups.RestoreNewVolume("full", "demo", "far", zone="z1"))
         assert "2040 GiB" in await site.refused(volumes.MoveVolume("data", "demo", zone="z1"))
+        site.tools.pools.links[copy.pool_id].is_upgraded = lambda: False
+        await site.controller.refresher.look()
+        assert "finish any upgrade" in await site.refused(volumes.CreateVolume("early", "demo", 3 * TIB, zone="z3"))
 
     every = list(range(DISK_BYTES_MAX // BLOCK_BYTES))
     changed = unpacked(Tracking((Mark("a"),)).with_written(every).marks[0].blocks)

@@ -9,7 +9,7 @@ from xml.etree.ElementTree import Element, fromstring
 import pytest
 import trio
 
-from scheduler.drivers.hypervisor import DiskSpec, NextSr, PowerAction, PowerState, Unreachable
+from scheduler.drivers.hypervisor import DiskSpec, NextSr, PowerAction, PowerState, Refused, Unreachable
 from scheduler.libvirt.agent.storage.watch import ANSWER_S_MAX
 from scheduler.libvirt.driver import LibvirtPool
 from tests.scheduler.libvirt.idle import MIB, place_of, start_idle, until
@@ -151,6 +151,8 @@ async def test_growth_without_a_free_extent_is_refused(site: Site) -> None:
     site.write(0, 1)
     with pytest.raises(NextSr, match="has no room for 115 MiB: its largest free extent holds 105 MiB"):
         await site.pool.resize_disk("d", 115 * MIB)
+    with pytest.raises(Refused, match="on iSCSI has at most 2040 GiB"):
+        await site.pool.resize_disk("d", 3 << 40)
     assert await site.at_rest() == {0: 1}
 
 

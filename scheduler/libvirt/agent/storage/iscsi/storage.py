@@ -25,7 +25,8 @@ from xml.etree.ElementTree import Element, SubElement
 
 import trio
 
-from scheduler.drivers.hypervisor import NextSr, TryAgain
+from scheduler.drivers.hypervisor import NextSr, Refused, TryAgain
+from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.drivers.storage import split_address
 from scheduler.libvirt.agent.files import decode_record, encode_record
 from scheduler.libvirt.agent.storage import qemu
@@ -97,6 +98,8 @@ class IscsiStorage(NetworkStorage):
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
         """See `Storage.grow`. A disk that nobody holds is copied, since another host can open it at any moment."""
+        if size_bytes > VHD_BYTES_MAX:  # a snapshot and a deletion take time for the whole size
+            raise Refused(f"a disk on iSCSI has at most {VHD_BYTES_MAX >> 30} GiB; move {disk.name} to other storage")
         await self.tend()
         entry = await self._held_entry(disk)
         size_bytes = max(size_bytes, await self._image_bytes(entry.place))  # an earlier attempt may have asked for more
