@@ -317,7 +317,7 @@ class Directory:
         """
         if running is None:
             into = self.folder.layers / pull.into
-            with suppress(Unreadable):  # a host of an earlier release, which knows no pulls, has deleted the old layers
+            with suppress(Unreadable):  # without the old layers, the new header is the best there is
                 await self.transact(lambda: self.folder.chain(pull.backing))
                 await qemu.img("rebase", "-u", "-f", "qcow2", "-F", "qcow2", "-b", pull.backing, into)
                 await trio.to_thread.run_sync(sync, into)

@@ -311,7 +311,7 @@ class Folder:
         for disk_id in change.removed:
             (self._records / f"{disk_id}.json").unlink(missing_ok=True)
         sync(self._records)
-        if change.hidden or any((self._hidden / entry.top).exists() for entry in change.written):
+        if change.hidden or any(entry.pull or (self._hidden / entry.top).exists() for entry in change.written):
             self._collect(change.hidden)
         os.pwrite(self._journal, b"\0", 0)
 
@@ -319,7 +319,9 @@ class Folder:
         """Delete the hidden layers that nothing reads through, and mark the others."""
         entries, layers, marked = self.entries().values(), self.all_layers(), self.hidden()
         tops = {entry.top for entry in entries}
-        hidden = {*marked, *newly_hidden} & layers.keys() - tops
+        # Release 0.3 knows no pulls, and would delete a marked layer that the top's new header skips.
+        pulled = {entry.pull.backing for entry in entries if entry.pull}
+        hidden = {*marked, *newly_hidden} & layers.keys() - tops - pulled
         for name in () if self._is_in_doubt(layers, tops) else unused(layers, hidden - _named(entries)):
             if (layer := self.layers / name).is_symlink():  # an adopted file
                 with suppress(FileNotFoundError):

@@ -15,7 +15,7 @@ import subprocess
 import tempfile
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -27,8 +27,10 @@ from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from bench.exports import Content, vma
 from scheduler.disk_ids import cached_image
-from scheduler.libvirt.agent import copying, merging, snapshots, volumes
+from scheduler.drivers.imports import ImportState
+from scheduler.libvirt.agent import copying, imports, merging, snapshots, volumes
 from scheduler.libvirt.agent.channel import answer
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -37,8 +39,10 @@ from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import Folder, label
 from scheduler.libvirt.agent.storage.layers import Pull, chain
 from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, SnapshotDisk, Source, Upload
-from scheduler.libvirt.model import Disk
+from scheduler.libvirt.calls.imports import ImportDisks
+from scheduler.libvirt.model import Disk, Slot, Vm
 from scheduler.libvirt.wire import Access, Agent
+from scheduler.server_import.reading import fingerprint
 from tests.scheduler.xen.simulated import Image
 from tests.support.sizes import FULL_SIZE
 
@@ -48,7 +52,7 @@ CELL_BYTES = 32 << 10
 """Half a cluster, so that writes copy from the layer below."""
 IMAGE = (7, 0, 0, 0, 8, 9)
 FOREIGN = ("notes.txt", "layers/theirs.qcow2", f"layers/{'f' * 32}.qcow2", "records/notes.txt")
-HANDLERS = {**volumes.HANDLERS, **snapshots.HANDLERS, **copying.HANDLERS}
+HANDLERS = {**volumes.HANDLERS, **snapshots.HANDLERS, **copying.HANDLERS, **imports.HANDLERS}
 ACCESS = Access(b"k" * 32)
 
 picks = st.integers(0, 11)
@@ -236,6 +240,31 @@ class Histories(RuleBasedStateMachine):
 
         self.step(work, crash, **{key: Kept(sr, cells)})
 
+    @precondition(lambda self: len(self.disks()) < 3)
+    @rule(sr=st.sampled_from(["shared", "local"]), attempts=st.lists(st.integers(0, 5), max_size=2))
+    def import_disk(self, sr: str, attempts: list[int]) -> None:
+        """Each attempt sends another file, and may crash. The disk has the first that counted as done, and nothing else."""
+        key = self.new_id()
+        disk = Disk(key, "owner", str(uuid.uuid4()), sr, key, 8 * CELL_BYTES, server_id=key)
+        vm = Vm(key, "owner", key, key, 1, 1 << 27, 1, slots=(Slot(0, key, sr),), import_state=ImportState.BLANK)
+        assert self.run(partial(self.agents[1].call, MakeDisk(disk)))
+        trio.run(self.hosts[1].vms.save, vm)
+
+        async def send(file: bytes, stream: trio.abc.Stream) -> None:
+            with suppress(trio.BrokenResourceError):  # a host that is done reads nothing
+                await stream.send_all(file)
+
+        for number, crash in enumerate([*attempts, None, None]):
+            cells = tuple(int(cell == 2 * number) for cell in range(8))
+            file = b"".join(vma("memory: 128\n", {"sata0": Content.of(as_bytes(cells))}))
+            work = partial(
+                self.agents[1].call_with, ImportDisks(key, fingerprint(file), len(file)), partial(send, file)
+            )
+            self.run(work, None if crash is None else [crash])
+            if self.hosts[1].vms.get(key).import_state.is_done:
+                self.model.setdefault(key, Kept(sr, cells))
+        trio.run(self.hosts[1].vms.remove, key)
+
     @precondition(lambda self: self.disks())
     @rule(pick=picks, cell=st.integers(0, 15), count=st.integers(1, 4), value=st.integers(0, 5))
     def write(self, pick: int, cell: int, count: int, value: int) -> None:
@@ -300,6 +329,7 @@ class Histories(RuleBasedStateMachine):
         folder, names = storage.folder, [layer.name for layer in trio.run(storage.chain, key)]
         if len(names) > depth:
             trio.run(storage.transact, lambda: folder.commit(replace(folder.get(key), pull=Pull(*names[:2]))))
+            assert names[1] not in folder.hidden(), "release 0.3 would delete it"
             onto = ["-F", "qcow2", "-b", [*names, ""][depth + 1], *([] if is_flushed else ["-u"])]
             subprocess.run(["qemu-img", "rebase", "-f", "qcow2", *onto, folder.layers / names[0]], check=True)
             (self.merge if pick % 2 else self.delete)(pick, crash)
@@ -389,6 +419,16 @@ def test_a_pull_that_lost_its_copies_is_undone() -> None:
         for pick, crash in ((1, 2), (0, None)):
             history.die_in_a_pull(pick, 1, False, crash)
             history.disks_hold_what_the_model_says()
+    finally:
+        history.teardown()
+
+
+def test_an_import_that_wrote_all_and_crashed_is_cleared() -> None:
+    """The crash comes just before the record says so. Short random histories rarely hit that."""
+    history = Histories()
+    try:
+        history.import_disk("local", [2])
+        assert history.observe() == {"d1": Kept("local", (0, 0, 1, 0, 0, 0, 0, 0))}
     finally:
         history.teardown()
 
