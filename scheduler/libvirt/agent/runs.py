@@ -80,7 +80,7 @@ class Run:
 def is_shutting_down() -> bool:
     """Whether libvirt-guests has been stopped in this boot. The list of a disabled service outlasts reboots."""
     try:
-        return time.time() - _SHUTDOWN_LIST.stat().st_mtime < time.monotonic()
+        return 0 <= time.time() - _SHUTDOWN_LIST.stat().st_mtime < time.monotonic()
     except OSError:
         return False
 
