@@ -295,7 +295,7 @@ class Hosts:
         link.was_away |= report is None or (link.report is not None and link.report.boot != report.boot)
         if report is not None:
             link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
-            link.report, link.order = _with_expected(_with_last_disks(report, link.report), link), order
+            link.report, link.order = _with_expected(_with_last_known(report, link.report), link), order
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
         link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
         link.is_death_checked &= link.dead
@@ -517,12 +517,16 @@ def _with_expected(report: Report, link: Link) -> Report:
     return replace(report, vms=(*report.vms, *more)) if more else report
 
 
-def _with_last_disks(report: Report, last: Report | None) -> Report:
-    """A storage that is away keeps the disks that it had."""
+def _with_last_known(report: Report, last: Report | None) -> Report:
+    """A storage that is away keeps the disks that it had, and a VM whose NVRAM is unreadable keeps that."""
+    nvram = {each.vm.uuid: each.nvram for each in (last.vms if last else ())}
+    vms = (
+        replace(each, nvram=nvram.get(each.vm.uuid, each.nvram)) if each.nvram_problem else each for each in report.vms
+    )
     before = {sr.facts.uuid: sr for sr in (last.srs if last else ())}
 
     def kept(sr: SrReport) -> SrReport:
         old = before.get(sr.facts.uuid, sr)
         return with_last_disks(sr, old) if sr.facts.uuid == RING_SR else replace(old, problem=sr.problem)
 
-    return replace(report, srs=tuple(kept(sr) if sr.problem else sr for sr in report.srs))
+    return replace(report, vms=tuple(vms), srs=tuple(kept(sr) if sr.problem else sr for sr in report.srs))

@@ -232,6 +232,8 @@ class VmReport:
     guest: Guest = field(default=Guest(), compare=False)
     stall: Stall | None = field(default=None, compare=False)
     ending: Ending = Ending.UNKNOWN
+    nvram_problem: str = ""
+    """Why the host cannot read all of `nvram`. The controller then keeps the last one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from scheduler.libvirt.agent.machine import MIB
 from scheduler.libvirt.agent.ring import ring_of, service_address
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
 from scheduler.libvirt.model import Guest, Report, SrReport, Vm, VmReport
+from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 
 _POWER: Final = {
     libvirt.VIR_DOMAIN_PAUSED: PowerState.PAUSED,
@@ -133,8 +134,12 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
     else:
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
     guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()
-    nvram = host.vms.read_nvram(vm.server_id)
-    return VmReport(vm, power, overhead_bytes, nvram, guest)
+    try:
+        nvram = host.vms.read_nvram(vm.server_id)
+        problem = str(lost_tpm(vm.name)) if vm.hardware.has_tpm and not holds_tpm(nvram) else ""
+    except OSError as error:  # one VM must not silence its host
+        nvram, problem = b"", f"host {host.name} cannot read the UEFI variables of server {vm.name}: {error.strerror}"
+    return VmReport(vm, power, overhead_bytes, nvram, guest, nvram_problem=problem)
 
 
 def _with_reason(host: Host, report: VmReport, srs: Sequence[SrReport]) -> VmReport:

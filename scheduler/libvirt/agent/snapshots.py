@@ -31,8 +31,15 @@ from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDi
 from scheduler.libvirt.model import Disk, Slot, Vm, VmSnapshot
 from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 
-NVRAM_BYTES_MAX: Final = 32 << 20
-"""Of all snapshots on a host. Guests can fill their NVRAM, and the host's report must fit into one frame."""
+NVRAM_BYTES_MAX: Final = 24 << 20
+"""Of all snapshots on a host. Guests can fill their NVRAM, and the report must fit into one frame, also after a failover."""
+VM_NVRAM_BYTES_MAX: Final = 4 << 20
+"""So that one guest cannot take all of that."""
+
+
+def nvram_bytes(*vms: Vm) -> int:
+    """Of their snapshots."""
+    return sum(len(snapshot.nvram) for vm in vms for snapshot in vm.snapshots)
 
 
 def snapshot_record(disk: Disk, snapshot_id: str, name: str, server_id: str = "") -> Disk:
@@ -133,8 +140,12 @@ async def snapshot_vm(host: Host, call: SnapshotVm, channel: Channel) -> None:
         nvram = await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)
         if vm.hardware.has_tpm and not holds_tpm(nvram):
             raise lost_tpm(vm.name)
-        if nvram and len(nvram) + sum(len(s.nvram) for each in host.vms for s in each.snapshots) > NVRAM_BYTES_MAX:
-            raise Refused(f"host {host.name} has no room for the UEFI variables and TPM of more snapshots; delete some")
+        for whose, room_bytes in (
+            (f"server {vm.name}", VM_NVRAM_BYTES_MAX - nvram_bytes(vm)),
+            (f"host {host.name}", NVRAM_BYTES_MAX - nvram_bytes(*host.vms)),
+        ):
+            if len(nvram) > max(0, room_bytes):
+                raise Refused(f"{whose} has no room for the UEFI variables and TPM of more snapshots; delete some")
         made = VmSnapshot(call.snapshot_id, str(uuid.uuid4()), call.name, tuple(listed), True, vm.firmware, nvram)
         vm = await host.vms.save(_with(vm, call.snapshot_id, made))
         try:

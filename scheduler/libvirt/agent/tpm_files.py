@@ -52,19 +52,29 @@ class TpmFiles:
 
     def read(self) -> bytes:
         """The newest whole state; empty if there is none. Raises nothing, so that one VM cannot silence its host."""
-        if not self.folder.exists():
+        if not os.path.exists(self.folder):
             return b""
         with _LOCK:
-            state = copied = self._read_copy()
-            # A guest may have broken into its swtpm, and left a link or a pipe.
-            flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
-            with suppress(OSError), open(self.working, "rb", opener=lambda path, _: os.open(path, flags)) as file:
-                if (found := file.read(TPM_BYTES_MAX + 1) or b"") != copied and is_whole_tpm(found):
-                    state = found  # even if the disk is too full for the copy
-                    os.fsync(file.fileno())
-                    sync(self.working.parent)
-                    write_file(self.copy, Nvram(tpm=state).pack(), 0o600)
-            return state
+            try:
+                return self._read_newest()
+            except OSError:
+                return self._read_copy()
+
+    def _read_newest(self) -> bytes:
+        """Raises OSError if the working file may be whole, but cannot be read."""
+        copied = self._read_copy()
+        # A guest may have broken into its swtpm, and left a link or a pipe.
+        if self.working.is_symlink() or not self.working.is_file():
+            return copied
+        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+        with open(self.working, "rb", opener=lambda path, _: os.open(path, flags)) as file:
+            if (found := file.read(TPM_BYTES_MAX + 1) or b"") == copied or not is_whole_tpm(found):
+                return copied
+            with suppress(OSError):  # the disk may be too full for the copy
+                os.fsync(file.fileno())
+                sync(self.working.parent)
+                write_file(self.copy, Nvram(tpm=found).pack(), 0o600)
+            return found
 
     def _read_copy(self) -> bytes:
         try:
@@ -89,7 +99,7 @@ class TpmFiles:
     def prepare(self) -> bool:
         """Make a new working folder with the state. False if there is no state. Raises OSError."""
         with _LOCK:
-            if not (state := self.read()):
+            if not (state := self._read_newest()):
                 return False
             if self.working.is_file() and self.working.stat().st_size != len(state):
                 log.warning("a TPM's file is torn, so its last whole state is used", file=str(self.working))

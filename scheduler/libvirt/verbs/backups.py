@@ -27,7 +27,6 @@ from scheduler.libvirt.calls.servers import ReplaceDisk, SetFirmware
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.machine_types import pinned
 from scheduler.libvirt.model import Disk
-from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 from scheduler.libvirt.verbs.hardware import HardwareChanges
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.records.types import Firmware
@@ -107,9 +106,9 @@ class Backups:
         snapshot = next((each for each in placed.vm.snapshots if each.snapshot_id == snapshot_id), None)
         if snapshot_id and snapshot is None:
             raise Gone(f"server {placed.vm.name} has no snapshot {snapshot_id}")
-        is_lost = snapshot is None and placed.vm.hardware.has_tpm and not holds_tpm(placed.report.nvram)
+        problem = "" if snapshot else placed.report.nvram_problem
         return {
-            **({PROBLEM: str(lost_tpm(placed.vm.name))} if is_lost else {}),
+            **({PROBLEM: problem} if problem else {}),
             **({ADOPTED: True} if placed.vm.adopted else {}),
             KIND: LIBVIRT,
             HARDWARE: placed.vm.hardware.unversioned().chosen(),

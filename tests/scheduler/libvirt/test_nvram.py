@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 import zlib
+from contextlib import suppress
 from pathlib import Path
+from unittest import mock
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.tpm_files import TpmFiles
 from scheduler.libvirt.nvram import IMPORT_BYTES_MAX, Nvram, imported_tpm, imported_variables
+from tests.scheduler.libvirt.agent.test_disk_histories import Crash, crashing
 from tests.support.tpm import endorsement_key, needs_swtpm
 
 pytestmark = needs_swtpm
@@ -72,3 +78,39 @@ def test_a_torn_file_gives_way_to_the_last_whole_state(disk, tmp_path):
         assert files.read() == new
     files.copy.write_bytes(files.copy.read_bytes()[:-1])
     assert not files.prepare()
+
+
+def test_a_read_error_does_not_cost_the_newest_state(disk, tmp_path):
+    """The start fails, and the next one has what the guest wrote last."""
+    old, files = imported_tpm(disk), TpmFiles(tmp_path / "tpm")
+    files.write(old)
+    files.prepare()
+    files.working.write_bytes(new := old[:100] + b"new" + old[103:])
+
+    def failing(path, *rest, real=os.open, **options):
+        if Path(path) == files.working:
+            raise OSError(errno.EIO, "bad sector")
+        return real(path, *rest, **options)
+
+    with mock.patch.object(os, "open", failing), pytest.raises(OSError, match="bad sector"):
+        files.prepare()
+    assert (files.prepare(), files.read()) == (True, new)
+
+
+@settings(max_examples=40)
+@given(st.lists(st.tuples(st.sampled_from(["start", "restore", "remove"]), st.integers(0, 16)), max_size=8))
+def test_a_crash_leaves_the_state_from_before_or_after(disk, tmp_path_factory, steps):
+    """After each start the guest changes its TPM, unseen by the agent. A removal is repeated, as its task is."""
+    root, first, state = tmp_path_factory.mktemp("history"), imported_tpm(disk), b""
+    files = TpmFiles(root / "sr-tpm")
+    for number, (verb, crash) in enumerate(steps):
+        new, is_done = first[:100] + bytes([number]) + first[101:], False
+        with suppress(Crash), crashing(root, [crash]):
+            files.write(new) if verb == "restore" else files.prepare() if verb == "start" else files.remove()
+            is_done = True
+        if verb == "remove":
+            files.remove()
+        before, after, state = state, {"start": state, "restore": new, "remove": b""}[verb], files.read()
+        assert state == after or (state, verb, is_done) == (before, "restore", False)
+        if verb == "start" and is_done and state:
+            files.working.write_bytes(state := new)

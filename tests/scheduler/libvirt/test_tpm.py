@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import shutil
 
 import pytest
@@ -9,6 +10,7 @@ import trio
 
 from scheduler.drivers.boot_settings import require_whole
 from scheduler.drivers.hypervisor import Hardware, HypervisorError, Migration, NextHost, PowerAction, Refused
+from scheduler.libvirt.agent.snapshots import VM_NVRAM_BYTES_MAX
 from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.nvram import Nvram
 from scheduler.records.hardware import VirtualHardware
@@ -98,6 +100,7 @@ async def test_a_lost_state_never_becomes_a_new_tpm(hosts, pool):
         await pool.snapshot_server("s1", "after", "after")
     with pytest.raises(Refused, match=r"TPM state of server .* is missing"):
         require_whole(await pool.backups.boot_settings("s1"))
+    assert await state_of(pool), "the controller keeps its copy for a failover"
     await pool.snapshots.revert("s1", "before", trio.lowlevel.checkpoint)
     await pool.power("s1", PowerAction.START)
     assert endorsement_key(await state_of(pool)) == endorsement_key(state)
@@ -119,6 +122,30 @@ async def test_only_an_explicit_removal_deletes_the_state(hosts, pool):
     await pool.virtual_hardware.change("s1", VirtualHardware(tpm=False), drop_tpm=True)
     await pool.backups.set_boot_settings("s1", saved)
     assert await state_of(pool) == state
+
+
+async def test_unreadable_variables_cost_neither_the_host_nor_the_last_copy(hosts, pool):
+    """Only that server's backups fail, until the file can be read again."""
+    uuid, sr = await place_of(pool, hosts[0])
+    await pool.create_server(idle_spec("s1", sr, hardware=WITH_TPM), uuid)
+    state, variables = await state_of(pool), VmFiles(hosts[0].folder / "vms/s1").nvram
+    variables.mkdir()
+    assert all(host.live for host in (await pool.inventory(fresh=True)).hosts)
+    assert await state_of(pool) == state
+    with pytest.raises(Refused, match="cannot read the UEFI variables"):
+        require_whole(await pool.backups.boot_settings("s1"))
+    variables.rmdir()
+    require_whole(await pool.backups.boot_settings("s1"))
+
+
+async def test_a_guest_with_full_variables_meets_a_limit_of_its_own(hosts, pool):
+    """Its snapshots are refused long before those of the host's other servers."""
+    uuid, sr = await place_of(pool, hosts[0])
+    await pool.create_server(idle_spec("s1", sr), uuid)
+    VmFiles(hosts[0].folder / "vms/s1").nvram.write_bytes(random.Random(1).randbytes(VM_NVRAM_BYTES_MAX // 2))
+    await pool.snapshot_server("s1", "first", "first")
+    with pytest.raises(Refused, match=r"server .* has no room"):
+        await pool.snapshot_server("s1", "second", "second")
 
 
 async def test_a_host_without_swtpm_takes_no_such_server(hosts, pool):

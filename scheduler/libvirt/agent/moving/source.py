@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -79,7 +79,9 @@ async def move_vm(host: Host, call: MoveVm, channel: Channel) -> None:
         try:
             await host.vms.save(replace(vm, move=move))
             host.changed()
-            await _send(host, vm, move, domain, xml, channel)
+            # The target's swtpm waits only five minutes, so the move queues before it is prepared.
+            async with nullcontext() if domain is None else host.libvirt.workers.migrations:
+                await _send(host, vm, move, domain, xml, channel)
         except HypervisorError as error:
             failure = error
         except OSError as error:

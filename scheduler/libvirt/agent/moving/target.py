@@ -25,6 +25,7 @@ from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.moving.disks import copy_disks, take_disks, take_ring_disks
 from scheduler.libvirt.agent.moving.tunnels import sockets_folder
 from scheduler.libvirt.agent.power import cut, require_bridges, require_room, state_of
+from scheduler.libvirt.agent.snapshots import NVRAM_BYTES_MAX, nvram_bytes
 from scheduler.libvirt.agent.socket_folders import make_sockets_folder
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, Prepared, PrepareTarget
@@ -65,6 +66,8 @@ async def check_target(host: Host, call: CheckTarget, channel: Channel) -> None:
         raise NextHost(f"another host answers at the address of {vm.move.target_agent[0]}")
     if host.vms.find(vm.server_id) is not None:
         raise TryAgain(f"host {host.name} still has an earlier copy of server {vm.name}")
+    if nvram_bytes(vm) and nvram_bytes(vm, *host.vms) > NVRAM_BYTES_MAX:
+        raise NextHost(f"host {host.name} has no room for the UEFI variables and TPM of the snapshots of {vm.name}")
     await require_bridges(host, vm)
     await tpm.require(host, vm)
     await require_firmware(host, vm.firmware)

@@ -62,8 +62,7 @@ async def send_domain(host: Host, vm: Vm, move: Move, domain: Domain, prepared: 
                 nursery.start_soon(_watch, host, domain, target, progress)
                 nursery.start_soon(_abort_unless, ended, host, domain)
                 try:
-                    async with host.libvirt.workers.migrations:
-                        await host.libvirt.call(_migrate, domain, prepared)
+                    await host.libvirt.call(_migrate, domain, prepared)
                 finally:
                     ended.set()
                 nursery.cancel_scope.cancel()
