@@ -38,19 +38,22 @@ from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import StoredDatabase
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import open_engine
-from scheduler.drivers.hypervisor import PowerState, Refused, Unreachable
+from scheduler.drivers.hypervisor import Gone, PowerState, Refused, Unreachable
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle import (
     creation_operations,
     held_operations,
     holds,
     operations,
+    server_operations,
     snapshot_operations,
     tasks,
     volume_operations,
 )
 from scheduler.lifecycle.actions import servers
 from scheduler.lifecycle.actions.table import ACTIONS
+from scheduler.lifecycle.backups import planner
+from scheduler.lifecycle.clones.request import NewClone, clone_server
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.observed import reconcile, repair
 from scheduler.lifecycle.observed.refresh import Refresher
@@ -91,8 +94,9 @@ HABITS = {
     "repairs": {"create": 5, "snapshot": 1, "delete": 1, "decide": 1, "restore": 3, "reconcile": 4},
     "failovers": {"revert": 2, "decide": 2, "fail over": 2},
     "volume reverts": {"revert volume": 5, "decide": 3, "fail over": 1, "restore": 3, "reconcile": 1},
+    "clones": {"clone": 5, "delete clone": 2, "decide": 3, "fail over": 1, "restore": 2, "reconcile": 1},
 }
-"""What the operator does, with weights. Three seeds in eight draw "all"."""
+"""What the operator does, with weights. Two seeds in eight draw "all"."""
 JOURNAL_FOCUS = {"habit": "failovers", "automatic failover": True, "journal": True}
 
 
@@ -111,12 +115,18 @@ class Node:
 
 
 class Exchanges:
-    """The verbs of `BackupVerbs` that a volume's revert needs. `replaced` hears of each disk that loses its content."""
+    """The verbs of `BackupVerbs` for a volume's revert and a clone. `replaced` hears of each disk that loses its content."""
 
     def __init__(self, hypervisor: MemoryHypervisor, replaced: Callable[[str], None]) -> None:
         self._hypervisor = hypervisor
         self._replaced = replaced
         self.discard = hypervisor.delete_disk
+
+    async def boot_settings(self, server_id: str) -> dict[str, Any]:
+        return {}
+
+    async def set_boot_settings(self, server_id: str, settings: dict[str, Any]) -> None:
+        """Pools in memory have no firmware."""
 
     async def replace_disk(self, disk_id: str, scratch_id: str) -> None:
         pool = self._hypervisor._pool
@@ -136,7 +146,7 @@ class Controllers(Clients):
         self._random = random
         self._automatic = self._world.choice("automatic failover", random.random() < 0.4)
         self._keeps_marks = self._world.choice("pools keep marks", random.random() < 0.7)
-        self._habit = self._world.choice("habit", random.choice((*HABITS, *2 * ["all"])))
+        self._habit = self._world.choice("habit", random.choice((*HABITS, "all")))
         self._copy_is_late = self._world.choice("first copy is late", random.random() < 0.3) and not self._automatic
         self._has_journal = self._automatic and self._world.choice("journal", random.random() < 0.8)
         self._answered: set[tuple[int, str, float]] = set()
@@ -272,11 +282,14 @@ class Controllers(Clients):
                     nursery.start_soon(_replicate, lease, nursery.cancel_scope, delay_s)
                 nursery.start_soon(_watch, lease, nursery.cancel_scope)
                 cloud.ask(lambda desk: tasks.give_back_all(desk.connection, "controller"))
-                await Refresher(tools.database, tools.claims, tools.pools, chooser).look()
+                await (refresher := Refresher(tools.database, tools.claims, tools.pools, chooser)).look()
                 executor = Executor(tools, "controller", ExecutorSettings(lease_s=60.0))
                 while not executor.statistics().defects:
                     await trio.sleep(TICK_S)
                     await executor.run_until_idle()
+                    if self._habit == "clones":
+                        await refresher.look()
+                        await planner.sweep(tools)
                     if self._reconciles:
                         self._reconciles = False
                         self._world.counts["operation: reconcile --fix"] += 1
@@ -315,6 +328,8 @@ class Controllers(Clients):
             "create": self._create,
             "snapshot": self._snapshot,
             "delete": self._delete,
+            "clone": self._clone,
+            "delete clone": self._delete_clone,
             "decide": self._decide,
         }
         actions: dict[str, Action] = {name: partial(self._request, draw) for name, draw in requests.items()}
@@ -359,6 +374,17 @@ class Controllers(Clients):
         volume, _ = volume_operations.delete_volume(desk, _any(random, desk, VolumeRecord).id, "demo")
         disks = [disk for pool in self._cloud.pools.values() for disk in pool.disks.values()]
         self._doomed |= {volume.id, *(disk.disk_id for disk in disks if disk.snapshot_of == volume.id)}
+
+    def _clone(self, random: Random, desk: TransactionContext) -> None:
+        assert self._tools is not None
+        source = _any(random, desk, ServerRecord, lambda each: each.state is ServerState.ACTIVE)
+        if inventory := self._tools.pools.links[source.pool_id].inventory:
+            with suppress(Gone):  # a restored database shows a server that was deleted
+                clone_server(desk, source, NewClone(next(self._names), start=True), inventory, by_operator=True)
+
+    def _delete_clone(self, random: Random, desk: TransactionContext) -> None:
+        clone = _any(random, desk, ServerRecord, lambda each: each.name != "db")
+        self._doomed.add(server_operations.delete_server(desk, clone.id, "demo")[0].disk_id)
 
     def _decide(self, random: Random, desk: TransactionContext) -> None:
         """On a held task. To run a revert again is a new request for it."""
