@@ -60,8 +60,14 @@ def await_write(site: Site, server: str) -> int:
 
 def await_machine(site: Site) -> None:
     """Until the controller reaches it. Emulated, even idle services are costly, so those that no step uses come last."""
-    site.first.until("ringstead host list | grep -w n2 | grep -w up")
+    site.first.until("ringstead host list | grep -w 'n[24]' | grep -w up")
     site.machine("renice 19 $(pgrep -u ringstead -f 'serve (proxy|daemons|api)')", check=False)
+
+
+def join(site: Site, output: str) -> None:
+    """The machine joins with the token in a command's output."""
+    site.machine(manual(HOSTS_PAGE, "node join").replace("TOKEN", tokens_in(output)[0]) + " --workers 1")
+    await_machine(site)
 
 
 def migrate(site: Site, server: str, host: str) -> None:
@@ -89,14 +95,13 @@ def assert_confined(site: Site) -> None:
 
 def join_with_the_last_release(site: Site) -> None:
     """The machine becomes a host, and runs the server `web`."""
-    token = tokens_in(site.first(f"{manual(HOSTS_PAGE, 'node init')} {SMALL_PEER} --part-power 8"))[0]
+    said = site.first(f"{manual(HOSTS_PAGE, 'node init')} {SMALL_PEER} --part-power 8")
     site.first.put("debian.raw", guest_disk())
     site.first(manual("docs/concepts/servers.md", "image create debian") + " --wait")
     site.first("ringstead flavor create mini --memory 64M --vcpus 1 --disk 64M")
     site.machine.until("true")
     site.machine("systemctl is-system-running --wait; cat /etc/debian_version; uname -r; virsh version")
-    site.machine(manual(HOSTS_PAGE, "node join").replace("TOKEN", token) + " --workers 1")
-    await_machine(site)
+    join(site, said)
     site.first("ringstead host disable n1")
     site.first("ringstead server create web --flavor mini --image debian --wait")
     site.first("ringstead host enable n1")
@@ -224,6 +229,18 @@ def remove_the_package(site: Site) -> None:
     site.machine("test -s /var/lib/ringstead/cluster.key; systemctl is-system-running")
 
 
+def install_afresh(site: Site) -> None:
+    """Without the files and the user that a purge keeps, the machine installs this release, joins as n4 and runs a guest."""
+    site.machine("rm -rf /etc/ringstead /var/lib/ringstead*; userdel ringstead")
+    install(site, site.machine)
+    join(site, site.first("ringstead node token"))
+    site.first(
+        "ringstead server create new --flavor mini --image debian --storage local --network lan --zone z2 --wait"
+    )
+    await_write(site, "new")
+    assert len(site.machine(QEMUS).split()) == 1
+
+
 STEPS = (
     upgrade,
     migrate_a_local_disk,
@@ -234,6 +251,7 @@ STEPS = (
     check_the_pool,
     reboot,
     remove_the_package,
+    install_afresh,
 )
 
 
