@@ -21,7 +21,7 @@ _OPTIONS: Final = (
     _choice("scsi_model", "The controller for --disk-bus scsi."),
     _choice("nic_model", "The model of all its NICs."),
     click.option("--machine-type", metavar="TYPE", help="pc, q35, or a version such as pc-q35-7.2."),
-    click.option("--tpm/--no-tpm", default=None, help="Whether it has a TPM 2.0."),
+    click.option("--tpm/--no-tpm", default=None, help="Whether it has a TPM 2.0. Removing one deletes its keys."),
     click.option("--multiqueue/--no-multiqueue", default=None, help="Whether virtio NICs have a queue for each vCPU."),
 )
 

@@ -135,7 +135,8 @@ async def change_cd(visit: Visit) -> Done:
 
 _HARDWARE: Final = Form(
     [*hardware_fields("As it is"), select("machine_type", "Machine type", {"": "As it is", LATEST: "The newest"})],
-    "The guest needs drivers for the new devices. If it does not boot, change them back.",
+    "The guest needs drivers for the new devices. If it does not boot, change them back. "
+    "Removing the TPM deletes its keys for good.",
 )
 
 
