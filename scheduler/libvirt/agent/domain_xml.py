@@ -254,7 +254,7 @@ def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
     disk.set("device", "disk")
     address = buses.disk_address(vm, slot.position)
     add(disk, "target", dev=device_name(slot.position), bus=address.kind if address else "virtio")
-    add(disk, "serial", slot.disk_id[:20])
+    add(disk, "serial", _serial(vm, slot.disk_id))
     if slot.read_only:
         add(disk, "readonly")
     if medium.limits != DiskLimits():
@@ -270,6 +270,15 @@ def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
     if vm.fast_io and (driver := disk.find("driver")) is not None:
         driver.set("queues", str(min(vm.vcpu_count, QUEUES_MAX)))
     return disk
+
+
+def _serial(vm: Vm, disk_id: str) -> str:
+    """At most 20 characters. A server's own disks have the root's UUID and a suffix, which older VMs' serials lack.
+
+    Multipath would take SCSI disks with equal serial numbers for one.
+    """
+    suffix = disk_id[36:] if vm.fast_io or vm.hardware.bus != "virtio" else ""
+    return (disk_id[:8] + suffix if suffix else disk_id)[:20]
 
 
 def _add_drive_address(disk: Element, at: buses.Address) -> None:

@@ -9,6 +9,7 @@ from xml.etree.ElementTree import fromstring
 
 import pytest
 
+from scheduler.disk_ids import Companion, data_disk_id
 from scheduler.drivers.traits import NO_LIMITS
 from scheduler.libvirt import machine_types
 from scheduler.libvirt.agent import buses
@@ -44,6 +45,21 @@ def test_every_position_has_an_address_of_its_own():
         found = {buses.disk_address(vm, slot.position) for slot in slots} - {buses.second_drive_address(vm)}
         assert len(found) == SLOTS_MAX
         assert {(each.kind, each.controller) for each in found} <= {("ide", 0), *buses.controllers(vm)}
+
+
+def test_own_disks_have_serial_numbers_of_their_own():
+    """The root's is that of a volume. An existing server keeps what its guest knows."""
+    root = "b870e7a5-922a-4db9-9000-000000000000"
+    ids = [root, data_disk_id(root, 1), Companion.CONFIG_DRIVE.of(root)]
+
+    def serials(**changes):
+        vm = replace(VM, slots=tuple(Slot(position, key, "sr") for position, key in enumerate(ids)), cd=None, **changes)
+        domain = fromstring(domain_xml(vm, KVM, dict.fromkeys(ids, media()["root"])))
+        return [each.text for each in domain.findall("devices/disk/serial")]
+
+    assert serials(fast_io=True) == [root[:20], "b870e7a5-1", "b870e7a5-config"]
+    assert serials(hardware=VirtualHardware(disk_bus="scsi")) == serials(fast_io=True)
+    assert serials() == [root[:20]] * 3
 
 
 def test_only_kvm_has_enlightenments():
