@@ -40,6 +40,8 @@ Part: TypeAlias = bytes | Span
 
 def parts_of(path: Path) -> list[Part]:
     """The stream for an OVA, OVF or VMA. Raises BadFile, OSError."""
+    if path.is_dir():
+        raise BadFile("this is a folder; name the .ovf, .ova or .vma file in it")
     whole = _whole(path.resolve())
     start = Reader(chunks([whole]), "").peek(512)
     if ova.is_tar(start):

@@ -80,7 +80,7 @@ def read_small(file: Reader, name: str, size_bytes: int) -> bytes:
 def require_files(descriptor: ovf.Descriptor, names: Iterable[str]) -> None:
     """Raises BadFile unless each disk's file is among these."""
     if missing := descriptor.files.keys() - map(descriptor.file_of, names):
-        raise BadFile(f"the disk {printable(min(missing))} is missing; copy all files of the export")
+        raise BadFile(f"the disk {printable(min(missing))} is missing; copy or select all files of the export")
 
 
 class Ova:
@@ -151,10 +151,8 @@ class Ova:
     def _compare(self, digests: dict[tuple[str, str], str]) -> None:
         for key, digest in digests.items():
             if self._manifest and self._manifest.get(key, digest) != digest:
-                raise BadFile(
-                    f"{printable(key[0])} does not match its checksum in the manifest; copy it again, or delete the .mf "
-                    "file if you have edited it"
-                )
+                edited = ", or delete the .mf file if you have edited it" * key[0].lower().endswith(".ovf")
+                raise BadFile(f"{printable(key[0])} does not match its checksum in the manifest; copy it again{edited}")
 
 
 def _checksums(manifest: bytes) -> dict[tuple[str, str], str]:

@@ -52,6 +52,12 @@ def _export(file: Reader) -> Export:
         return vma.Vma(file)
     if ova.is_tar(start):
         return ova.Ova(file)
+    if not start:
+        raise BadFile("the file is empty; copy or export it again")
+    if start.startswith(b"PK"):
+        raise BadFile("this is a ZIP archive; unpack it, and import the .ovf or .ova file")
+    if b"config.version" in start:
+        raise BadFile("this is a .vmx file; export the VM first, as with `ovftool NAME.vmx NAME.ova`")
     if start.startswith(b"\x89LZO"):
         raise BadFile("LZO is not supported; unpack the file with `lzop -d`, or back up with `--compress zstd`")
     raise BadFile("this is no OVA, OVF or Proxmox backup (VMA); for a disk image use `ringstead image create`")

@@ -74,7 +74,8 @@ class PlanImport(Request[ImportPlan]):
     async def perform(self, context: Context) -> ImportPlan:
         wanted, machine = self.wanted, self.machine
         server = await context.request(lambda desk: import_operations.new_server(desk, wanted, machine))
-        plan = ImportPlan(tuple(_lines(wanted, machine, server)), _notes(wanted, machine, server))
+        default = "the hosts' default bridge" if context.is_operator else "the project's default network"
+        plan = ImportPlan(tuple(_lines(wanted, machine, server, default)), _notes(wanted, machine, server))
 
         def rehearse(desk: TransactionContext) -> tuple[BuildData, list[NetworkRecord]] | None:
             if import_operations.begun(desk, wanted, machine):
@@ -299,7 +300,9 @@ async def _check_room(context: Context, server: ServerRecord, build: BuildData, 
         raise NoValidHost(": ".join(["no host can take it now", *islice(reasons, 1)]), {})
 
 
-def _lines(wanted: NewImport, machine: Machine, server: ServerRecord) -> Iterator[tuple[str, str]]:
+def _lines(
+    wanted: NewImport, machine: Machine, server: ServerRecord, default_network: str
+) -> Iterator[tuple[str, str]]:
     hardware = server.options.hardware
     yield "name", server.name
     yield "source", machine.source + ", Windows" * machine.is_windows
@@ -313,7 +316,7 @@ def _lines(wanted: NewImport, machine: Machine, server: ServerRecord) -> Iterato
         yield f"disk {number}", f"{size} on {devices.bus_of(hardware)} ({disk.label})"
     for number, nic in enumerate(machine.nics, 1):
         target, mac = target_of(wanted, nic.network), (wanted.keep_macs and nic.mac) or "new MAC address"
-        text = "left out" if target == NO_NETWORK else f"{target or 'the default network'}, {hardware.nic_model}, {mac}"
+        text = "left out" if target == NO_NETWORK else f"{target or default_network}, {hardware.nic_model}, {mac}"
         yield f"NIC {number}", f"{nic.network} -> {text}"
 
 

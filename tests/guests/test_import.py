@@ -35,7 +35,7 @@ def test_an_ova_boots_after_its_import_was_killed(tmp_path):
     ova = write_ova(tmp_path / "web.ova", [*files, write_manifest(tmp_path / "web.mf", files)])
     with GuestCluster(tmp_path / "data") as cluster:
         ringstead, line = Operator(cluster), f"server import {ova} --keep-macs --storage local --disk-bus virtio"
-        assert f"VM Network -> the default network, virtio, {MAC}" in ringstead(f"{line} --dry-run")
+        assert f"VM Network -> the hosts' default bridge, virtio, {MAC}" in ringstead(f"{line} --dry-run")
         assert ringstead.json("server list") == []
         command = [sys.executable, "-m", "ringstead", *line.split(), "--data", cluster.data]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
@@ -54,6 +54,7 @@ def test_an_ova_boots_after_its_import_was_killed(tmp_path):
         assert read_in_guest(cluster, done, "/sys/class/net/eth0/address") == f"{MAC}\n"
         assert read_in_guest(cluster, done, "/sys/class/block/vdb/size") == "4096\n"
         assert read_in_guest(cluster, done, "/dev/vdc") == "carried!" * 4
+        assert len({read_in_guest(cluster, done, f"/sys/class/block/vd{each}/serial") for each in "abc"}) == 3
         ringstead.delete_everything()
 
 

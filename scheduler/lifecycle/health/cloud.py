@@ -52,7 +52,7 @@ def cloud_health(
     """`backups` are the `backup_problems`. `stranded` says by id why servers of dead hosts are not restarted."""
     troubled = [(server, cause) for server in facts.records.servers if (cause := _cause(facts, server, stranded))]
     not_running = {server.id for server, _ in troubled}
-    single = [server for server in facts.records.servers if server.id in facts.single_copy]
+    single = [each for each in facts.records.servers if each.id in facts.single_copy and not each.options.importing]
     counts = {"running": sum(s.state is ServerState.ACTIVE and s.id not in not_running for s in facts.awake)}
     counts |= {state: sum(cause.state == state for _, cause in troubled) for state in ("down", "paused", "unknown")}
     counts |= {"single_copy": len(single), "no_backup": len(facts.without_backup(single))}
@@ -73,6 +73,7 @@ def cloud_health(
             *_of_backups(backups),
             *_of_single_copies(facts, single),
             *_of_detached_volumes(facts),
+            *_of_imports(facts),
         ]
     )
     problems = {link.record.name: link.problem for link in facts.links.values() if link.problem}
@@ -262,6 +263,13 @@ def _of_detached_volumes(facts: CloudFacts) -> Iterator[Concern]:
         yield Concern(
             "single-copy-volumes", "", text, "keep backups, or use the ring or shared storage", is_advice=True
         )
+
+
+def _of_imports(facts: CloudFacts) -> Iterator[Concern]:
+    if found := [each for each in facts.records.servers if each.options.importing]:
+        text = f"{named('server', facts.names(found), 'is', 'are')} not fully imported"
+        remedy = "if an import was interrupted, repeat it or delete its server"
+        yield Concern("servers-importing", "", text, remedy, is_advice=True)
 
 
 def _bounded(concerns: Iterable[Concern]) -> tuple[list[Concern], list[str]]:

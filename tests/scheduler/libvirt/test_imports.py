@@ -19,6 +19,7 @@ from scheduler.records.types import ServerRecord, ServerState
 from scheduler.server_import.reading import describe
 from scheduler.service import servers
 from scheduler.service.errors import ServiceError
+from scheduler.service.health import ShowCloudHealth
 from scheduler.service.networks import CreateNetwork
 from scheduler.service.quotas import SetQuota
 from scheduler.service.server_imports import EndImport, NewImport, PlanImport, UploadImport
@@ -86,6 +87,9 @@ async def test_a_repetition_finishes_the_server_and_never_overwrites_it(cloud, h
     half = (await cloud.server("web")).record
     assert b"xxxxxxxx" in (await contents(hosts, half.id))[0]
     assert await cloud.differences() == []
+    assert [each.text for each in (await cloud.ask(ShowCloudHealth())).concerns if "web" in each.text] == [
+        "server web is not fully imported"
+    ]
     await refused(cloud, servers.SwitchServer("web", "demo", PowerAction.START), "not fully imported")
     await refused(cloud, EndImport("web", "demo"), "does not have the whole file")
     await refused(cloud, upload(other.replace(b"data", b"more")), "another file")

@@ -198,12 +198,14 @@ def test_memory_does_not_grow_with_the_data():
 @pytest.mark.parametrize(
     ("start", "words"),
     [
-        (b"", "no OVA"),
+        (b"", "is empty"),
+        (b"PK\3\4", "unpack it"),
+        (b'.encoding = "UTF-8"\nconfig.version = "8"', "ovftool"),
         (b"QFI\xfb", "image create"),
         (b"\x89LZO\0", "lzop -d"),
         (zstd.compress(tarfile.TarInfo("./etc/vzdump/pct.conf").tobuf()), "container"),
     ],
-    ids=["empty", "qcow2", "lzo", "container"],
+    ids=["empty", "zip", "vmx", "qcow2", "lzo", "container"],
 )
 def test_other_files_are_named(start, words):
     """With what to do instead."""

@@ -27,7 +27,14 @@ from scheduler.lifecycle.safety.disks import Safety
 WAIT_S_MAX: Final = 3.0
 SHOWN_S_MAX: Final = 60.0
 _PAGES: Final = {
-    "/servers": ("servers-down", "servers-paused", "servers-unknown", "servers-left-off", "single-copy"),
+    "/servers": (
+        "servers-down",
+        "servers-paused",
+        "servers-unknown",
+        "servers-left-off",
+        "servers-importing",
+        "single-copy",
+    ),
     "/networks/routers": ("routers-down",),
     "/networks/load-balancers": ("balancers-down",),
     "/hosts": ("host-down", "host-maintenance", "failover", "no-room"),
