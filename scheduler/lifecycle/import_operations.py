@@ -61,7 +61,10 @@ def begun(desk: TransactionContext, wanted: NewImport, machine: Machine) -> Serv
     """The server of an earlier attempt; None if the name is free. NameTaken, WrongStateForThis."""
     for server in store.all_of(desk.connection, ServerRecord, name=wanted.name, project=wanted.project):
         if not server.options.importing:
-            raise store.NameTaken(f"there is a server {server.name!r} already; choose another name")
+            raise store.NameTaken(
+                f"there is a server {server.name!r} already; if it is from this file, it is complete, otherwise choose "
+                "another name"
+            )
         if server.state in (ServerState.ERROR, ServerState.DELETING):
             raise WrongStateForThis(f"an earlier import of {server.name} has failed; import it once that is deleted")
         if server.options.importing != wanted.key(machine):

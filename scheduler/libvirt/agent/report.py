@@ -138,7 +138,8 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
         nvram = host.vms.read_nvram(vm.server_id)
         problem = str(lost_tpm(vm.name)) if vm.hardware.has_tpm and not holds_tpm(nvram) else ""
     except OSError as error:  # one VM must not silence its host
-        nvram, problem = b"", f"host {host.name} cannot read the UEFI variables of server {vm.name}: {error.strerror}"
+        nvram = b""
+        problem = f"host {host.name} cannot read the UEFI variables or TPM of server {vm.name}: {error.strerror}"
     return VmReport(vm, power, overhead_bytes, nvram, guest, nvram_problem=problem)
 
 

@@ -51,17 +51,13 @@ class TpmFiles:
         return self.folder / "state"
 
     def read(self) -> bytes:
-        """The newest whole state; empty if there is none. Raises nothing, so that one VM cannot silence its host."""
-        if not os.path.exists(self.folder):
+        """The newest whole state; empty if there is none. Raises OSError if the working file cannot be read."""
+        if not self.folder.exists():
             return b""
         with _LOCK:
-            try:
-                return self._read_newest()
-            except OSError:
-                return self._read_copy()
+            return self._read_newest()
 
     def _read_newest(self) -> bytes:
-        """Raises OSError if the working file may be whole, but cannot be read."""
         copied = self._read_copy()
         # A guest may have broken into its swtpm, and left a link or a pipe.
         if self.working.is_symlink() or not self.working.is_file():
@@ -88,7 +84,11 @@ class TpmFiles:
         with _LOCK:
             self.folder.mkdir(0o700, exist_ok=True)
             sync(self.folder.parent)
-            if present := self.read():  # a crash or a full disk below must not lose it
+            try:
+                present = self.read()
+            except OSError:  # a restore is the remedy for that
+                present = self._read_copy()
+            if present:  # a crash or a full disk below must not lose it
                 write_file(self.copy, Nvram(tpm=present).pack(), 0o600)
             with suppress(FileNotFoundError):
                 shutil.rmtree(self.working.parent)
@@ -99,7 +99,7 @@ class TpmFiles:
     def prepare(self) -> bool:
         """Make a new working folder with the state. False if there is no state. Raises OSError."""
         with _LOCK:
-            if not (state := self._read_newest()):
+            if not (state := self.read()):
                 return False
             if self.working.is_file() and self.working.stat().st_size != len(state):
                 log.warning("a TPM's file is torn, so its last whole state is used", file=str(self.working))

@@ -100,6 +100,8 @@ async def test_a_lost_state_never_becomes_a_new_tpm(hosts, pool):
         await pool.snapshot_server("s1", "after", "after")
     with pytest.raises(Refused, match=r"TPM state of server .* is missing"):
         require_whole(await pool.backups.boot_settings("s1"))
+    with pytest.raises(HypervisorError, match=r"TPM state of server .* is missing"):
+        await move(pool, hosts[1])
     assert await state_of(pool), "the controller keeps its copy for a failover"
     await pool.snapshots.revert("s1", "before", trio.lowlevel.checkpoint)
     await pool.power("s1", PowerAction.START)

@@ -35,6 +35,7 @@ from scheduler.libvirt.agent.storage.base import Running
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, MoveVm, PrepareTarget, Readdress
 from scheduler.libvirt.model import Move, Slot, Vm, device_name
+from scheduler.libvirt.nvram import holds_tpm, lost_tpm
 from scheduler.libvirt.wire import CONNECT_S, PIECE_BYTES, Agent
 
 PREPARE_SHARE: Final = 0.3
@@ -110,8 +111,11 @@ async def _describe(host: Host, vm: Vm, power: PowerState, domain: Domain | None
 async def _send(host: Host, vm: Vm, move: Move, domain: Domain | None, xml: str, channel: Channel) -> None:
     files, target = host.vms.files(vm.server_id), Agent(*move.target_agent, host.access)
     share = 1.0 if domain is None else PREPARE_SHARE if move.copied else 0.0
+    nvram = await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)
+    if vm.hardware.has_tpm and not holds_tpm(nvram):  # the move would delete files that may be readable again later
+        raise lost_tpm(vm.name)
     prepared = await target.call(
-        PrepareTarget(as_arrived(vm, move), xml, await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)),
+        PrepareTarget(as_arrived(vm, move), xml, nvram),
         lambda done: channel.progress(done * share),
         _pieces_of(files.memory) if move.power is PowerState.SUSPENDED else None,
     )

@@ -250,7 +250,8 @@ class Folder:
                 raise Refused(f"{self.layers / name} is in the way; no record names it, so move it elsewhere")
         replaced = filter(None, map(self.find, (*removed, *(entry.disk.disk_id for entry in written))))
         hidden = {*added, *_named(replaced)} - _named(written)
-        if hidden:  # an unreadable record stops the change now, and not every later recovery
+        # An unreadable record stops the change now, and not every later recovery.
+        if hidden or any(entry.pull for entry in written):
             changed = {*removed, *(entry.disk.disk_id for entry in written)}
             hidden -= {entry.top for disk_id, entry in self.entries().items() if disk_id not in changed}
         stamped = tuple(replace(entry, stamp=uuid.uuid4().hex[:16]) for entry in written)
