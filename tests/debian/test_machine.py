@@ -62,6 +62,8 @@ def await_machine(site: Site) -> None:
     """Until the controller reaches it. Emulated, even idle services are costly, so those that no step uses come last."""
     site.first.until("ringstead host list | grep -w 'n[24]' | grep -w up")
     site.machine("renice 19 $(pgrep -u ringstead -f 'serve (proxy|daemons|api)')", check=False)
+    # The disk service has three seconds for a TLS handshake and a call.
+    site.machine("renice -10 $(pgrep -u ringstead -f 'serve ring-disks')", check=False)
 
 
 def join(site: Site, output: str) -> None:
