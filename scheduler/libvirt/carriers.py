@@ -60,7 +60,7 @@ def why_not_carried(report: Report, status: NetworkStatus | None, mtu: int, devi
         return "runs no network agent, so it has only plain bridges with --protection none"
     if (peer := peer_of(report)) is None:
         return f"has the address {report.host.address!r}, and tunnels need an IP address"
-    if status is None:
+    if status is None or not (device or status.serial or status.underlay_mtu):  # its first plan names its address
         return "has not said yet which networks it can carry"
     if vlan and not status.makes_vlans:
         return "has a kernel without VLAN devices: load the module 8021q, or use --overlay"

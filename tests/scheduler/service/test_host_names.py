@@ -8,6 +8,8 @@ import pytest
 
 from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import HostFacts
+from scheduler.libvirt.calls.networks import NetworkStatus
+from scheduler.libvirt.carriers import why_not_carried
 from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.networks.balancers.wanted import Vip
 from scheduler.records import store
@@ -112,3 +114,9 @@ async def test_a_failed_task_names_its_host_only_to_administrators(cloud):
         [listed] = await cloud.service.ask(caller, tasks.ListTasks(ended=True, project="demo"))
         waited = await cloud.service.ask(caller, tasks.WaitForTask(task_id, project="demo"))
         assert (listed.error, waited.error) == (error, error)
+
+
+def test_a_host_without_a_plan_is_not_blamed_for_its_address(host):
+    """It has just joined, and learns that address from its first plan."""
+    reason = why_not_carried(host[0].report(), NetworkStatus(), 1450, "", vlan=False)
+    assert reason.startswith("has not said yet")
