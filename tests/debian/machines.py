@@ -3,6 +3,8 @@
 The machine has its own kernel, systemd and AppArmor. The peers run at native speed in overlays of the same root file system,
 so they have the same QEMU, libvirt and package, but neither systemd nor AppArmor. Addresses are those of the manual.
 
+It needs two idle cores. With less, the emulated agents miss their deadlines, and the machine counts as a silent host.
+
 Invariant: everything runs in PID namespaces that end with the test, and the built files are only read.
 """
 
@@ -98,8 +100,8 @@ def _boot(switch: Namespaces, built: Path, folder: Path) -> Shell:
     subprocess.run(["qemu-img", "create", "-qf", "qcow2", "-F", "raw", "-b", built / "root.raw", disk], check=True)
     switch.ip("tuntap add machine mode tap", "link set machine master br0 up")
     qemu = (
-        "qemu-system-x86_64", "-nodefaults", "-display", "none", "-accel", "tcg", "-cpu", "Westmere", "-m", "5G",
-        "-uuid", str(uuid.uuid4()), "-kernel", root / "vmlinuz", "-initrd", root / "initrd.img",
+        "qemu-system-x86_64", "-nodefaults", "-display", "none", "-accel", "tcg", "-cpu", "Westmere", "-smp", "2",
+        "-m", "5G", "-uuid", str(uuid.uuid4()), "-kernel", root / "vmlinuz", "-initrd", root / "initrd.img",
         "-append", "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off norandmaps init_on_alloc=0",
         "-drive", f"file={disk},if=virtio,cache=unsafe", "-serial", f"file:{folder}/console.log", "-device", "virtio-rng",
         "-netdev", "tap,id=net,ifname=machine,script=no,downscript=no", "-device", "virtio-net,netdev=net,romfile=",

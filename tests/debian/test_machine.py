@@ -62,8 +62,8 @@ def await_machine(site: Site) -> None:
     """Until the controller reaches it. Emulated, even idle services are costly, so those that no step uses come last."""
     site.first.until("ringstead host list | grep -w 'n[24]' | grep -w up")
     site.machine("renice 19 $(pgrep -u ringstead -f 'serve (proxy|daemons|api)')", check=False)
-    # The disk service has three seconds for a TLS handshake and a call.
-    site.machine("renice -10 $(pgrep -u ringstead -f 'serve ring-disks')", check=False)
+    # These two have only seconds for a TLS handshake and a call.
+    site.machine("renice -5 $(pgrep --lightweight -u ringstead -f 'serve (compute|ring-disks)')", check=False)
 
 
 def join(site: Site, output: str) -> None:
@@ -236,7 +236,7 @@ def install_afresh(site: Site) -> None:
     site.machine("rm -rf /etc/ringstead /var/lib/ringstead*; userdel ringstead")
     install(site, site.machine)
     join(site, site.first("ringstead node token"))
-    site.first(
+    site.first.until(  # it is refused until the host's network agent has reported
         "ringstead server create new --flavor mini --image debian --storage local --network lan --zone z2 --wait"
     )
     await_write(site, "new")
