@@ -42,7 +42,7 @@ class GuestAction(Enum):
 
 
 PAUSE_AFTER_S: Final = {DiskAccess.NO_MAJORITY: 4.0, DiskAccess.FULL: 4.0, DiskAccess.NO_SERVICE: 30.0}
-"""The disk service needs 3 s more to notice a cut. Its own restart must not pause an idle guest."""
+"""The disk service needs 3 to 7 s more to notice a cut. Its own restart must not pause an idle guest."""
 
 
 def worst(disks: Collection[DiskAccess]) -> DiskAccess:

@@ -6,22 +6,30 @@ from collections.abc import Callable
 from typing import Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
+import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, Progress
 from scheduler.libvirt.ring_disks.calls import ListCopies
 from scheduler.libvirt.ring_disks.catalog import Listing
 from scheduler.libvirt.ring_disks.link import Pipe
-from scheduler.libvirt.wire import Call
+from scheduler.libvirt.wire import Call, first_error
 
 A = TypeVar("A")
 
 SILENCE_S: Final = 3.0
 """A host that waits for a change sends a heartbeat each second."""
+_TICK_S: Final = 0.05
+_TICK_COUNT: Final = 30
+"""The end of a silence is counted in ticks of the event loop. So an overloaded host does not blame the others."""
+OVERLOAD_S_MAX: Final = 4.0
+"""What slow ticks may add. A host that is cut off must still pause its guests before they restart elsewhere."""
 _WAIT_S: Final = 120.0
 _AGAIN_S: Final = 0.2
 """Between two listings of a host, so that a burst of changes costs few."""
 _RETRY_S: Final = 1.0
+
+log = structlog.get_logger("scheduler.disks")
 
 
 class Network(Protocol):
@@ -66,12 +74,28 @@ class Peer:
 
     async def call(self, call: Call[A], silence_s: float = SILENCE_S) -> A:
         """Raises HypervisorError, and TooSlowError if the heartbeats stop."""
+        heard_s, tick_count = trio.current_time(), 0
 
         def heard(done: float) -> None:
-            scope.relative_deadline = silence_s
+            nonlocal heard_s, tick_count
+            heard_s, tick_count = trio.current_time(), 0
+            silence.relative_deadline = silence_s + OVERLOAD_S_MAX
 
-        with trio.fail_after(silence_s) as scope:
-            return await self._network.call(self.name, self.address, call, heard)
+        async def watch() -> None:
+            nonlocal tick_count
+            while tick_count < _TICK_COUNT:
+                tick_count += 1
+                overdue_s = heard_s + silence_s - _TICK_COUNT * _TICK_S
+                await trio.sleep_until(max(overdue_s, trio.current_time()) + _TICK_S)
+            silence.cancel()
+
+        with first_error():
+            async with trio.open_nursery() as nursery:
+                with trio.fail_after(silence_s + OVERLOAD_S_MAX) as silence:
+                    nursery.start_soon(watch)
+                    answer = await self._network.call(self.name, self.address, call, heard)
+                nursery.cancel_scope.cancel()
+        return answer
 
     async def refresh(self, wait_s: float = 0.0) -> None:
         """Raises nothing."""
@@ -79,7 +103,9 @@ class Peer:
         try:
             news = await self.call(ListCopies(before.run, before.generation, wait_s) if before else ListCopies())
             found = before if news is None else news.completed(before)
-        except (HypervisorError, trio.TooSlowError):
+        except (HypervisorError, trio.TooSlowError) as error:
+            if self.listing is not None:
+                log.warning("a disk service does not answer", host=self.name, reason=str(error) or "timed out")
             found = None
         if found is not None and found.host != self.host:
             found = None
