@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.tpm_files import TpmFiles
 from scheduler.libvirt.nvram import IMPORT_BYTES_MAX, Nvram, imported_tpm, imported_variables
-from tests.scheduler.libvirt.agent.test_disk_histories import Crash, crashing
+from tests.support.file_crashes import Crash, crashing
 from tests.support.tpm import endorsement_key, needs_swtpm
 
 pytestmark = needs_swtpm

@@ -14,12 +14,11 @@ import shutil
 import subprocess
 import tempfile
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from unittest import mock
 
 import pytest
 import trio
@@ -44,6 +43,7 @@ from scheduler.libvirt.model import Disk, Slot, Vm
 from scheduler.libvirt.wire import Access, Agent
 from scheduler.server_import.reading import fingerprint
 from tests.scheduler.xen.simulated import Image
+from tests.support.file_crashes import Crash, crashing
 from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
@@ -57,10 +57,6 @@ ACCESS = Access(b"k" * 32)
 
 picks = st.integers(0, 11)
 crashes = st.none() | st.integers(0, 14)
-
-
-class Crash(BaseException):
-    """The agents' processes are gone."""
 
 
 @dataclass(frozen=True)
@@ -86,25 +82,6 @@ def unmerged_disks(folder: Folder) -> list[Disk | None]:
         for name in chain(layers, entry.top)
     }
     return [disks.get(name) for name in folder.mergeable(layers)]
-
-
-@contextmanager
-def crashing(root: Path, left: list[int]) -> Iterator[None]:
-    """After `left[0]` changes below `root`, each further one raises Crash."""
-
-    def guarded(name: str, real: Callable[..., object], first: object, *rest: object, **options: object) -> object:
-        if isinstance(first, int) or str(first).startswith(f"{root}/sr-"):
-            left[0] -= 1
-            if left[0] == -1 and name == "pwrite":
-                real(first, rest[0][: len(rest[0]) // 2], rest[1])
-            if left[0] < 0:
-                raise Crash
-        return real(first, *rest, **options)
-
-    with ExitStack() as stack:
-        for name in ("rename", "replace", "unlink", "fsync", "pwrite"):
-            stack.enter_context(mock.patch.object(os, name, partial(guarded, name, getattr(os, name))))
-        yield
 
 
 class Histories(RuleBasedStateMachine):
