@@ -245,9 +245,9 @@ def install_afresh(site: Site) -> None:
 
 STEPS = (
     upgrade,
+    use_the_ring,
     migrate_a_local_disk,
     snapshot_and_back_up,
-    use_the_ring,
     use_windows_hardware,
     convert_an_image,
     check_the_pool,
@@ -275,6 +275,6 @@ def test_step(site: Site, step: Callable[[Site], None]) -> None:
         step(site)
         assert_confined(site)
     except AssertionError:
-        site.machine("journalctl -n 100; tail -n 30 /var/log/ringstead/compute.log", check=False)
+        site.machine("journalctl -n 100; tail -n 30 /var/log/ringstead/{compute,ring-disks}.log", check=False)
         site.first("tail -n 30 /var/log/ringstead/controller.log", check=False)
         raise
