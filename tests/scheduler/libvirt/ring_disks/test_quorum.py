@@ -17,6 +17,11 @@ def by_store(*statuses):
     return {each.store: each for each in statuses}
 
 
+def majorities_meet(old, new):
+    sets = [set(each) for size in range(5) for each in combinations("abcd", size)]
+    return all(one & two for one in sets if has_quorum(one, old) for two in sets if has_quorum(two, new))
+
+
 def test_the_source_joined_last_and_has_lost_least():
     """The epoch decides, then the record, then whether the host has kept its power."""
     assert choose_source([copy("a", 4, is_intact=True), copy("b", 5)]).store == "b"
@@ -38,16 +43,17 @@ def test_majorities_of_neighbouring_records_meet():
     while (following := next_members(records[-1], "abd")) != records[-1]:
         records.append(following)
     assert [(each.members, each.former) for each in records[1:]] == [(tuple("abcd"), ()), (tuple("abd"), ("c",))]
-    sets = [set(each) for size in range(5) for each in combinations("abcd", size)]
     for old, new in pairwise(records):
         assert has_quorum("ab", new)
-        assert all(one & two for one in sets if has_quorum(one, old) for two in sets if has_quorum(two, new))
+        assert majorities_meet(old, new)
 
 
 def test_a_replacement_is_undone_if_its_copy_is_lost_half_way():
     """The old member stays."""
     joint = next_members(ABC.with_stores(ABC.members, "d", "c"), "abcd")
-    assert next_members(joint, "abc") == replace(ABC, former=("d",))
+    undone = replace(ABC, former=("d",))
+    assert next_members(joint, "abc") == next_members(joint, "ab") == undone
+    assert majorities_meet(joint, undone)
 
 
 def test_a_copy_goes_only_on_a_majoritys_word():

@@ -8,7 +8,7 @@ from itertools import combinations
 from scheduler.libvirt.ring_disks.copy import Copy, file_name
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.messages import region_key
-from scheduler.libvirt.ring_disks.quorum import has_quorum, is_majority
+from scheduler.libvirt.ring_disks.quorum import has_quorum
 from scheduler.libvirt.ring_disks.record import Record, Status
 from tests.sim.areas.disks.model import ROT
 from tests.sim.areas.disks.storage import ZEROS, CopyFolder
@@ -40,11 +40,8 @@ class Audit:
             return
         old, new = set(last.record.members), set(status.record.members)
         is_next = status.record.version == last.record.version + 1
-        if (
-            is_next
-            and old != new
-            and (len(old ^ new) > 1 or not is_majority(joined, old) or not is_majority(joined, new))
-        ):
+        are_enough = has_quorum(joined, last.record) and has_quorum(joined, status.record)
+        if is_next and old != new and (len(old ^ new) > 1 or not are_enough):
             raise Violation(f"the members go from {sorted(old)} to {sorted(new)}, while {sorted(joined)} are current")
 
 
