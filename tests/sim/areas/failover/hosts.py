@@ -120,6 +120,8 @@ class Host:
         self.has_power = self.has_agent = self.has_service = True
         self.is_frozen = self.is_agent_hung = self.is_hidden = False
         """`is_hidden`: only the controller cannot reach it."""
+        self.was_frozen = False
+        """At its last tick. So its guests may run for a second after it thaws."""
         self.side, self.boot, self.run, self.digest = 0, 1, 1, ""
         self.witness, self.vms, self.locks = Witness(), Records(), Locks()
         self.guests: dict[str, Guest] = {}
@@ -179,6 +181,7 @@ class Host:
 
     def tick(self, now_s: float) -> None:
         """What its services do each second. A frozen one finds its heartbeats timed out when it wakes."""
+        self.was_frozen = self.is_frozen
         if not self.has_service:
             return
         zones = {store.host: store.zone for store in (*self.ring.config.watched, *self.ring.config.stores)}
@@ -452,7 +455,8 @@ class Site:
         self.starts.append(vm.name)
         for other in self.hosts:
             guest = other.guests.get(vm.server_id)
-            if guest and not guest.is_paused and other.has_agent and not (other.is_frozen or other.is_agent_hung):
+            can_pause = other.has_agent and not (other.is_frozen or other.was_frozen or other.is_agent_hung)
+            if guest and not guest.is_paused and can_pause:
                 raise Violation(f"{vm.name} starts on {host.name} while it runs on {other.name}")
 
     def running(self) -> dict[str, Host]:
