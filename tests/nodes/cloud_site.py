@@ -55,6 +55,7 @@ class CloudNode:
     def __init__(self, host: TestHost, number: int) -> None:
         self.host, self.number, self.name, self.address = host, number, f"n{number}", host.address
         self.state = host.local.folder / "lib/ringstead"
+        self.before_start: Callable[[CloudNode], None] = lambda node: None
 
     def __call__(self, line: str, code: int | None = 0) -> str:
         return run(self.host, *shlex.split(line), code=code)
@@ -76,6 +77,7 @@ class CloudNode:
         """Boot, and do what systemd would."""
         self.host.power_on(agent=False)
         add_service_user(self.host, 64900 + self.number)
+        self.before_start(self)
         if (self.state / "node.json").exists():
             self("node start")
 
@@ -131,6 +133,7 @@ class CloudSite:
         one, *others = self.nodes
         for node in self.nodes:
             add_service_user(node.host, 64900 + node.number)
+            node.before_start(node)
             (self.hosts.folder / f"disk{node.number}").mkdir()
         options = f"--compute --bridge {BRIDGE} {_SMALL} {_GUEST_SERVICES} {shlex.join(QUICK)}"
         said = one(f"node init --address {one.address} --zone z1 {options} {self.hosts.folder}/disk1")
@@ -192,11 +195,13 @@ class CloudSite:
 
 
 @contextmanager
-def open_cloud_site() -> Iterator[CloudSite]:
-    """A formed cluster without servers."""
+def open_cloud_site(before_start: Callable[[CloudNode], None] = lambda node: None) -> Iterator[CloudSite]:
+    """A formed cluster without servers. `before_start` gets each machine at each boot, before its node starts."""
     with TestHosts(3, agents=False) as hosts:
         site = CloudSite(hosts)
         try:
+            for node in site.nodes:
+                node.before_start = before_start
             site.form()
             yield site
         finally:

@@ -50,11 +50,6 @@ def listen(node: CloudNode) -> None:
     node.host.run("sh", "-c", f"setsid --fork socat {shlex.join(ends)} >/dev/null 2>&1")
 
 
-def power_on(node: CloudNode) -> None:
-    node.power_on()
-    listen(node)
-
-
 def tpm2(site: CloudSite, line: str, given: str = "") -> str:
     """Run one of tpm2-tools on the guest's TPM."""
     tcti = "cmd:" + shlex.join(map(str, (*site.ssh, RELAY)))
@@ -106,9 +101,7 @@ def await_stored(node: CloudNode, number: int) -> None:
 
 def test_secrets_and_variables_follow_the_server() -> None:
     """Through a node's restart, a live move, the loss of its host and controller, a power cut of all, and restores."""
-    with open_cloud_site() as site:
-        for node in site.nodes:
-            listen(node)
+    with open_cloud_site(before_start=listen) as site:
         site.add_guest("--firmware uefi --tpm", memory="256M")
         keep(site, 0)
         home = next(node for node in site.nodes if node.guests())
@@ -124,7 +117,7 @@ def test_secrets_and_variables_follow_the_server() -> None:
         await_stored(lost, 1)
         lost.power_cut()
         assert_kept(site, 2)
-        power_on(lost)
+        lost.power_on()
         await_repair(site)
 
         lost = worst_node(site)
@@ -133,9 +126,9 @@ def test_secrets_and_variables_follow_the_server() -> None:
         for node in site.nodes:
             node.power_cut()
         with ThreadPoolExecutor(2) as pool:
-            list(pool.map(power_on, set(site.nodes) - {lost}))
+            list(pool.map(CloudNode.power_on, set(site.nodes) - {lost}))
         assert_kept(site, 3)
-        power_on(lost)
+        lost.power_on()
         await_repair(site)
 
         lost(f"backup restore first --into-server {SERVER} --wait")
