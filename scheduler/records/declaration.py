@@ -1,0 +1,96 @@
+"""The parts of a declaration in `scheduler.records.kinds`.
+
+Every command imports this module. So these are named tuples, which load faster than dataclasses, and they refer to records,
+requests and commands by name.
+"""
+
+import importlib
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+
+class Owner(Enum):
+    """Who owns the resources of a kind. This decides the requests that name no project."""
+
+    OPERATOR = auto()
+    """Only administrators may send such a request."""
+    CLOUD = auto()
+    """Every project may read the resources that belong to no project."""
+    PROJECT = auto()
+    """Each resource has a project. A search may leave it out: the service checks each resource that it finds."""
+
+
+class Stored(NamedTuple):
+    """A record and its table; see `scheduler.records.columns`. Lists of fields are separated by spaces.
+
+    record    the full name of a frozen dataclass with an `id`
+    unique    lists of fields whose values no two rows share
+    indexed   the fields that have an index each
+    wide      the strings that may exceed 255 characters, and the integers that may exceed 32 bits
+    """
+
+    record: str
+    table: str
+    unique: tuple[str, ...] = ()
+    indexed: str = ""
+    wide: str = ""
+
+
+class Quota(NamedTuple):
+    """A limit on the number of a project's resources. `name` is stored; a `default` of None is no limit."""
+
+    name: str
+    default: int | None = None
+
+
+class Listing(NamedTuple):
+    """The request that lists a kind.
+
+    request      the name of its class
+    key          where the control socket's answer has the list
+    by_project   whether the request has the field `project`
+    field        the field by which users name a resource
+    """
+
+    request: str
+    key: str = "answer"
+    by_project: bool = True
+    field: str = "name"
+
+
+class Command(NamedTuple):
+    """The command group of a kind. A subgroup, such as `server group`, has only `words`.
+
+    words              what follows `ringstead`
+    module             has the group under that name, with underscores for dashes
+    section, summary   for `ringstead --help`
+    """
+
+    words: str
+    module: str = ""
+    section: str = ""
+    summary: str = ""
+
+
+class Kind(NamedTuple):
+    """A kind of resource, or of internal record.
+
+    noun   what messages call it
+    name   begins the actions of its requests, as in `server.create`; empty if it has no requests of its own
+    """
+
+    noun: str
+    stored: Stored | None
+    name: str = ""
+    owner: Owner = Owner.OPERATOR
+    quota: Quota | None = None
+    listing: Listing | None = None
+    command: Command | None = None
+
+    @property
+    def record(self) -> type[Any]:
+        """The class of its records. This imports their module."""
+        assert self.stored is not None, f"a {self.noun} has no record"
+        module, _, name = self.stored.record.rpartition(".")
+        record: type[Any] = getattr(importlib.import_module(module), name)
+        return record

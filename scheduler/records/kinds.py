@@ -1,0 +1,305 @@
+"""Every kind of resource, declared once. CONTRIBUTING.md shows how to add one.
+
+Tables, nouns, rights, quotas, commands and completion are derived from this list
+(docs/decisions/resources-are-declared-once.md).
+
+Invariant: this module imports no record and no library, because every command loads it.
+"""
+
+from typing import Final
+
+from scheduler.records.declaration import Command, Kind, Listing, Owner, Quota, Stored
+
+NAME_IN_PROJECT: Final = ("project name",)
+"""For `Stored.unique`: no project has the same name twice."""
+SERVERS, NETWORKS, BACKUPS, HOSTS = "Servers and volumes", "Networks", "Backups", "Hosts and zones"
+"""Sections of `ringstead --help`."""
+
+KINDS: Final = (
+    Kind(
+        "host aggregate",
+        Stored("scheduler.records.aggregates.AggregateRecord", "aggregates", unique=("name", "number")),
+        name="aggregate",
+    ),
+    Kind(
+        "flavor",
+        Stored("scheduler.records.types.FlavorRecord", "flavors", unique=("name",)),
+        name="flavor",
+        owner=Owner.CLOUD,
+        listing=Listing("ListFlavors", "flavors", by_project=False),
+        command=Command("flavor", "ringstead.commands.cloud.volumes", SERVERS, "Server sizes: vCPUs, memory and disk."),
+    ),
+    Kind(
+        "server group",
+        Stored("scheduler.records.types.GroupRecord", "server_groups", NAME_IN_PROJECT),
+        name="group",
+        owner=Owner.PROJECT,
+        listing=Listing("ListGroups", "groups"),
+        command=Command("server group"),
+    ),
+    Kind(
+        "host",
+        Stored("scheduler.records.types.HostRecord", "hosts", indexed="pool_id"),
+        name="host",
+        listing=Listing("ListHosts", "hosts", by_project=False),
+        command=Command("host", "ringstead.commands.cloud.hosts", HOSTS, "Hosts of the pools."),
+    ),
+    Kind(
+        "image",
+        Stored("scheduler.records.types.ImageRecord", "images", NAME_IN_PROJECT, wide="transfer_heartbeat"),
+        name="image",
+        owner=Owner.CLOUD,
+        listing=Listing("ListImages", "images"),
+        command=Command(
+            "image", "ringstead.commands.cloud.volumes", SERVERS, "Disk images and ISOs that servers boot from."
+        ),
+    ),
+    Kind(
+        "pool",
+        Stored("scheduler.records.types.PoolRecord", "pools", unique=("name",), wide="verify"),
+        name="pool",
+        listing=Listing("ListPools", "pools", by_project=False),
+        command=Command("pool", "ringstead.commands.cloud.pools", HOSTS, "Pools of hosts."),
+    ),
+    Kind(
+        "template",
+        Stored("scheduler.records.pool_templates.PoolTemplateRecord", "pool_templates"),
+        name="template",
+        owner=Owner.CLOUD,
+        listing=Listing("ListTemplates"),
+        command=Command(
+            "template", "ringstead.commands.cloud.templates", SERVERS, "Templates of the pools, and who may use them."
+        ),
+    ),
+    Kind(
+        "server",
+        Stored("scheduler.records.types.ServerRecord", "servers", NAME_IN_PROJECT, indexed="group_id host_id"),
+        name="server",
+        owner=Owner.PROJECT,
+        listing=Listing("ListServers", "servers"),
+        command=Command("server", "ringstead.commands.cloud.servers", SERVERS, "Virtual machines."),
+    ),
+    Kind(
+        "SR",
+        Stored("scheduler.records.types.SrRecord", "srs", indexed="pool_id"),
+        name="storage",
+        listing=Listing("ListStorage", "srs", by_project=False),
+        command=Command("volume storage"),
+    ),
+    Kind(
+        "task",
+        Stored("scheduler.records.types.TaskRecord", "tasks", wide="error"),
+        name="task",
+        command=Command("task", "ringstead.commands.cloud.tasks", SERVERS, "Background tasks on servers and volumes."),
+    ),
+    Kind(
+        "volume",
+        Stored("scheduler.records.types.VolumeRecord", "volumes", NAME_IN_PROJECT, indexed="server_id"),
+        name="volume",
+        owner=Owner.PROJECT,
+        listing=Listing("ListVolumes", "volumes"),
+        command=Command("volume", "ringstead.commands.cloud.volumes", SERVERS, "Disks that outlive servers."),
+    ),
+    Kind(
+        "volume type",
+        Stored("scheduler.records.volume_types.VolumeTypeRecord", "volume_types", unique=("name",)),
+        name="volume-type",
+        owner=Owner.CLOUD,
+        listing=Listing("ListVolumeTypes", "types", by_project=False),
+        command=Command("volume type"),
+    ),
+    Kind(
+        "QoS spec",
+        Stored("scheduler.records.volume_limits.QosSpecRecord", "qos_specs", unique=("name",), wide="iops bytes_per_s"),
+        name="qos-spec",
+    ),
+    Kind(
+        "backup",
+        Stored("scheduler.records.backups.BackupRecord", "backups", NAME_IN_PROJECT, indexed="source_id", wide="note"),
+        name="backup",
+        owner=Owner.PROJECT,
+        listing=Listing("ListBackups", "backups"),
+        command=Command(
+            "backup",
+            "ringstead.commands.cloud.backups",
+            BACKUPS,
+            "Backups of servers, volumes and the cluster's control data.",
+        ),
+    ),
+    Kind(
+        "backup schedule",
+        Stored("scheduler.records.backups.ScheduleRecord", "backup_schedules", NAME_IN_PROJECT),
+        name="backup-schedule",
+        owner=Owner.PROJECT,
+        listing=Listing("ListSchedules", "schedules"),
+        command=Command("backup schedule"),
+    ),
+    Kind(
+        "key pair",
+        Stored(
+            "scheduler.records.first_boot.KeyPairRecord", "key_pairs", NAME_IN_PROJECT, wide="public_key certificate"
+        ),
+        name="keypair",
+        owner=Owner.PROJECT,
+        listing=Listing("ListKeyPairs", "keypairs"),
+        command=Command(
+            "keypair", "ringstead.commands.cloud.first_boot", SERVERS, "SSH keys for logging in to servers."
+        ),
+    ),
+    Kind(
+        "load balancer",
+        Stored("scheduler.records.balancers.BalancerRecord", "balancers", NAME_IN_PROJECT),
+        name="load-balancer",
+        owner=Owner.PROJECT,
+        quota=Quota("load_balancers"),
+        listing=Listing("ListBalancers"),
+        command=Command(
+            "load-balancer",
+            "ringstead.commands.cloud.balancers",
+            NETWORKS,
+            "Load balancers for TCP, UDP, HTTP and TLS.",
+        ),
+    ),
+    Kind(
+        "certificate",
+        Stored("scheduler.records.balancers.CertificateRecord", "certificates", NAME_IN_PROJECT),
+        name="certificate",
+        owner=Owner.PROJECT,
+        listing=Listing("ListCertificates"),
+        command=Command(
+            "certificate", "ringstead.commands.cloud.certificates", NETWORKS, "TLS certificates of load balancers."
+        ),
+    ),
+    Kind(
+        "network",
+        Stored("scheduler.records.networks.NetworkRecord", "networks", NAME_IN_PROJECT),
+        name="network",
+        owner=Owner.PROJECT,
+        quota=Quota("networks"),
+        listing=Listing("ListNetworks", "networks"),
+        command=Command("network", "ringstead.commands.cloud.networks", NETWORKS, "Networks that span pools."),
+    ),
+    Kind(
+        "subnet",
+        Stored("scheduler.records.networks.SubnetRecord", "subnets", NAME_IN_PROJECT),
+        name="subnet",
+        owner=Owner.PROJECT,
+        quota=Quota("subnets"),
+        listing=Listing("ListSubnets", "subnets"),
+        command=Command("subnet", "ringstead.commands.cloud.networks", NETWORKS, "Blocks of addresses on networks."),
+    ),
+    Kind(
+        "subnet pool",
+        Stored("scheduler.records.networks.SubnetPoolRecord", "subnet_pools"),
+        name="subnet-pool",
+        owner=Owner.PROJECT,
+        quota=Quota("subnet_pools"),
+    ),
+    Kind(
+        "port",
+        Stored("scheduler.records.networks.PortRecord", "ports", unique=("mac",), indexed="server_id"),
+        name="port",
+        owner=Owner.PROJECT,
+        quota=Quota("ports"),
+        listing=Listing("ListPorts"),
+        command=Command(
+            "port", "ringstead.commands.cloud.ports", NETWORKS, "Network ports, their filters and allowed addresses."
+        ),
+    ),
+    Kind(
+        "security group",
+        Stored("scheduler.records.networks.SecurityGroupRecord", "security_groups", NAME_IN_PROJECT),
+        name="security-group",
+        owner=Owner.PROJECT,
+        quota=Quota("security_groups"),
+        listing=Listing("ListSecurityGroups", "security_groups"),
+        command=Command(
+            "security-group", "ringstead.commands.cloud.security_groups", NETWORKS, "Packet filters that hosts enforce."
+        ),
+    ),
+    Kind(
+        "rule",
+        Stored("scheduler.records.networks.RuleRecord", "security_group_rules", indexed="group_id"),
+        quota=Quota("rules"),
+    ),
+    Kind(
+        "router",
+        Stored("scheduler.records.networks.RouterRecord", "routers", NAME_IN_PROJECT),
+        name="router",
+        owner=Owner.PROJECT,
+        quota=Quota("routers"),
+        listing=Listing("ListRouters", "routers"),
+        command=Command(
+            "router", "ringstead.commands.cloud.routers", NETWORKS, "Routers between subnets and an external network."
+        ),
+    ),
+    Kind(
+        "floating address",
+        Stored("scheduler.records.networks.FloatingIpRecord", "floating_ips", indexed="port_id"),
+        name="floating-ip",
+        owner=Owner.PROJECT,
+        quota=Quota("floating_ips"),
+        listing=Listing("ListFloatingIps", "floating_ips", field="address"),
+        command=Command(
+            "floating-ip",
+            "ringstead.commands.cloud.routers",
+            NETWORKS,
+            "External addresses that routers forward to servers.",
+        ),
+    ),
+    Kind(
+        "port forwarding",
+        Stored("scheduler.records.networks.PortForwardingRecord", "port_forwardings", indexed="floating_id port_id"),
+    ),
+    Kind(
+        "QoS policy",
+        Stored("scheduler.records.qos.QosPolicyRecord", "qos_policies"),
+        name="qos-policy",
+        owner=Owner.PROJECT,
+        listing=Listing("ListQosPolicies"),
+        command=Command("qos", "ringstead.commands.cloud.qos", NETWORKS, "Bandwidth limits for ports and networks."),
+    ),
+    Kind(
+        "zone",
+        None,
+        name="zone",
+        owner=Owner.CLOUD,
+        listing=Listing("ListZones", "zones", by_project=False, field="zone"),
+        command=Command(
+            "zone",
+            "ringstead.commands.cloud.zones",
+            HOSTS,
+            "Inspect and drain a zone, or preview and rehearse its loss.",
+        ),
+    ),
+    # Parts of resources, and internal records.
+    Kind("BMC", Stored("scheduler.records.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
+    Kind("list of failures", Stored("scheduler.records.host_failures.HostFailuresRecord", "host_failures")),
+    Kind("record of guest services", Stored("scheduler.records.guest_services.GuestServicesRecord", "guest_services")),
+    Kind("deleted image", Stored("scheduler.records.deleted_images.DeletedImageRecord", "deleted_images")),
+    Kind("snapshot", Stored("scheduler.records.types.SnapshotRecord", "snapshots", indexed="server_id volume_id")),
+    Kind("zone record", Stored("scheduler.records.zones.ReportedZonesRecord", "reported_zones", wide="zones")),
+    Kind(
+        "limit",
+        Stored("scheduler.records.volume_limits.TypeLimitsRecord", "volume_type_limits", wide="iops bytes_per_s"),
+    ),
+    Kind("description of a backup", Stored("scheduler.records.backup_notes.BackupNotesRecord", "backup_notes")),
+    Kind("console token", Stored("scheduler.records.console_tokens.ConsoleTokenRecord", "console_tokens")),
+    Kind("first boot", Stored("scheduler.records.first_boot.FirstBootRecord", "first_boots", wide="sealed_password")),
+    Kind("listener", Stored("scheduler.records.balancers.ListenerRecord", "balancer_listeners", indexed="balancer_id")),
+    Kind(
+        "member pool", Stored("scheduler.records.balancers.MemberPoolRecord", "balancer_pools", indexed="balancer_id")
+    ),
+    Kind("member", Stored("scheduler.records.balancers.MemberRecord", "balancer_members", indexed="balancer_id")),
+    Kind(
+        "health monitor",
+        Stored("scheduler.records.balancers.MonitorRecord", "balancer_monitors", indexed="balancer_id", wide="path"),
+    ),
+    Kind("address", Stored("scheduler.records.networks.AddressRecord", "addresses", indexed="subnet_id owner_id")),
+    Kind("network quota", Stored("scheduler.records.networks.NetworkQuotaRecord", "network_quotas")),
+    Kind(
+        "bandwidth limit",
+        Stored("scheduler.records.qos.BandwidthLimitRecord", "bandwidth_limits", unique=("policy_id direction",)),
+    ),
+)
+BY_NAME: Final = {kind.name: kind for kind in KINDS if kind.name}
