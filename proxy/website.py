@@ -26,9 +26,9 @@ from proxy.s3.buckets.shapes import Document
 from proxy.s3.errors import S3Error, from_store_error
 from proxy.s3.request.names import check_bucket, decode_key
 from proxy.store.bucket_names import BucketNames
-from proxy.store.cors import VARY, Rules, add_headers
+from proxy.store.bucket_settings.cors import VARY, Rules, add_headers
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import StoreError
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.store.streams import EMPTY_BODY
 

@@ -50,9 +50,9 @@ from proxy.s3.request.headers import object_metadata
 from proxy.s3.request.query_headers import split_query
 from proxy.s3.request.tags import parse_tag_header, tags_in
 from proxy.s3.signature import sigv2, sigv4, sigv4_claim
-from proxy.store.cors import Rule, preflight_headers
+from proxy.store.bucket_settings.cors import Rule, preflight_headers
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import Manifest, Segment
-from proxy.store.settings import ContainerSettings
 from proxy.swift import metadata as swift_metadata
 from proxy.swift.errors import SwiftError
 from proxy.swift.listings import chosen_format

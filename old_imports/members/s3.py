@@ -12,7 +12,7 @@ from proxy.s3.buckets.object_lock import ObjectLocks
 from proxy.s3.buckets.subresources import Subresources
 from proxy.s3.buckets.versioning import Versioning
 from proxy.s3.call import Call
-from proxy.store.containers import CACHE_S
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.store import ObjectStore
 
 

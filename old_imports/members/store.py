@@ -10,10 +10,10 @@ from proxy.removal.deleted_accounts import DeletedAccounts
 from proxy.s3.errors import S3Error
 from proxy.store.bucket_names import BucketNames
 from proxy.store.entry import unpack_manifest
-from proxy.store.leftover_segments import LeftoverSegments
 from proxy.store.model import Manifest, Segment, StoreError
 from proxy.store.replicas.quorum import Waiter, WriteResult
 from proxy.store.store import ObjectStore
+from proxy.store.writes.leftover_segments import LeftoverSegments
 
 accept_old_keyword(LeftoverSegments, "note", "leaving", "leftover")
 accept_old_keyword(LeftoverSegments, "clear", "leaving", "leftover")

@@ -47,7 +47,7 @@ from proxy.identity.access_keys import KeyLimits
 from proxy.identity.directory_store import read_directory
 from proxy.identity.principals import with_current_policies
 from proxy.identity.users import User
-from proxy.store.grants import (
+from proxy.store.bucket_settings.grants import (
     EVERYBODY,
     READ,
     READ_ACP,
@@ -59,8 +59,8 @@ from proxy.store.grants import (
     grants_to,
     without_groups,
 )
+from proxy.store.bucket_settings.settings import OWNER_ENFORCED, ContainerSettings
 from proxy.store.model import NoSuchContainer, NoSuchObject, ObjectInfo, Unavailable
-from proxy.store.settings import OWNER_ENFORCED, ContainerSettings
 from proxy.store.store import ObjectStore
 
 __all__ = [

@@ -51,7 +51,7 @@ from proxy.access.variables import UNQUOTE, Value, as_wildcards, fill, variables
 from proxy.forwarding import host_of
 from proxy.http.conditions import entity_tags
 from proxy.identity.users import User
-from proxy.store.object_lock import moment
+from proxy.store.bucket_settings.object_lock import moment
 from ring.messages import short
 
 

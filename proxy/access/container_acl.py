@@ -24,9 +24,9 @@ from urllib.parse import unquote, urlsplit
 
 from proxy.identity.profiles import DEFAULT_DOMAIN
 from proxy.identity.users import User, domain_home
+from proxy.store.bucket_settings.settings import PUBLIC_ACCESS_BLOCK, acl_of
 from proxy.store.model import Metadata
 from proxy.store.names import SERVICE_PREFIX
-from proxy.store.settings import PUBLIC_ACCESS_BLOCK, acl_of
 
 __all__ = [
     "ACL_BYTES_MAX",

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from proxy.access.operations import X_ACL, X_TAGGING, Headers
-from proxy.store.grants import ACL, EVERYBODY, USERS, WITHOUT_OWNER, unpack_grants
+from proxy.store.bucket_settings.grants import ACL, EVERYBODY, USERS, WITHOUT_OWNER, unpack_grants
 from proxy.store.model import Metadata
 from proxy.store.names import ObjectName
 

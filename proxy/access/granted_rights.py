@@ -23,9 +23,9 @@ from proxy.access.authorization import BY_BUCKET_ACL, FOR_ANYBODY, ONLY_FOR_OWNE
 from proxy.access.bucket_policy import compiled
 from proxy.access.conditions import Patterns
 from proxy.access.policy import BUCKET_ARN, Statement
-from proxy.store.grants import EVERYBODY, FULL_CONTROL, USERS
+from proxy.store.bucket_settings.grants import EVERYBODY, FULL_CONTROL, USERS
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.names import project_of
-from proxy.store.settings import ContainerSettings
 
 
 class Right(Enum):

@@ -24,7 +24,6 @@ import trio
 
 from proxy.access.authorization import Action, Refused, Who, authorize
 from proxy.access.symlinks import follow_link
-from proxy.store.dynamic_large import DLO, parse_dlo
 from proxy.store.model import (
     SYMLINK,
     BrokenLink,
@@ -36,7 +35,8 @@ from proxy.store.model import (
     SegmentRefused,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_reads import FollowLink, OpenObject
+from proxy.store.reads.dynamic_large import DLO, parse_dlo
+from proxy.store.reads.object_reads import FollowLink, OpenObject
 from proxy.store.store import ObjectStore
 
 DEPTH_MAX = 10

@@ -20,9 +20,9 @@ from proxy.access.facts import plain_grantees, public_canned_acls
 from proxy.access.identity_policy import combined
 from proxy.access.operations import NEEDS, X_GRANTS, Headers, Needs
 from proxy.identity.users import User
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import NoSuchContainer
 from proxy.store.names import ObjectName
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 
 

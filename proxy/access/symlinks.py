@@ -19,12 +19,12 @@ from dataclasses import replace
 from typing import TypeVar
 
 from proxy.access.authorization import Action, Who, authorize
-from proxy.store.dynamic_large import DLO
 from proxy.store.model import DEGRADED, DeleteMarker, NoSuchAccount, NoSuchContainer, NoSuchObject, ObjectInfo
 from proxy.store.names import ObjectName
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.dynamic_large import DLO
+from proxy.store.reads.object_reads import OpenObject
+from proxy.store.reads.symlinks import Chain, symlink_of
 from proxy.store.store import ObjectStore
-from proxy.store.symlinks import Chain, symlink_of
 
 Found = TypeVar("Found", ObjectInfo, OpenObject)
 

@@ -22,9 +22,9 @@ import orjson
 import structlog
 import trio
 
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ListQuery, StoreError
 from proxy.store.names import CONTAINER, RESERVED_ACCOUNT, container_key
-from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 
 log = structlog.get_logger("ringstead.audit")

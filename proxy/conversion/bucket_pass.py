@@ -4,7 +4,7 @@ Every few seconds the progress is stored, which also reads the operator's pause 
 meanwhile, this one stops. Converting an object twice does no harm.
 
 The pass waits until every proxy's cached settings have run out. From then on writers queue what it could miss
-(proxy.store.conversion_queue).
+(proxy.store.storage_classes.conversion_queue).
 
 Invariant: a conversion is finished only by a pass over certain listings in which nothing failed.
 """
@@ -22,16 +22,16 @@ import trio
 from proxy.concurrency import for_each
 from proxy.conversion.progress import BucketConversions, Conversion, Progress
 from proxy.conversion.tally import Tally, confirm_policy
-from proxy.store.containers import CACHE_S
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.wanted_storage import follows_bucket
+from proxy.store.listings.containers import CACHE_S
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import ListQuery, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.policies.policy import Storage
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
-from proxy.store.transitions import TakeBytes
-from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import NULL, id_of, stored_name
-from proxy.store.wanted_storage import follows_bucket
+from proxy.store.writes.transitions import TakeBytes
 
 PAGE: Final = 1_000
 WIDTH: Final = 4

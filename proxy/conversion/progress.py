@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
+from proxy.store.bucket_settings.settings import CONVERSION, ContainerSettings
 from proxy.store.model import NoSuchContainer, StoreError
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, pack_policy, unpack_policy
 from proxy.store.quotas.usage import bucket_usage
 from proxy.store.records.ballots import RecordChanged
 from proxy.store.records.stored import JSON
-from proxy.store.settings import CONVERSION, ContainerSettings
 from proxy.store.store import ObjectStore
 
 RECORDS: Final = b"\x00conversions"

@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.entry import CorruptEntry
 from proxy.store.model import StoreError, Unavailable
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
-from proxy.store.transitions import Converted
+from proxy.store.writes.transitions import Converted
 
 
 @dataclass

@@ -15,14 +15,14 @@ from typing import Final
 from proxy.concurrency import for_each
 from proxy.conversion.progress import BucketConversions
 from proxy.conversion.tally import Tally, confirm_policy
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.wanted_storage import missing_storage
 from proxy.store.entry import CorruptEntry, object_info
 from proxy.store.model import NoSuchContainer, ObjectInfo, StoreError, Unavailable
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.newest import find_version
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
-from proxy.store.transitions import Converted, TakeBytes
-from proxy.store.wanted_storage import missing_storage
+from proxy.store.writes.transitions import Converted, TakeBytes
 from storage_node.fragments import body_id_of
 from storage_node.wire.operations import (
     SMALL_BYTES_MAX,

@@ -14,11 +14,11 @@ from proxy.conversion.progress import BucketConversions
 from proxy.conversion.tally import Tally
 from proxy.conversion.waiting import WaitingObjects
 from proxy.store.entry import CorruptEntry
-from proxy.store.expiry_queue import lead_of
+from proxy.store.listings.expiry_queue import lead_of
 from proxy.store.model import StoreError
 from proxy.store.names import container_key
 from proxy.store.store import ObjectStore
-from proxy.store.transitions import TakeBytes
+from proxy.store.writes.transitions import TakeBytes
 from storage_node.timestamp import microseconds
 
 BUCKETS_MAX: Final = 4

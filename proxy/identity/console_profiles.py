@@ -17,8 +17,8 @@ import orjson
 
 from proxy.identity.users import CorruptRecord, User
 from proxy.store.cache import Cache
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
-from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 
 PROFILES: Final = b"\x00console-profiles"

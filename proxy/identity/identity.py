@@ -80,8 +80,8 @@ from proxy.identity.users import (
 )
 from proxy.store.cache import STALE_S, Cache, remember
 from proxy.store.data_format import has_format_3
+from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.model import Unavailable
-from proxy.store.sealing import Sealer, SecretUnreadable
 
 if TYPE_CHECKING:
     from proxy.store.store import ObjectStore

@@ -38,7 +38,7 @@ from proxy.identity.users import (
     with_keys,
     with_profile,
 )
-from proxy.store.accounts import ACCOUNT_ACL
+from proxy.store.listings.accounts import ACCOUNT_ACL
 from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount, Unavailable
 from proxy.store.names import SERVICE_PREFIX, accounts_of
 from proxy.store.records.stored import StoredRecords

@@ -21,9 +21,9 @@ import structlog
 import trio
 
 from proxy.metering.counters import HOUR_S, Counters, Traffic
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import LIST_LIMIT_MAX
 from proxy.store.quotas.usage import usage_by_bucket
-from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 
 log = structlog.get_logger("proxy.metering")

@@ -17,8 +17,10 @@ from typing import Final, Generic, TypeVar
 
 from proxy.migration.client import SourceClient
 from proxy.migration.history import SourceRow, stamped
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.entry import listed_metadata
 from proxy.store.imported import is_stored, whiteout_name, whiteouts_container
+from proxy.store.listings.version_listing import Item, ListedVersion, VersionListing, list_versions
 from proxy.store.model import (
     MARKER_TYPE,
     ListedObject,
@@ -30,9 +32,7 @@ from proxy.store.model import (
     SourceUnavailable,
 )
 from proxy.store.names import ObjectName
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
-from proxy.store.version_listing import Item, ListedVersion, VersionListing, list_versions
 from proxy.store.version_names import parse_id
 from storage_node.timestamp import from_microseconds
 

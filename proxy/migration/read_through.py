@@ -1,4 +1,4 @@
-"""What the store asks when a container has a source: the `Source` of proxy.store.object_reads.
+"""What the store asks when a container has a source: the `Source` of proxy.store.reads.object_reads.
 
 Problem: clients should see the whole bucket from the first minute, while most of it is still on the old server.
 
@@ -21,9 +21,11 @@ from proxy.migration.history import SourceRow
 from proxy.migration.listings import MergedListings
 from proxy.migration.source_objects import OpenSourceObject, SourceObject, describe
 from proxy.migration.sources import unseal
+from proxy.store.bucket_settings.object_lock import check_deletion
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.cache import remember
-from proxy.store.conditions import check_write
 from proxy.store.imported import is_stored, whiteout_name
+from proxy.store.listings.version_listing import VersionListing
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,
@@ -36,12 +38,10 @@ from proxy.store.model import (
     SourceUnavailable,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import check_deletion
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.conditions import check_write
+from proxy.store.reads.object_reads import OpenObject
 from proxy.store.replicas.locking import hold_object
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
-from proxy.store.version_listing import VersionListing
 from proxy.store.version_names import NULL, is_version, own_name, stored_name, version_id
 
 _UNKNOWN: Final = ObjectInfo(0, 0, 0, "", "", {})

@@ -19,11 +19,19 @@ from proxy.s3.request.headers import TAGGING, object_metadata
 from proxy.s3.request.locks import HOLD, MODE, UNTIL, moment
 from proxy.s3.request.tags import pack_tags, parse_tag_document
 from proxy.s3.xml import MalformedDocument
+from proxy.store.bucket_settings.object_lock import (
+    LEGAL_HOLD,
+    MODES,
+    ON,
+    RETENTION,
+    Retention,
+    pack_retention,
+    without_locks,
+)
 from proxy.store.envelope import Encryption, Mode
 from proxy.store.model import MARKER_TYPE, ObjectInfo, ObjectStream, SourceUnavailable
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import LEGAL_HOLD, MODES, ON, RETENTION, Retention, pack_retention, without_locks
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.object_reads import OpenObject
 from storage_node.timestamp import from_microseconds
 
 _CHECKSUMS = ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")

@@ -15,10 +15,10 @@ from dataclasses import asdict, dataclass, field
 from typing import Final
 from urllib.parse import quote, urlsplit
 
+from proxy.store.encryption.sealing import NONCE_BYTES as NONCE_BYTES
+from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.model import SourceUnavailable
 from proxy.store.names import container_key
-from proxy.store.sealing import NONCE_BYTES as NONCE_BYTES
-from proxy.store.sealing import Sealer, SecretUnreadable
 
 _PURPOSE: Final = b"ringstead source 1"
 CA_BYTES_MAX: Final = 8192

@@ -26,11 +26,10 @@ from typing import Final, NamedTuple
 
 import trio
 
-from proxy.store.accounts import DELETED, DELETED_ACCOUNTS, UNFINISHED
 from proxy.store.bucket_names import BucketNames
-from proxy.store.expiry_queue import rank_of
 from proxy.store.imported import whiteouts_container
-from proxy.store.leftover_segments import Take
+from proxy.store.listings.accounts import DELETED, DELETED_ACCOUNTS, UNFINISHED
+from proxy.store.listings.expiry_queue import rank_of
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,
@@ -47,6 +46,7 @@ from proxy.store.replicas.newest import find_version
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import parts_container, uploads_container
 from proxy.store.version_names import NULL, versions_container
+from proxy.store.writes.leftover_segments import Take
 from storage_node.timestamp import microseconds, wall_clock_us
 from storage_node.wire.operations import Row
 

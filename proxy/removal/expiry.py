@@ -9,7 +9,7 @@ can't be changed. And the tombstone is stamped one step behind that version rath
 that this majority has not heard of (it lies on handoffs, or on devices that are away) is later, and wins wherever the
 two meet. A version with an id is never overwritten, so its tombstone has the present time.
 
-The order is: a note of the segments that go too (proxy.store.leftover_segments), the tombstone, the listing's
+The order is: a note of the segments that go too (proxy.store.writes.leftover_segments), the tombstone, the listing's
 row, the segments, the row of the queue. Whoever finds the queue's row again after a crash finds the object gone and does
 the rest again.
 
@@ -27,17 +27,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Literal, TypeAlias
 
-from proxy.store.current_rows import version_rows
+from proxy.store.bucket_settings.object_lock import check_deletion
 from proxy.store.entry import object_info
 from proxy.store.events.publisher import expiring
-from proxy.store.expiry_queue import (
+from proxy.store.listings.current_rows import version_rows
+from proxy.store.listings.expiry_queue import (
     QueuedExpiry,
     delete_at_of,
 )
-from proxy.store.leftover_segments import Take
 from proxy.store.model import NoSuchContainer, PreconditionFailed
 from proxy.store.names import ObjectName, split_object_key
-from proxy.store.object_lock import check_deletion
 from proxy.store.replicas.ballots import Ballot
 from proxy.store.replicas.locking import DeviceTime, hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
@@ -46,6 +45,7 @@ from proxy.store.sites.changes import Kind
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import unlink_expired
 from proxy.store.version_names import is_version, own_name, version_id
+from proxy.store.writes.leftover_segments import Take
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import Entry
 

@@ -17,9 +17,9 @@ Invariant: the marker sorts directly above the version that expired, and replace
 
 from __future__ import annotations
 
-from proxy.store.current_rows import listed_row, version_payload
 from proxy.store.entry import listed_objects, object_info, pack_meta
 from proxy.store.events.publisher import expiring
+from proxy.store.listings.current_rows import listed_row, version_payload
 from proxy.store.model import IMPORTED, MARKER_TYPE, Conditions, Metadata, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import Version, find_certainly

@@ -1,7 +1,7 @@
 """Objects that a deleted container left behind: removed once it is certain that nobody was told of them.
 
 Problem: a proxy that died between an object and its row leaves an object that its container does not know. The container can
-be deleted, and the object stays: no request finds it (proxy.store.containers), and its bytes are lost to everybody.
+be deleted, and the object stays: no request finds it (proxy.store.listings.containers), and its bytes are lost to everybody.
 
 Idea: the auditor meets it, as any object without a row. It goes only if all of this holds:
 
@@ -23,12 +23,12 @@ from typing import Final
 import trio
 
 from proxy.removal.expiry import Expiry
-from proxy.store.catalogs import catalogs_in, is_live
-from proxy.store.containers import is_listed, row_question
 from proxy.store.entry import object_info
+from proxy.store.listings.catalogs import catalogs_in, is_live
+from proxy.store.listings.containers import is_listed, row_question
+from proxy.store.listings.pending.entries import has_pending
 from proxy.store.model import PreconditionFailed
 from proxy.store.names import CONTAINER, ObjectName, container_key, split_object_key
-from proxy.store.pending.entries import has_pending
 from proxy.store.replicas.newest import find_certainly
 from proxy.store.replicas.quorum import Gather
 from proxy.store.store import ObjectStore

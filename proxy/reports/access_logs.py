@@ -24,7 +24,7 @@ from proxy.http.dates import http_date
 from proxy.http.message import Refusal, Request, Response, parse_query
 from proxy.s3.errors import CODES
 from proxy.s3.request.routing import SUBRESOURCES
-from proxy.store.lifecycle import DAY_US
+from proxy.store.bucket_settings.lifecycle import DAY_US
 from proxy.store.model import PutObjectRequest, StoreError, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore

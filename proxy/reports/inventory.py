@@ -26,9 +26,22 @@ from proxy.s3.buckets.shapes import Document
 from proxy.s3.dates import iso_date
 from proxy.s3.grants import GROUPS, LOG_DELIVERY
 from proxy.s3.request.headers import tags_of
+from proxy.store.bucket_settings.grants import (
+    ACL,
+    EVERYBODY,
+    FULL_CONTROL,
+    OBJECT_OWNER,
+    USERS,
+    WITHOUT_OWNER,
+    Grant,
+    unpack_grants,
+)
+from proxy.store.bucket_settings.lifecycle import DAY_US, Candidate, ending
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, retention_of
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.envelope import Mode
-from proxy.store.grants import ACL, EVERYBODY, FULL_CONTROL, OBJECT_OWNER, USERS, WITHOUT_OWNER, Grant, unpack_grants
-from proxy.store.lifecycle import DAY_US, Candidate, ending
+from proxy.store.listings.row_table import RowTable
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import (
     AccountDeleted,
     DeleteMarker,
@@ -41,17 +54,13 @@ from proxy.store.model import (
     StoreError,
 )
 from proxy.store.names import split_object_key
-from proxy.store.object_commits import md5_of
-from proxy.store.object_lock import LEGAL_HOLD, retention_of
 from proxy.store.policies.policy import STANDARD
 from proxy.store.replica_marks import REPLICA
-from proxy.store.row_table import RowTable
-from proxy.store.settings import ContainerSettings
 from proxy.store.sites.ledger import replication_status
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
-from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import NULL
+from proxy.store.writes.object_commits import md5_of
 from storage_node.timestamp import microseconds
 
 PAGE: Final = 1000

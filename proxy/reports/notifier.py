@@ -16,9 +16,9 @@ import trio
 
 from proxy.concurrency import for_each
 from proxy.reports.senders import Endpoint, NotDelivered, sender_for
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.events.targets import Target, Targets
 from proxy.store.model import StoreError
-from proxy.store.sealing import Sealer
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Row
 

@@ -30,8 +30,8 @@ from proxy.s3.errors import S3Error
 from proxy.s3.grants import owner_of
 from proxy.s3.listing import text_parameter
 from proxy.store.bucket_names import BucketNames
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import NoSuchAccount, NoSuchContainer, ObjectInfo
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 
 ACTIONS: Final[Mapping[str, Action]] = {name: needs.action for name, needs in NEEDS.items() if needs is not OWNERS_ONLY}

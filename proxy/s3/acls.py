@@ -20,7 +20,7 @@ from proxy.identity.users import User
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.grants import GROUPS, LOG_DELIVERY, ShownGrant, owner_of
 from proxy.s3.xml import child_text, children, local_name
-from proxy.store.grants import (
+from proxy.store.bucket_settings.grants import (
     ACL,
     EVERYBODY,
     FULL_CONTROL,
@@ -37,7 +37,7 @@ from proxy.store.grants import (
     Grants,
     pack_grants,
 )
-from proxy.store.settings import OWNER_ENFORCED, OWNER_PREFERRED, ContainerSettings
+from proxy.store.bucket_settings.settings import OWNER_ENFORCED, OWNER_PREFERRED, ContainerSettings
 from proxy.store.store import ObjectStore
 
 GRANT_HEADERS: Final = {

@@ -71,7 +71,7 @@ from proxy.s3.request.unknown_hosts import UnknownHosts
 from proxy.s3.settings import S3Settings
 from proxy.s3.slow import SlowAnswers
 from proxy.store.bucket_names import BucketNames
-from proxy.store.cors import CACHEABLE, vary_by_origin
+from proxy.store.bucket_settings.cors import CACHEABLE, vary_by_origin
 from proxy.store.model import NotModified, StoreError
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import wall_clock_us

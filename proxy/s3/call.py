@@ -14,8 +14,8 @@ from proxy.s3.errors import S3Error
 from proxy.s3.facts import Claim, facts_of, signature_of
 from proxy.s3.replica_extras import NO_EXTRAS
 from proxy.s3.xml import DocumentTooLong, MalformedDocument, parse_async, read_body
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import Metadata
-from proxy.store.settings import ContainerSettings
 from proxy.store.streams import BytesBody, EmptyBody
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from proxy.http.message import Request, parse_query
 from proxy.identity.sessions import SessionTokens
-from proxy.store.cors import Rule, Rules
+from proxy.store.bucket_settings.cors import Rule, Rules
 
 
 def console_rules(tokens: SessionTokens, request: Request) -> Rules:

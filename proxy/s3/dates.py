@@ -9,7 +9,7 @@ from typing import Final
 
 from proxy.http import dates
 from proxy.http.dates import SECOND_US, iso_second, parse_http_date_us
-from proxy.store.shared_text import InternedText
+from proxy.store.listings.shared_text import InternedText
 
 ISO_SECONDS: Final[InternedText[int]] = InternedText(lambda at_s: iso_second(at_s) + b".000Z", 16_384)
 """Seconds since 1970 as documents have them."""

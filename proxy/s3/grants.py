@@ -14,8 +14,8 @@ from urllib.parse import unquote
 
 from proxy.identity.users import User
 from proxy.s3.xml import element
+from proxy.store.bucket_settings.settings import READ_ACL, WRITE_ACL, acl_of
 from proxy.store.model import Metadata
-from proxy.store.settings import READ_ACL, WRITE_ACL, acl_of
 
 GROUPS: Final = "http://acs.amazonaws.com/groups/global/"
 LOG_DELIVERY: Final = "http://acs.amazonaws.com/groups/s3/LogDelivery"

@@ -29,8 +29,8 @@ from proxy.s3.errors import invalid_argument
 from proxy.s3.object_rows import CONTENTS, VERSION, elements
 from proxy.s3.settings import LIST_KEYS_MAX
 from proxy.s3.xml import CONTENT_TYPE, element, escape, long_document
+from proxy.store.listings.object_page import ObjectPage
 from proxy.store.model import ContainerInfo, ListedObject, ListedPrefix, ListQuery, ObjectListing
-from proxy.store.object_page import ObjectPage
 
 _INT_DIGITS_MAX = 10
 _INT_MAX = 2**31 - 1

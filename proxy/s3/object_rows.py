@@ -1,4 +1,5 @@
-"""The keys of a page in a listing's document, written from the rows as they are stored (see proxy.store.object_page).
+"""The keys of a page in a listing's document, written from the rows as they are stored (see
+proxy.store.listings.object_page).
 
 Problem and idea are Swift's (proxy.swift.object_rows): a format for a row, in which a key may stand as it is if nothing in
 all of the page's keys needs to be escaped. Contents (ListObjects) and Version (ListObjectVersions) are two formats.
@@ -14,8 +15,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from proxy.s3.dates import ISO_SECONDS, iso_date
+from proxy.store.listings.object_page import PLAIN, PLAIN_MARK, ObjectPage, object_of, spelled_tails, without
 from proxy.store.model import ListedObject, ListedPrefix
-from proxy.store.object_page import PLAIN, PLAIN_MARK, ObjectPage, object_of, spelled_tails, without
 from proxy.store.policies.policy import STANDARD
 from storage_node.timestamp import WRITER_BITS, microseconds
 

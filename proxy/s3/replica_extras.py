@@ -21,12 +21,12 @@ import msgpack
 
 from proxy.s3.body.checksums import S3_ALGORITHMS
 from proxy.s3.errors import S3Error
-from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
 from proxy.store.encryption.data_keys import SALT_BYTES
 from proxy.store.envelope import Ciphertext, Encryption, Envelope, Mode
 from proxy.store.model import NO_METADATA, OBJECT_SIZE_BYTES_MAX, SYMLINK, TAGGING, Metadata, ObjectInfo
+from proxy.store.reads.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
+from proxy.store.reads.symlinks import symlink_of
 from proxy.store.replica_marks import ROBOTS, description_of
-from proxy.store.symlinks import symlink_of
 
 CUSTOMER_ALGORITHM: Final = b"x-amz-server-side-encryption-customer-algorithm"
 """Comes with ciphertext, so that policies see SSE-C."""

@@ -14,7 +14,7 @@ from proxy.s3.xml import MalformedDocument, child_text, parse
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.transport import Body, Reply, Transport
 from proxy.store.model import NO_METADATA
-from proxy.store.object_commits import md5_of
+from proxy.store.writes.object_commits import md5_of
 
 _NOT_S3: Final = "the remote's answer is not S3's; check its address"
 _MESSAGE_CHARS_MAX: Final = 200

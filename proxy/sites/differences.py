@@ -18,9 +18,9 @@ from proxy.sites.plan import Item, came_from, wanted
 from proxy.sites.status import FAILURES_SHOWN
 from proxy.sites.target import Listed, Target, doubted
 from proxy.sites.upload import stored_by
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.model import TAGGING
 from proxy.store.replica_marks import stronger_locks
-from proxy.store.site_rules import Link
 from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.version_names import NULL, parse_id
 

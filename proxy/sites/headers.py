@@ -16,11 +16,11 @@ from proxy.s3.request.locks import HOLD, MODE, UNTIL, lock_headers, moment
 from proxy.s3.request.tags import unpack_tags
 from proxy.s3.settings import USER_METADATA_BYTES_MAX
 from proxy.sites.errors import SiteError
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, RETENTION, Retention, pack_retention, retention_of
+from proxy.store.bucket_settings.site_rules import Rule
 from proxy.store.envelope import Mode
 from proxy.store.model import REDIRECT, TAGGING, Metadata, ObjectInfo
-from proxy.store.object_lock import LEGAL_HOLD, RETENTION, Retention, pack_retention, retention_of
 from proxy.store.replica_marks import HEADER_ITEMS, SWIFT_ITEMS
-from proxy.store.site_rules import Rule
 
 ENCRYPTION: Final = "x-amz-server-side-encryption"
 _REDIRECT: Final = "x-amz-website-redirect-location"

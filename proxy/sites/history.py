@@ -13,11 +13,11 @@ from contextlib import suppress
 from typing import Final
 
 from proxy.sites.plan import History
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import DeleteMarker, ListQuery, NoSuchObject, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import read
-from proxy.store.row_table import RowTable
 from proxy.store.sites.changes import Change, Kind
 from proxy.store.sites.ledger import Ledger, copy_in
 from proxy.store.store import ObjectStore

@@ -18,9 +18,9 @@ from proxy.sites.history import is_on_primaries, read_changed, read_history
 from proxy.sites.plan import History, Item, Plan, came_from, headers_digest, keep_shared_copies, plan, wanted
 from proxy.sites.target import Listed, Target, copy_of, doubted
 from proxy.sites.upload import Stored
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.model import NoSuchObject, Provenance, StoreError, Unavailable
 from proxy.store.replica_marks import REPLICA_UPDATE, bucket_id, locks_of, pack_provenance
-from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, Kind
 from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.version_names import NULL

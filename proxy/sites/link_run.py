@@ -27,9 +27,9 @@ from proxy.sites.listings import walk
 from proxy.sites.probe import probe
 from proxy.sites.target import Listed, Target
 from proxy.sites.upload import retried
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.entry import CorruptEntry
 from proxy.store.model import StoreError
-from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, changes_in
 from proxy.store.sites.ledger import Ledger, Progress, failure_in
 from storage_node.timestamp import microseconds

@@ -12,9 +12,9 @@ from typing import Final, TypeAlias
 
 from proxy.migration.history import SourceRow
 from proxy.sites.target import Listed, Target
+from proxy.store.bucket_settings.site_rules import Link
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ListQuery
-from proxy.store.row_table import RowTable
-from proxy.store.site_rules import Link
 from proxy.store.sites.ledger import Copy, Ledger, copy_in
 from proxy.store.version_names import versions_container
 from storage_node.wire.operations import Row

@@ -27,9 +27,9 @@ from proxy.sites.plan import History, Item, already_there
 from proxy.sites.target import Target, copy_of
 from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, stored_by
-from proxy.store.dynamic_large import DLO
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, ON, RETENTION
 from proxy.store.model import SYMLINK, TAGGING, ObjectInfo
-from proxy.store.object_lock import LEGAL_HOLD, ON, RETENTION
+from proxy.store.reads.dynamic_large import DLO
 from proxy.store.sites.ledger import Copy
 from proxy.store.version_names import NULL
 

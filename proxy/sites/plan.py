@@ -18,9 +18,9 @@ from xxhash import xxh3_64_intdigest
 
 from proxy.migration.history import SourceRow
 from proxy.s3.request.replicas import TargetState
+from proxy.store.bucket_settings.site_rules import Link, Rule
 from proxy.store.model import TAGGING, ObjectInfo
 from proxy.store.replica_marks import data_provenance, description_of
-from proxy.store.site_rules import Link, Rule
 from proxy.store.sites.ledger import Copy
 
 

@@ -7,9 +7,9 @@ from proxy.s3.request.replicas import PROBE, REPLICA_HEADER, TargetState, unpack
 from proxy.s3.xml import document, element
 from proxy.sites.client import RemoteClient, error_of, field_of
 from proxy.sites.errors import RemoteError, SiteError, TargetMissing
+from proxy.store.bucket_settings.settings import ENABLED, SUSPENDED, ContainerSettings
+from proxy.store.bucket_settings.site_rules import NO_ACCOUNT, Sync
 from proxy.store.replica_marks import bucket_id
-from proxy.store.settings import ENABLED, SUSPENDED, ContainerSettings
-from proxy.store.site_rules import NO_ACCOUNT, Sync
 from ring.messages import short
 
 

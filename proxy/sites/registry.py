@@ -19,9 +19,9 @@ import msgpack
 
 from proxy.migration.sources import SourceBucket
 from proxy.sites.errors import SiteError
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName, project_of
 from proxy.store.records.stored import StoredRecords
-from proxy.store.sealing import Sealer
 from ring.messages import short
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00sites", b"registry")

@@ -15,9 +15,9 @@ from proxy.access.policy import BUCKET_ARN
 from proxy.access.variables import as_wildcards
 from proxy.identity.users import User
 from proxy.sites.errors import NotPermitted
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.model import NoSuchContainer
-from proxy.store.settings import ContainerSettings
-from proxy.store.site_rules import Link
 from proxy.store.store import ObjectStore
 
 

@@ -24,9 +24,9 @@ from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, stored_by
 from proxy.store.envelope import Ciphertext
 from proxy.store.model import SYMLINK, ObjectInfo, Provenance
+from proxy.store.reads.symlinks import EMPTY_ETAG
 from proxy.store.replica_marks import PATH_LENGTH_MAX, bucket_id, data_provenance, description_provenance
 from proxy.store.sites.ledger import Copy
-from proxy.store.symlinks import EMPTY_ETAG
 from proxy.store.version_names import NULL, id_of
 
 

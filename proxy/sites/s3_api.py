@@ -26,9 +26,9 @@ from proxy.sites.errors import NotPermitted, RemoteError, SiteError
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.rights import check_readable, is_administrator, is_owner
 from proxy.sites.service import Sites
+from proxy.store.bucket_settings.settings import ENABLED
+from proxy.store.bucket_settings.site_rules import REPLICATION, RULES_MAX, Link, Rule, unpack
 from proxy.store.names import project_of
-from proxy.store.settings import ENABLED
-from proxy.store.site_rules import REPLICATION, RULES_MAX, Link, Rule, unpack
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import from_microseconds
 

@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from proxy.access.manifests import DEPTH_MAX
 from proxy.sites.errors import SiteError
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.envelope import Envelope
 from proxy.store.model import SYMLINK, Manifest, NoSuchContainer, NoSuchObject, ObjectInfo, Segment
-from proxy.store.settings import ContainerSettings
-from proxy.store.site_rules import Link
 from proxy.store.store import ObjectStore
 
 

@@ -35,7 +35,19 @@ from proxy.sites.ringstead_target import RingsteadTarget
 from proxy.sites.status import LinkStatus, status_of
 from proxy.sites.target import Target
 from proxy.sites.transport import Connect, HttpTransport
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.site_rules import (
+    LINKS_PER_BUCKET_MAX,
+    NO_ACCOUNT,
+    REPLICATION,
+    RULES_MAX,
+    Link,
+    Replication,
+    Sync,
+    pack,
+)
 from proxy.store.data_format import has_format_3
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.model import (
     CONTAINER_NAME_BYTES_MAX,
     NO_METADATA,
@@ -46,18 +58,6 @@ from proxy.store.model import (
     NoSuchContainer,
 )
 from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.sealing import Sealer
-from proxy.store.settings import ContainerSettings
-from proxy.store.site_rules import (
-    LINKS_PER_BUCKET_MAX,
-    NO_ACCOUNT,
-    REPLICATION,
-    RULES_MAX,
-    Link,
-    Replication,
-    Sync,
-    pack,
-)
 from proxy.store.sites.ledger import Ledger
 from proxy.store.store import ObjectStore
 from ring.messages import short

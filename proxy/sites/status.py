@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from proxy.store.settings import ContainerSettings
-from proxy.store.site_rules import Link
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.sites.ledger import Failure, Ledger, Progress, failure_in
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import microseconds

@@ -25,14 +25,14 @@ from proxy.sites.plan import History, Item, came_from, headers_digest
 from proxy.sites.segments import check_segments
 from proxy.sites.transport import Reply
 from proxy.sites.upload import Stored, Uploader, stored_by
+from proxy.store.bucket_settings.object_lock import check_deletion
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.site_rules import Link, Rule
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.model import NO_METADATA, Metadata, ObjectInfo, ObjectLocked, Overwritten
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import check_deletion
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.object_reads import OpenObject
 from proxy.store.replica_marks import locks_of, stronger_locks
-from proxy.store.settings import ContainerSettings
-from proxy.store.site_rules import Link, Rule
 from proxy.store.sites.ledger import Copy
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, id_of, parse_id

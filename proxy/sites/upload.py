@@ -26,7 +26,7 @@ from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.entry import checksum_algorithm
 from proxy.store.model import NO_METADATA, Metadata, NoSuchObject, ObjectInfo, SegmentMissing, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.object_reads import OpenObject
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL
 

@@ -27,8 +27,8 @@ from proxy.sites.service import ActiveLink, Sites
 from proxy.sites.status import status_of
 from proxy.sites.target import Target
 from proxy.sites.upload import Limit
-from proxy.store.catalogs import is_live
-from proxy.store.containers import CACHE_S
+from proxy.store.listings.catalogs import is_live
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import StoreError
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.sites.ledger import Ledger, Progress

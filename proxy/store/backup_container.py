@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.store import object_lock
+from proxy.store.bucket_settings import object_lock
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
 from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 
 CONTAINER: Final = b"server-backups"

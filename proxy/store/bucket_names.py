@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from proxy.store.catalogs import is_live
+from proxy.store.listings.catalogs import is_live
 from proxy.store.model import Unavailable
 from proxy.store.names import CONTAINER, RESERVED_ACCOUNT, ObjectName, container_key
 from proxy.store.records.ballots import RecordChanged

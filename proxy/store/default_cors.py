@@ -20,12 +20,12 @@ from typing import Final
 
 import trio
 
-from proxy.store.cors import Rules, pack_rules, parse_rules
+from proxy.store.bucket_settings.cors import Rules, pack_rules, parse_rules
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.entry import CorruptEntry
 from proxy.store.model import StoreError
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.stored import JSON, StoredRecords
-from proxy.store.settings import ContainerSettings
 from storage_node.polling import next_poll
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00default-cors", b"rules")

@@ -30,6 +30,7 @@ from typing import Any
 
 import msgpack
 
+from proxy.store.bucket_settings.object_lock import enforced_retention
 from proxy.store.envelope import Envelope, pack_envelope, unpack_envelope
 from proxy.store.model import (
     CERTAIN,
@@ -45,7 +46,6 @@ from proxy.store.model import (
     Segment,
     SegmentDetails,
 )
-from proxy.store.object_lock import enforced_retention
 from proxy.store.policies.body import unpack_body
 from proxy.store.policies.policy import REPLICATED, Storage, pack_policy, unpack_policy
 from storage_node.device.writes.retention import without_lock

@@ -22,7 +22,7 @@ import hashlib
 from typing import Final
 
 from proxy.store.entry import object_info
-from proxy.store.expiry_queue import DELETE_AT
+from proxy.store.listings.expiry_queue import DELETE_AT
 from proxy.store.model import IMPORTED, NoSuchContainer, ObjectInfo, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.replicas.newest import Version, find_version

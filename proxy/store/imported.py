@@ -23,9 +23,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from proxy.store.containers import Containers
 from proxy.store.entry import object_info
-from proxy.store.late_rows import list_again
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.late_rows import list_again
 from proxy.store.model import IMPORTED, Conditions, PreconditionFailed, Superseded, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replica_marks import data_provenance

@@ -14,9 +14,17 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
+from proxy.store.bucket_settings.object_lock import (
+    COMPLIANCE,
+    LEGAL_HOLD,
+    ON,
+    RETENTION,
+    Retention,
+    pack_retention,
+    retention_of,
+)
 from proxy.store.model import REDIRECT, TAGGING, Metadata, ObjectInfo, Provenance
 from proxy.store.names import container_key
-from proxy.store.object_lock import COMPLIANCE, LEGAL_HOLD, ON, RETENTION, Retention, pack_retention, retention_of
 from proxy.store.version_names import parse_id
 
 REPLICA: Final = "sys:replica"

@@ -42,25 +42,25 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from proxy.store.accounts import Accounts
-from proxy.store.admission import Admission
-from proxy.store.catalogs import Catalogs
-from proxy.store.containers import Containers
 from proxy.store.default_cors import DefaultCors
 from proxy.store.encryption.key_service import KeyService, MasterKeys, no_master_keys
 from proxy.store.events.publisher import Publisher
-from proxy.store.expiry_queue import ExpiryQueue
-from proxy.store.late_rows import LateRows
-from proxy.store.leftover_segments import LeftoverSegments
-from proxy.store.object_commits import Commits
-from proxy.store.object_reads import Reads
-from proxy.store.object_writes import Writes
-from proxy.store.policy_registry import PolicyRegistry
-from proxy.store.policy_totals import PolicyTotals
+from proxy.store.listings.accounts import Accounts
+from proxy.store.listings.catalogs import Catalogs
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.expiry_queue import ExpiryQueue
+from proxy.store.listings.late_rows import LateRows
+from proxy.store.reads.object_reads import Reads
 from proxy.store.records.stored import StoredRecords
 from proxy.store.replicas.cluster import Cluster
-from proxy.store.transitions import Transitions
-from proxy.store.versions import Versions
+from proxy.store.storage_classes.policy_registry import PolicyRegistry
+from proxy.store.storage_classes.policy_totals import PolicyTotals
+from proxy.store.writes.admission import Admission
+from proxy.store.writes.leftover_segments import LeftoverSegments
+from proxy.store.writes.object_commits import Commits
+from proxy.store.writes.object_writes import Writes
+from proxy.store.writes.transitions import Transitions
+from proxy.store.writes.versions import Versions
 
 
 class ObjectStore:

@@ -11,13 +11,13 @@ Invariant: the marker is written only while the version that the caller has seen
 
 from __future__ import annotations
 
-from proxy.store.conditions import check_write
 from proxy.store.events.publisher import expiring
-from proxy.store.exact_copies import state_of
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
-from proxy.store.expiry_queue import DELETE_AT
+from proxy.store.listings.expiry_queue import DELETE_AT
 from proxy.store.model import Conditions, ListQuery, Metadata, NoSuchContainer, NoSuchObject, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
+from proxy.store.reads.conditions import check_write
+from proxy.store.reads.exact_copies import state_of
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.newest_version import name_of
 from proxy.store.store import ObjectStore

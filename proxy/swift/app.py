@@ -29,10 +29,10 @@ from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
-from proxy.store.cors import CACHEABLE
+from proxy.store.bucket_settings.cors import CACHEABLE
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED, exempt
 from proxy.store.names import ObjectName
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift import auth, callers, cors
 from proxy.swift.audit import audited

@@ -17,9 +17,9 @@ from proxy.access.facts import IN_FORM, IN_HEADER, IN_QUERY, NO_HEADERS, Signatu
 from proxy.http.message import BodyReader, Request, Response, parse_query
 from proxy.identity.identity import Identity, User
 from proxy.sites.service import Sites
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import Conditions, Metadata, NoSuchContainer, ObjectInfo
 from proxy.store.names import ObjectName
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift.errors import SwiftError
 from proxy.swift.facts import acls_as_headers, conditions_as_headers

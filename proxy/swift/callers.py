@@ -19,9 +19,9 @@ from typing import Final
 from proxy.access.account_acl import ACCOUNT_ACL_BYTES_MAX, Level, clean_account_acl, level_of
 from proxy.access.authorization import Action, Refused, Resource, may
 from proxy.identity.identity import BadCredentials, User
-from proxy.store.accounts import ACCOUNT_ACL
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.data_format import has_format_3
-from proxy.store.settings import ContainerSettings
+from proxy.store.listings.accounts import ACCOUNT_ACL
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import catalog_changes

@@ -19,7 +19,9 @@ from proxy.access.operations import NEEDS
 from proxy.access.side_permissions import authorize_sides
 from proxy.http.dates import SECOND_US, http_date
 from proxy.http.message import HeaderList, Response
-from proxy.store.cors import swift_changes, swift_metadata
+from proxy.store.bucket_settings.cors import swift_changes, swift_metadata
+from proxy.store.bucket_settings.settings import READ_ACL, WRITE_ACL, versioning_of
+from proxy.store.bucket_settings.websites import WEB_PREFIX, web_header_changes, with_web_headers
 from proxy.store.entry import listed_metadata
 from proxy.store.model import (
     AccountDeleted,
@@ -35,9 +37,7 @@ from proxy.store.model import (
     NoSuchObject,
     Unavailable,
 )
-from proxy.store.policy_table import name_of
-from proxy.store.settings import READ_ACL, WRITE_ACL, versioning_of
-from proxy.store.websites import WEB_PREFIX, web_header_changes, with_web_headers
+from proxy.store.storage_classes.policy_table import name_of
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.callers import account_acl_changes
 from proxy.swift.errors import HTML, SwiftError, page

@@ -1,8 +1,8 @@
 """CORS: which web pages may use a container from a browser.
 
-The container's settings say it, whichever dialect set them (see `proxy.store.cors`). A preflight (OPTIONS with Origin) is
-answered from them without any credentials, as browsers send it; any other request with an Origin that a rule lets in has the
-headers added to its answer, also to an error.
+The container's settings say it, whichever dialect set them (see `proxy.store.bucket_settings.cors`). A preflight (OPTIONS
+with Origin) is answered from them without any credentials, as browsers send it; any other request with an Origin that a rule
+lets in has the headers added to its answer, also to an error.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from contextlib import suppress
 from urllib.parse import unquote_to_bytes
 
 from proxy.http.message import HeaderList, Refusal, Request, Response
-from proxy.store.cors import Rules, add_headers, first_rule, preflight_headers, vary_by_origin
+from proxy.store.bucket_settings.cors import Rules, add_headers, first_rule, preflight_headers, vary_by_origin
 from proxy.store.model import NoSuchAccount, NoSuchContainer, StoreError
 from proxy.store.names import ObjectName
 from proxy.swift.call import Service

@@ -1,7 +1,7 @@
 """The headers of expiry: X-Delete-At, X-Delete-After, X-If-Delete-At and X-Open-Expired.
 
 Numbers are read as Swift reads them, with Python's own `int` and `float`, so `+60` and `1_000` are numbers and an empty
-value is none. The store does the rest (proxy.store.expiry_queue).
+value is none. The store does the rest (proxy.store.listings.expiry_queue).
 
 Source: swift/common/constraints.py and swift/obj/server.py.
 

@@ -12,7 +12,7 @@ from proxy.access.container_acl import clean_read_acl
 from proxy.access.facts import grants_as_headers
 from proxy.access.operations import Headers
 from proxy.s3.grants import GROUPS, grants
-from proxy.store.settings import READ_ACL, WRITE_ACL
+from proxy.store.bucket_settings.settings import READ_ACL, WRITE_ACL
 
 IMPORT: Final = b"x-ringstead-import"
 _CONDITIONS: Final = {"PUT": (b"if-match", b"if-none-match"), "DELETE": (b"if-match",)}

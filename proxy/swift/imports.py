@@ -26,11 +26,11 @@ from typing import Final
 
 from proxy.access.authorization import Action
 from proxy.http.message import HeaderList, Response
-from proxy.store.conditions import check_write
-from proxy.store.expiry_queue import delete_at_of
 from proxy.store.imported import check_import
+from proxy.store.listings.expiry_queue import delete_at_of
 from proxy.store.model import Conditions, Metadata, NoSuchContainer, NoSuchObject, ObjectInfo, Superseded
 from proxy.store.names import ObjectName
+from proxy.store.reads.conditions import check_write
 from proxy.store.version_names import NULL, id_of, parse_id, version_name
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, page

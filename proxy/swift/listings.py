@@ -17,9 +17,9 @@ from xml.sax.saxutils import escape, quoteattr
 import orjson
 
 from proxy.http.message import HeaderList
+from proxy.store.listings.object_page import ObjectPage
 from proxy.store.model import ListedContainer, ListedObject, ListedPrefix, ListQuery
-from proxy.store.object_page import ObjectPage
-from proxy.store.policy_table import name_of
+from proxy.store.storage_classes.policy_table import name_of
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import truthy

@@ -22,13 +22,13 @@ from functools import lru_cache
 
 from proxy.access.container_acl import blocks_public_acls, clean_read_acl, clean_write_acl
 from proxy.http.message import HeaderList
-from proxy.store.accounts import ACCOUNT_ACL
-from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
+from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, CONTAINER_QUOTA
+from proxy.store.bucket_settings.quoted_etags import QUOTED_ETAGS
+from proxy.store.bucket_settings.settings import READ_ACL, WRITE_ACL, is_public
 from proxy.store.exemptions import OPEN_EXPIRED
+from proxy.store.listings.accounts import ACCOUNT_ACL
 from proxy.store.model import Metadata
-from proxy.store.quota_limits import ACCOUNT_QUOTA, CONTAINER_QUOTA
-from proxy.store.quoted_etags import QUOTED_ETAGS
-from proxy.store.settings import READ_ACL, WRITE_ACL, is_public
+from proxy.store.reads.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
 from proxy.swift.errors import SwiftError
 from proxy.swift.expiry import requested_delete_at
 from proxy.swift.quotas import account_quota_changes, check_quota

@@ -1,4 +1,4 @@
-"""A page of objects as JSON, written from the rows as they are stored (see proxy.store.object_page).
+"""A page of objects as JSON, written from the rows as they are stored (see proxy.store.listings.object_page).
 
 Problem: of a thousand rows a dictionary each, for an encoder that takes them apart again, cost more than all else.
 
@@ -17,9 +17,9 @@ from typing import Final
 
 import orjson
 
+from proxy.store.listings.object_page import PLAIN, PLAIN_MARK, ObjectPage, all_utf8, object_of, spelled_tails, without
 from proxy.store.model import MANIFEST_ETAG, ListedObject, Metadata
-from proxy.store.object_page import PLAIN, PLAIN_MARK, ObjectPage, all_utf8, object_of, spelled_tails, without
-from proxy.store.symlinks import symlink_of
+from proxy.store.reads.symlinks import symlink_of
 from proxy.swift.times import ISO_SECONDS, iso_second
 from storage_node.timestamp import WRITER_BITS
 

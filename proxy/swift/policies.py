@@ -11,7 +11,7 @@ from __future__ import annotations
 from proxy.http.message import HeaderList
 from proxy.store.model import AccountInfo, ContainerInfo, Metadata, NoSuchPolicy, Unavailable
 from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, pack_policy, unpack_policy
-from proxy.store.policy_table import name_of
+from proxy.store.storage_classes.policy_table import name_of
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
 

@@ -15,10 +15,15 @@ from typing import Final
 
 from proxy.access.authorization import Action
 from proxy.http.message import HeaderList
+from proxy.store.bucket_settings.quota_limits import (
+    ACCOUNT_QUOTA,
+    CONTAINER_QUOTA,
+    is_account_quota,
+    policy_quota_items,
+)
 from proxy.store.data_format import has_format_3
 from proxy.store.model import Metadata
-from proxy.store.policy_table import BUILT_IN
-from proxy.store.quota_limits import ACCOUNT_QUOTA, CONTAINER_QUOTA, is_account_quota, policy_quota_items
+from proxy.store.storage_classes.policy_table import BUILT_IN
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError
 

@@ -15,11 +15,11 @@ from typing import Any
 from proxy.http.limits import HttpLimits
 from proxy.s3 import settings as s3
 from proxy.slow_answers import QUIET_S
-from proxy.store.containers import CACHE_S
-from proxy.store.dynamic_large import SEGMENTS_MAX
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import CONTAINER_NAME_BYTES_MAX, LIST_LIMIT_MAX, OBJECT_NAME_BYTES_MAX, OBJECT_SIZE_BYTES_MAX
-from proxy.store.policy_table import BUILT_IN, PolicyTable, name_of
-from proxy.store.symlinks import SYMLOOP_MAX
+from proxy.store.reads.dynamic_large import SEGMENTS_MAX
+from proxy.store.reads.symlinks import SYMLOOP_MAX
+from proxy.store.storage_classes.policy_table import BUILT_IN, PolicyTable, name_of
 
 POLICY = BUILT_IN
 """The storage policy that every cluster has."""

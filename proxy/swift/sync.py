@@ -25,10 +25,10 @@ from proxy.http.message import HeaderList
 from proxy.sites.errors import NotPermitted, RemoteError, SiteError
 from proxy.sites.registry import Remote
 from proxy.sites.rights import check_readable, is_administrator, is_owner
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING, ContainerSettings, parse
+from proxy.store.bucket_settings.site_rules import REPLICATION, Link, Rule, Sync, unpack
 from proxy.store.data_format import has_format_3
 from proxy.store.model import NO_METADATA, Metadata, NoSuchAccount, NoSuchContainer, StoreError
-from proxy.store.settings import ENABLED, VERSIONING, ContainerSettings, parse
-from proxy.store.site_rules import REPLICATION, Link, Rule, Sync, unpack
 from proxy.store.sites.sync_keys import key_change, key_digest, key_of
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError

@@ -6,7 +6,7 @@ from typing import Final
 
 from proxy.http import dates
 from proxy.http.dates import SECOND_US
-from proxy.store.shared_text import InternedText
+from proxy.store.listings.shared_text import InternedText
 
 ISO_SECONDS: Final[InternedText[int]] = InternedText(lambda at_s: dates.iso_second(at_s) + b".", 16_384)
 """`iso_second` of seconds since 1970, as bytes."""

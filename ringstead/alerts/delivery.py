@@ -15,7 +15,7 @@ from urllib.parse import unquote, urlsplit
 import trio
 
 from proxy.reports.senders import TIMEOUT_S, Endpoint, NotDelivered, sender_for
-from proxy.store.sealing import SecretUnreadable
+from proxy.store.encryption.sealing import SecretUnreadable
 from ringstead.alerts.messages import Message, one_line
 from ringstead.alerts.settings import Destination
 

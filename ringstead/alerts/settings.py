@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from proxy.reports.senders import Endpoint
-from proxy.store.sealing import Sealer
+from proxy.store.encryption.sealing import Sealer
 
 ROUND_S_MAX: Final = 30.0
 _PURPOSE: Final = b"ringstead alert targets"

@@ -15,8 +15,8 @@ import msgpack
 
 from proxy.monitoring.health.forecast import DAY_S, HOUR_S, WINDOW_S, Sample, forecast, rough_duration
 from proxy.monitoring.health.verdict import Level
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ListQuery, StoreError
-from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 from ringstead.alerts.records import in_time
 from ringstead.processes.findings import Finding

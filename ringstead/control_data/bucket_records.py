@@ -17,13 +17,13 @@ from typing import Final
 
 from proxy.s3.buckets.inventory import INVENTORY, SCHEDULE
 from proxy.store.bucket_names import BucketNames
-from proxy.store.catalogs import is_live, items_of
+from proxy.store.bucket_settings.object_lock import OBJECT_LOCK
+from proxy.store.bucket_settings.settings import ENABLED, MIGRATED, SOURCE, SWIFT_VERSIONING, VERSIONING
+from proxy.store.bucket_settings.site_rules import REPLICATION
+from proxy.store.listings.catalogs import is_live, items_of
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ListedContainer, ListQuery, Metadata, NoSuchAccount, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, accounts_of, container_key
-from proxy.store.object_lock import OBJECT_LOCK
-from proxy.store.row_table import RowTable
-from proxy.store.settings import ENABLED, MIGRATED, SOURCE, SWIFT_VERSIONING, VERSIONING
-from proxy.store.site_rules import REPLICATION
 from proxy.store.store import ObjectStore
 from proxy.swift.versions.totals import mark_account
 from ringstead.control_data.archive import SavedRecord

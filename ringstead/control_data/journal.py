@@ -21,13 +21,13 @@ from typing import Final
 
 import msgpack
 
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.entry import pack_meta
 from proxy.store.model import Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.records.stored import BYTES
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.quorum import read, write
-from proxy.store.sealing import Sealer
 from ringstead.control_data.wal import Changes
 from storage_node.wire.operations import SMALL_BYTES_MAX, Found, GetObject, PutObject
 

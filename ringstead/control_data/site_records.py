@@ -22,9 +22,9 @@ import msgpack
 
 from proxy.sites.registry import RECORD, Contents, LinkEntry, Remote
 from proxy.store.backup_container import CONTAINER, create_backup_container
+from proxy.store.bucket_settings.site_rules import REPLICATION, Replication, pack, unpack
 from proxy.store.model import NoSuchContainer
 from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.site_rules import REPLICATION, Replication, pack, unpack
 from proxy.store.store import ObjectStore
 from ringstead.control_data.archive import SavedRecord
 

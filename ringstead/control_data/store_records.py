@@ -16,6 +16,7 @@ from typing import Final
 
 from proxy.identity.profiles import DEFAULT_PROJECT
 from proxy.identity.registry import RegistryStore
+from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, is_account_quota
 from proxy.store.events.targets import Target
 from proxy.store.model import (
     Consistency,
@@ -27,9 +28,8 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName, accounts_of
-from proxy.store.policy_registry import RECORD as POLICY_RECORD
-from proxy.store.policy_table import pack_table, unpack_table
-from proxy.store.quota_limits import ACCOUNT_QUOTA, is_account_quota
+from proxy.store.storage_classes.policy_registry import RECORD as POLICY_RECORD
+from proxy.store.storage_classes.policy_table import pack_table, unpack_table
 from proxy.store.store import ObjectStore
 from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import BUCKET_KINDS, read_buckets, write_bucket

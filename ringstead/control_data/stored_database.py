@@ -26,11 +26,11 @@ from typing import Final, NamedTuple
 import msgpack
 import xxhash
 
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.model import NoSuchObject, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.ballots import Ballots
 from proxy.store.records.stored import is_locked
-from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from ringstead.control_data.journal import Journal

@@ -29,9 +29,9 @@ from proxy.monitoring.health.verdict import Level, Verdict, judge
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.sites.watch import LinkReport, LinkWatch
-from proxy.store.policy_table import PolicyTable
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.replicas.cluster import Cluster
-from proxy.store.sealing import Sealer
+from proxy.store.storage_classes.policy_table import PolicyTable
 from proxy.store.store import ObjectStore
 from ring.ring import Ring
 from ringstead.health import findings as found

@@ -15,8 +15,8 @@ from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.bodies import NO_CENSUS, Census
 from proxy.monitoring.health.body_loss import removal_warnings
 from proxy.monitoring.health.census import USUAL_S_MAX, CensusTaker
-from proxy.store.policy_table import PolicyTable
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.storage_classes.policy_table import PolicyTable
 from proxy.store.store import ObjectStore
 from ring.builder.move_preview import MovePreview, preview
 from ring.moves import give_orders

@@ -31,7 +31,7 @@ from proxy.monitoring.health.availability import DOWN, DeviceState
 from proxy.monitoring.health.bodies import Census
 from proxy.monitoring.health.names import Names, listed
 from proxy.monitoring.health.verdict import LOST_REMEDY
-from proxy.store.policy_table import PolicyTable
+from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.builder.memory import Memory
 from ring.builder.move_preview import preview
 from ring.builder.rebalance import Plan, Rebalance, make_plan, rebalance

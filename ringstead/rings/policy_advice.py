@@ -12,8 +12,8 @@ import trio
 
 from proxy.store.model import Unavailable
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.policy_table import PolicyTable
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.storage_classes.policy_table import PolicyTable
 from proxy.store.store import ObjectStore
 from ring.device_classes import device_class
 from ring.layout_checks import shortcoming

@@ -115,7 +115,7 @@ def _load_node() -> None:
     import ringstead.api.service
     import ringstead.node.agent
     import ringstead.services.proxy  # noqa: F401
-    from proxy.store.sealing import Sealer
+    from proxy.store.encryption.sealing import Sealer
     from proxy.version import installed_version
 
     # Each of these builds tables at its first use, of 1 to 2 MB. Built here, they are shared.

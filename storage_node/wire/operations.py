@@ -43,7 +43,7 @@ LIST_ROWS_MAX = 10_000
 NAMED_ROWS_MAX = 384
 """Rows of one PutRows or GetRows."""
 PENDING_PREFIX = b"\xff" * 16 + b"pending/"
-"""Begins the names of a container's pending rows (proxy.store.pending.entries). It is not UTF-8, and sorts last."""
+"""Begins the names of a container's pending rows (proxy.store.listings.pending.entries). It is not UTF-8, and sorts last."""
 RING_PIECE_BYTES = 1024 * 1024
 """Of a ring, in one answer to GetRings."""
 RING_STATE_BYTES_MAX = 64 * 1024

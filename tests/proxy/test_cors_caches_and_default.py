@@ -4,8 +4,8 @@ import pytest
 
 from proxy.monitoring.metrics import Metrics
 from proxy.server import ProxyServer
-from proxy.store.cors import S3_METHODS, Rule, rules_changes
-from proxy.store.settings import READ_ACL, ContainerSettings
+from proxy.store.bucket_settings.cors import S3_METHODS, Rule, rules_changes
+from proxy.store.bucket_settings.settings import READ_ACL, ContainerSettings
 from proxy.swift.app import SwiftApp
 from proxy.website import Websites
 from tests.proxy.http.serving import serving

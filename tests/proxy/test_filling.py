@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from proxy.store.containers import HOME_CACHE_S
+from proxy.store.listings.containers import HOME_CACHE_S
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,

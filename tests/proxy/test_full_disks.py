@@ -12,14 +12,14 @@ import trio
 from botocore.exceptions import ClientError
 
 from proxy.removal.deleted_accounts import DeletedAccounts
-from proxy.store import object_commits
+from proxy.store.bucket_settings.lifecycle import Rule
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
 from proxy.store.events.targets import Target
-from proxy.store.lifecycle import Rule
 from proxy.store.model import InsufficientStorage, ListQuery, PutObjectRequest
 from proxy.store.names import ObjectName
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.streams import BytesBody
 from proxy.store.upload_names import parts_container
+from proxy.store.writes import object_commits
 from ringstead.services.controller.images import SEGMENTS
 from storage_node.device import device as device_module
 from storage_node.device.settings import MIB

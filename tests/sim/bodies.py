@@ -7,7 +7,7 @@ from hashlib import shake_128
 import trio
 
 from proxy.store.model import ObjectInfo
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.object_reads import OpenObject
 from tests.sim.model import Seen
 
 PIECE_BYTES = 48 * 1024

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import trio
 
-from proxy.store.containers import Containers
+from proxy.store.listings.containers import Containers
 from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import _Locks
 from ring.versions import SHARED_BYTES, VERSIONS_MARK

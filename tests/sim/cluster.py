@@ -27,8 +27,8 @@ from proxy.sites.link_run import SiteSettings
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.sites.transport import Transport
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.replicas.cluster import Cluster
-from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings

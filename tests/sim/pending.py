@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from proxy.store.pending import writer
+from proxy.store.listings.pending import writer
 from storage_node.wire.operations import PENDING_PREFIX, ListEntries, ListRows, Space
 from tests.sim.cluster import SimCluster
 from tests.sim.world import Unsettled

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from random import Random
 
 from proxy.store.cache import STALE_S
-from proxy.store.pending.writer import BURST_GAP_S
+from proxy.store.listings.pending.writer import BURST_GAP_S
 from proxy.store.replicas.cluster import CAUTIOUS_S
 from storage_node.device.settings import KIB, MIB, DeviceSettings
 

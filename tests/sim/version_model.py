@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from hashlib import md5
 
-from proxy.store.object_lock import GOVERNANCE, Retention
+from proxy.store.bucket_settings.object_lock import GOVERNANCE, Retention
 from proxy.store.version_names import parse_id
 from tests.sim.model import NEVER
 from tests.sim.world import Violation

@@ -17,7 +17,21 @@ from random import Random
 
 import trio
 
-from proxy.store.containers import CACHE_S
+from proxy.store.bucket_settings.object_lock import (
+    LEGAL_HOLD,
+    MODES,
+    OBJECT_LOCK,
+    ON,
+    RETENTION,
+    BucketLock,
+    Retention,
+    check_retention,
+    pack_bucket_lock,
+    pack_retention,
+)
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
+from proxy.store.listings.containers import CACHE_S
+from proxy.store.listings.version_listing import ListedVersion, VersionListing, list_versions
 from proxy.store.model import (
     NO_CONDITIONS,
     DeleteMarker,
@@ -30,21 +44,7 @@ from proxy.store.model import (
     PutObjectRequest,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import (
-    LEGAL_HOLD,
-    MODES,
-    OBJECT_LOCK,
-    ON,
-    RETENTION,
-    BucketLock,
-    Retention,
-    check_retention,
-    pack_bucket_lock,
-    pack_retention,
-)
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
-from proxy.store.version_listing import ListedVersion, VersionListing, list_versions
 from proxy.store.version_names import NULL
 from tests.sim.bodies import Body, content, read_all
 from tests.sim.clients import Action, Clients

@@ -16,7 +16,7 @@ from random import Random
 
 import trio
 
-from proxy.store.expiry_queue import DELETE_AT
+from proxy.store.listings.expiry_queue import DELETE_AT
 from proxy.store.model import (
     BodySource,
     Conditions,

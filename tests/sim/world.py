@@ -42,14 +42,14 @@ import proxy.identity.passwords
 import proxy.s3.objects.completion
 import proxy.store.bodies.rewriting
 import proxy.store.bodies.upload
-import proxy.store.conversion_queue
-import proxy.store.expiry_queue
-import proxy.store.object_commits
-import proxy.store.object_writes
+import proxy.store.bucket_settings.wanted_storage
+import proxy.store.listings.expiry_queue
 import proxy.store.policies.body
 import proxy.store.policies.stripes
 import proxy.store.replicas.sender
-import proxy.store.wanted_storage
+import proxy.store.storage_classes.conversion_queue
+import proxy.store.writes.object_commits
+import proxy.store.writes.object_writes
 import replicator.copying.repair
 import replicator.copying.transfer
 import ringstead.rings.spread
@@ -316,15 +316,15 @@ REPLACED_NUMBERS = (
     (ringstead.rings.spread, "ASK_S", 8.0),
     (ringstead.rings.spread, "LOOK_S", 1.0),
     (storage_node.wire.client, "PROGRESS_LOOK_S", 30.0),
-    (proxy.store.expiry_queue, "SHARD_COUNT", 2),
-    (proxy.store.conversion_queue, "SHARD_COUNT", 1),
+    (proxy.store.listings.expiry_queue, "SHARD_COUNT", 2),
+    (proxy.store.storage_classes.conversion_queue, "SHARD_COUNT", 1),
     (StoreQueue, "shard_count", 2),
     # How long the expirer leaves unused parts to the request that noted them.
     (ringstead.services.daemons.store_daemons, "NOTES_WAIT_US", 1_000_000),
     # What is large, and so goes by bulk transfers and into blobs.
-    (proxy.store.object_commits, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
-    (proxy.store.object_writes, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
-    (proxy.store.wanted_storage, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
+    (proxy.store.writes.object_commits, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
+    (proxy.store.writes.object_writes, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
+    (proxy.store.bucket_settings.wanted_storage, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (proxy.conversion.waiting, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (replicator.copying.repair, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (replicator.copying.transfer, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),

@@ -1,7 +1,7 @@
 """Statuses of replication links, for the code that shows them."""
 
 from proxy.sites.status import LinkStatus
-from proxy.store.site_rules import Link, Rule
+from proxy.store.bucket_settings.site_rules import Link, Rule
 from proxy.store.sites.ledger import Failure, Progress
 
 NOW_US = 2_000_000_000_000_000

@@ -18,7 +18,7 @@ from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.sites.status import status_of
 from proxy.sites.transport import HttpTransport
-from proxy.store.site_rules import Link, Rule
+from proxy.store.bucket_settings.site_rules import Link, Rule
 from proxy.store.sites.ledger import Ledger
 from replicator.pace import Pace
 from tests.proxy.s3.client import s3_world

@@ -22,8 +22,8 @@ from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.bodies import LayoutHealth
 from proxy.monitoring.health.capacity import Room, layout_room, room_of
 from proxy.monitoring.health.forecast import HOUR_S, Forecast, Sample, forecast
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import StoreError
-from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 from ring.layouts import Layout
 from ring.ring import Ring

@@ -13,7 +13,7 @@ from proxy.s3.buckets.stored_documents import check_destination, load, save, sho
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error
 from proxy.s3.settings import XML_BODY_BYTES_MAX
-from proxy.store.settings import LOGGING
+from proxy.store.bucket_settings.settings import LOGGING
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "BucketLoggingStatus"

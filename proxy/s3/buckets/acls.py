@@ -14,7 +14,7 @@ from proxy.s3.grants import GROUPS, ShownGrant, grants, owner_of
 from proxy.s3.listing import owner_element
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, document
-from proxy.store.grants import (
+from proxy.store.bucket_settings.grants import (
     ACL,
     EVERYBODY,
     OBJECT_OWNER,
@@ -25,8 +25,8 @@ from proxy.store.grants import (
     pack_grants,
     unpack_grants,
 )
+from proxy.store.bucket_settings.settings import READ_ACL, WRITE_ACL
 from proxy.store.model import Metadata, PreconditionFailed
-from proxy.store.settings import READ_ACL, WRITE_ACL
 from proxy.store.store import ObjectStore
 
 _GROUPS = {f"{GROUPS}AllUsers": EVERYBODY, f"{GROUPS}AuthenticatedUsers": USERS}

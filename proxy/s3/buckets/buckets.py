@@ -45,11 +45,9 @@ from proxy.s3.request.tags import pack_bucket_tags, tags_in
 from proxy.s3.settings import BUCKET_TAG_COUNT_MAX, LIST_BUCKETS_MAX, XML_BODY_BYTES_MAX, S3Settings
 from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, document, element, escape, local_name
 from proxy.store.bucket_names import BucketNames
-from proxy.store.grants import ACL, CREATOR, pack_grants
-from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, ObjectListing, StoreError
-from proxy.store.names import CONTAINER, container_key
-from proxy.store.object_lock import OBJECT_LOCK, BucketLock, pack_bucket_lock
-from proxy.store.settings import (
+from proxy.store.bucket_settings.grants import ACL, CREATOR, pack_grants
+from proxy.store.bucket_settings.object_lock import OBJECT_LOCK, BucketLock, pack_bucket_lock
+from proxy.store.bucket_settings.settings import (
     ENABLED,
     OBJECT_WRITER,
     OWNER_ENFORCED,
@@ -58,6 +56,8 @@ from proxy.store.settings import (
     VERSIONING,
     ContainerSettings,
 )
+from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, ObjectListing, StoreError
+from proxy.store.names import CONTAINER, container_key
 from proxy.store.store import ObjectStore
 from storage_node.timestamp import microseconds
 

@@ -17,7 +17,7 @@ from proxy.store.store import ObjectStore
 async def change_settings(store: ObjectStore, call: Call, changes: Metadata, settle_s: float = 0.0) -> None:
     """Set these, and remove those that are "". Raises InvalidRequest where there is no room for them.
 
-    `settle_s`: then wait this long, until no proxy's cached settings count any more (proxy.store.containers).
+    `settle_s`: then wait this long, until no proxy's cached settings count any more (proxy.store.listings.containers).
     """
     try:
         await store.update_container(call.account, call.bucket, changes)

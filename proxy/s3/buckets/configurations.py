@@ -1,8 +1,8 @@
 """Small bucket configurations: public access block, ownership controls, acceleration and request payment.
 
-The first two are stored in the bucket's metadata, where `proxy.store.settings` reads them. The others can only be set to
-what a bucket is already, because tools set them up before they use a bucket. Anything else is NotImplemented, by the
-element's name.
+The first two are stored in the bucket's metadata, where `proxy.store.bucket_settings.settings` reads them. The others can
+only be set to what a bucket is already, because tools set them up before they use a bucket. Anything else is NotImplemented,
+by the element's name.
 
 Source: the requests named in `CONFIGURATIONS`, in the Amazon S3 API Reference.
 
@@ -18,7 +18,13 @@ from xml.etree.ElementTree import Element
 
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import child_text, element, local_name
-from proxy.store.settings import OBJECT_WRITER, OWNER_ENFORCED, OWNER_PREFERRED, OWNERSHIP, PUBLIC_ACCESS_BLOCK
+from proxy.store.bucket_settings.settings import (
+    OBJECT_WRITER,
+    OWNER_ENFORCED,
+    OWNER_PREFERRED,
+    OWNERSHIP,
+    PUBLIC_ACCESS_BLOCK,
+)
 
 _FLAGS: Final = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 _TRUTHS: Final = {"true": "1", "1": "1", "false": "0", "0": "0"}

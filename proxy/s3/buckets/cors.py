@@ -3,9 +3,9 @@
 Problem: a browser asks before it sends a page's upload (a preflight: OPTIONS, which is never signed), and shows the page an
 answer only if its headers say so; also an error, or the page could not say why an upload was refused.
 
-Idea: what the rules mean is decided in `proxy.store.cors`, for both dialects. Here the document is read and written, and the
-bucket is found that a request is about, signed or not: first in the account of the access key that the request names (a
-presigned URL names it in the preflight, too), then by the registry of names.
+Idea: what the rules mean is decided in `proxy.store.bucket_settings.cors`, for both dialects. Here the document is read and
+written, and the bucket is found that a request is about, signed or not: first in the account of the access key that the
+request names (a presigned URL names it in the preflight, too), then by the registry of names.
 
 Nothing is believed that would refuse a page but what has just been read, so new rules count at once. That costs requests
 with an Origin that no rule lets in a read; requests without Origin only get `Vary`, by the settings that admitted them.
@@ -38,8 +38,7 @@ from proxy.s3.errors import S3Error
 from proxy.s3.settings import CORS_BYTES_MAX, CORS_RULE_COUNT_MAX, CORS_RULE_ID_CHARS_MAX, XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, document, element, local_name
 from proxy.store.bucket_names import BucketNames
-from proxy.store.cache import remember
-from proxy.store.cors import (
+from proxy.store.bucket_settings.cors import (
     CACHEABLE,
     S3_METHODS,
     Rule,
@@ -53,6 +52,7 @@ from proxy.store.cors import (
     rules_of,
     vary_by_origin,
 )
+from proxy.store.cache import remember
 from proxy.store.model import NoSuchAccount, NoSuchContainer, StoreError
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore

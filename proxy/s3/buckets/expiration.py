@@ -9,7 +9,7 @@ version (proxy.removal.expiry): an overwrite, new tags or new metadata that come
 
 Where the bucket keeps versions, an object that ended gets a delete marker in place of its deletion, on the same condition
 (proxy.removal.markers). First of all the listing of versions is gone through, for covered versions and delete markers that
-have ended (proxy.store.lifecycle_versions).
+have ended (proxy.store.listings.lifecycle_versions).
 
 Rules are read from a majority, again after `RULES_S`, and are checked once more while the object is locked. So a rule that
 was removed or narrowed starts no deletion after so many seconds. One that has started ends with the lock's lease.
@@ -43,13 +43,7 @@ from proxy.s3.errors import S3Error
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.headers import tags_of
 from proxy.s3.settings import S3Settings
-from proxy.store.cache import remember
-from proxy.store.catalogs import is_live, items_of
-from proxy.store.entry import CorruptEntry, object_info
-from proxy.store.expired_copies import COVERS_COPY, covers_copy, may_be_copy, store_receipt
-from proxy.store.expiry_queue import lead_of
-from proxy.store.leftover_segments import Take
-from proxy.store.lifecycle import (
+from proxy.store.bucket_settings.lifecycle import (
     DAY_US,
     LIFECYCLE,
     Candidate,
@@ -62,7 +56,14 @@ from proxy.store.lifecycle import (
     unpack,
     upload_ending,
 )
-from proxy.store.lifecycle_versions import DueVersion, due_versions, lines_needed, still_due
+from proxy.store.bucket_settings.settings import ENABLED, LAST_IMPORT, SOURCE
+from proxy.store.cache import remember
+from proxy.store.entry import CorruptEntry, object_info
+from proxy.store.expired_copies import COVERS_COPY, covers_copy, may_be_copy, store_receipt
+from proxy.store.listings.catalogs import is_live, items_of
+from proxy.store.listings.expiry_queue import lead_of
+from proxy.store.listings.lifecycle_versions import DueVersion, due_versions, lines_needed, still_due
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import (
     ListedObject,
     ListQuery,
@@ -77,12 +78,11 @@ from proxy.store.model import (
 from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.replicas.newest import Version, find_certainly, find_version
 from proxy.store.replicas.newest_version import name_of
-from proxy.store.settings import ENABLED, LAST_IMPORT, SOURCE
 from proxy.store.sites.ledger import FAILED, PENDING, replication_status
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import initiated_us, split_marker
-from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import is_version, stored_name, version_id
+from proxy.store.writes.leftover_segments import Take
 from storage_node.timestamp import microseconds, wall_clock_us
 
 PAGE: Final = 1_000

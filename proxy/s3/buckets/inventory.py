@@ -22,8 +22,8 @@ from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.request.encryption import parse_key_id
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.store.envelope import Encryption, Mode
+from proxy.store.listings.row_table import RowTable
 from proxy.store.names import ObjectName
-from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 
 INVENTORY: Final = "sys:inventory:"

@@ -3,10 +3,10 @@
 Problem: by these rules objects are deleted. A configuration that is understood in part would delete too much, or never what
 its owner relies on to go.
 
-Idea: the document is read whole, element by element, into the rules of `proxy.store.lifecycle`. An element that is none of
-those named here is refused by its name, and so is a storage class that no storage policy has. The rules that were in force
-stay. What concerns noncurrent versions and expired delete markers is accepted and kept: tools write it into every
-configuration, AWS accepts it for buckets that never had versions, and has nothing to do there either.
+Idea: the document is read whole, element by element, into the rules of `proxy.store.bucket_settings.lifecycle`. An element
+that is none of those named here is refused by its name, and so is a storage class that no storage policy has. The rules that
+were in force stay. What concerns noncurrent versions and expired delete markers is accepted and kept: tools write it into
+every configuration, AWS accepts it for buckets that never had versions, and has nothing to do there either.
 
 Deleting is the work of `proxy.s3.buckets.expiration`, converting that of `proxy.s3.buckets.transitions`.
 
@@ -37,11 +37,11 @@ from proxy.s3.errors import S3Error
 from proxy.s3.request.tags import tags_in
 from proxy.s3.settings import LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, TAG_COUNT_MAX, XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, child_text, children, document, element, local_name
+from proxy.store.bucket_settings.lifecycle import LIFECYCLE, Rule, Rules, Transition, pack, unpack
+from proxy.store.bucket_settings.lifecycle_transitions import TARGETS, coldness
 from proxy.store.data_format import has_format_3
-from proxy.store.lifecycle import LIFECYCLE, Rule, Rules, Transition, pack, unpack
-from proxy.store.lifecycle_transitions import TARGETS, coldness
 from proxy.store.model import NoSuchPolicy
-from proxy.store.policy_table import PolicyTable
+from proxy.store.storage_classes.policy_table import PolicyTable
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "LifecycleConfiguration"

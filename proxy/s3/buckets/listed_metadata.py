@@ -25,9 +25,9 @@ from proxy.s3.request.headers import TAGGING, decode_value, object_headers
 from proxy.s3.request.tags import unpack_tags
 from proxy.s3.xml import element
 from proxy.store.envelope import Mode
+from proxy.store.listings.version_listing import ListedVersion
 from proxy.store.model import ListedObject, ListedPrefix, NoSuchObject, ObjectInfo
 from proxy.store.store import ObjectStore
-from proxy.store.version_listing import ListedVersion
 
 CONCURRENCY: Final = 16
 _SHOWN: Final = re.compile(rb"x-amz-meta-[a-z0-9._-]+|content-[a-z]+|cache-control|expires")

@@ -17,8 +17,8 @@ from proxy.s3.buckets.versioning import check_devices
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.settings import XML_BODY_BYTES_MAX
+from proxy.store.bucket_settings.settings import NOTIFICATIONS
 from proxy.store.events.rules import KINDS, events_of, target_of
-from proxy.store.settings import NOTIFICATIONS
 from proxy.store.store import ObjectStore
 
 RULES_MAX: Final = 100

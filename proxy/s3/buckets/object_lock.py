@@ -1,7 +1,7 @@
 """Object lock: the bucket's default, and the retention and legal hold of versions.
 
 A lock is on versions, so a bucket that has it keeps versions for good. Who may change or get around a lock is decided by
-`proxy.store.object_lock`; here documents and headers are read and shown.
+`proxy.store.bucket_settings.object_lock`; here documents and headers are read and shown.
 
 Source: API_PutObjectLockConfiguration, API_PutObjectRetention, API_PutObjectLegalHold and their reads in the Amazon S3 API
 Reference.
@@ -23,9 +23,7 @@ from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.request.locks import check_lockable, moment
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, child_text, children, document, element
-from proxy.store.model import Metadata, ObjectInfo
-from proxy.store.names import ObjectName
-from proxy.store.object_lock import (
+from proxy.store.bucket_settings.object_lock import (
     LEGAL_HOLD,
     MODES,
     OBJECT_LOCK,
@@ -38,7 +36,9 @@ from proxy.store.object_lock import (
     retention_of,
     unpack_bucket_lock,
 )
-from proxy.store.settings import ENABLED, VERSIONING, versioning_of
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING, versioning_of
+from proxy.store.model import Metadata, ObjectInfo
+from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "ObjectLockConfiguration"

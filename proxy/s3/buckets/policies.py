@@ -24,9 +24,9 @@ from proxy.s3.buckets.changes import change_settings
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import CONTENT_TYPE, DocumentTooLong, document, element, read_body
+from proxy.store.bucket_settings.settings import POLICY, PUBLIC_ACCESS_BLOCK, ContainerSettings
 from proxy.store.data_format import has_format_3
 from proxy.store.names import CONTAINER, container_key
-from proxy.store.settings import POLICY, PUBLIC_ACCESS_BLOCK, ContainerSettings
 from proxy.store.store import ObjectStore
 from ring.text import NotText, text_of
 

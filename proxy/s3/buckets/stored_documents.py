@@ -14,9 +14,9 @@ from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_bucket
 from proxy.s3.xml import CONTENT_TYPE, document
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.data_format import has_format_3
 from proxy.store.model import NoSuchContainer
-from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 
 PREFIX_BYTES_MAX: Final = 512

@@ -28,7 +28,7 @@ from proxy.s3.xml import (
     document,
     read_body,
 )
-from proxy.store.settings import OWNER_ENFORCED, PUBLIC_ACCESS_BLOCK
+from proxy.store.bucket_settings.settings import OWNER_ENFORCED, PUBLIC_ACCESS_BLOCK
 from proxy.store.store import ObjectStore
 
 _LISTS: dict[str, str] = {

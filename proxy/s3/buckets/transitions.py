@@ -20,20 +20,20 @@ from proxy.concurrency import for_each
 from proxy.s3.buckets.expiration import Expiration
 from proxy.s3.buckets.version_pages import read_version_page
 from proxy.s3.request.headers import tags_of
+from proxy.store.bucket_settings.lifecycle import DAY_US, Candidate, Rules, ending, noncurrent_ending, outermost
+from proxy.store.bucket_settings.lifecycle_transitions import DueTransition, Noncurrent, due_transition
+from proxy.store.bucket_settings.object_lock import check_deletion
 from proxy.store.entry import CorruptEntry, object_info
 from proxy.store.events.publisher import Event, Origin
-from proxy.store.lifecycle import DAY_US, Candidate, Rules, ending, noncurrent_ending, outermost
-from proxy.store.lifecycle_transitions import DueTransition, Noncurrent, due_transition
-from proxy.store.lifecycle_versions import aged_versions
+from proxy.store.listings.lifecycle_versions import aged_versions
+from proxy.store.listings.version_listing import ListedVersion
 from proxy.store.model import NoSuchContainer, ObjectInfo, ObjectLocked, StoreError, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import check_deletion
 from proxy.store.policies.policy import Storage
 from proxy.store.replicas.newest import find_version
 from proxy.store.store import ObjectStore
-from proxy.store.transitions import TakeBytes
-from proxy.store.version_listing import ListedVersion
 from proxy.store.version_names import stored_name
+from proxy.store.writes.transitions import TakeBytes
 from storage_node.timestamp import microseconds
 
 PAGE: Final = 1_000

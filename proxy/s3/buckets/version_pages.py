@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from proxy.store.containers import Containers
-from proxy.store.lifecycle import behind, next_prefix
-from proxy.store.lifecycle_versions import complete_names
+from proxy.store.bucket_settings.lifecycle import behind, next_prefix
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.lifecycle_versions import complete_names
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import ListQuery
-from proxy.store.version_listing import ListedVersion, list_versions
 from storage_node.timestamp import microseconds
 
 

@@ -34,12 +34,12 @@ from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.minio_extensions import refusal
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, document, element, long_document
+from proxy.store.bucket_settings.object_lock import OBJECT_LOCK
+from proxy.store.bucket_settings.settings import ARCHIVE, ENABLED, SOURCE, SUSPENDED, VERSIONING, versioning_of
+from proxy.store.listings.version_listing import ListedVersion, VersionListing, list_versions
 from proxy.store.model import ListedPrefix
-from proxy.store.object_lock import OBJECT_LOCK
 from proxy.store.policies.policy import STANDARD
-from proxy.store.settings import ARCHIVE, ENABLED, SOURCE, SUSPENDED, VERSIONING, versioning_of
 from proxy.store.store import ObjectStore
-from proxy.store.version_listing import ListedVersion, VersionListing, list_versions
 from storage_node.timestamp import microseconds
 from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest

@@ -1,4 +1,5 @@
-"""Get-, Put- and DeleteBucketWebsite. `proxy.website` serves the pages; `proxy.store.websites` shares them with Swift.
+"""Get-, Put- and DeleteBucketWebsite. `proxy.website` serves the pages; `proxy.store.bucket_settings.websites` shares them
+with Swift.
 
 Source: WebsiteConfiguration in botocore's model of S3.
 """
@@ -19,8 +20,8 @@ from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import children
+from proxy.store.bucket_settings.websites import website_changes, website_of
 from proxy.store.store import ObjectStore
-from proxy.store.websites import website_changes, website_of
 
 RULES_MAX: Final = 50
 _ROOT: Final = "WebsiteConfiguration"

@@ -11,8 +11,8 @@ The manifest is written under the object's lock, and the claim is renewed while 
 that has lost its claim stores nothing, however long it has stalled.
 
 A write that fails may have stored its manifest all the same. With versioning, a retry then makes a second version from the
-same upload. Versions that share parts are found by their etag (proxy.store.part_owners), so the renewal pins the etag in
-the marker, and a retry with other parts is refused.
+same upload. Versions that share parts are found by their etag (proxy.store.writes.part_owners), so the renewal pins the etag
+in the marker, and a retry with other parts is refused.
 
 The etag is the MD5 of the parts' MD5s, "-", and their number. The checksum is either of the parts' checksums likewise
 (COMPOSITE) or that of the whole object, combined from the parts' without reading them (FULL_OBJECT). An upload that was

@@ -61,10 +61,9 @@ from proxy.s3.settings import COPY_BYTES_MAX
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, document, element
 from proxy.store.bucket_names import BucketNames
-from proxy.store.conditions import check_copy_source
-from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE
+from proxy.store.bucket_settings.grants import ACL, OBJECT_OWNER
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.envelope import Encryption, Mode
-from proxy.store.grants import ACL, OBJECT_OWNER
 from proxy.store.model import (
     MANIFEST_ETAG,
     SYMLINK,
@@ -79,9 +78,10 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import LEGAL_HOLD, RETENTION
-from proxy.store.object_reads import OpenObject
 from proxy.store.policies.policy import Storage
+from proxy.store.reads.conditions import check_copy_source
+from proxy.store.reads.dynamic_large import DLO, DLO_INCLUSIVE
+from proxy.store.reads.object_reads import OpenObject
 from proxy.store.store import ObjectStore
 from proxy.store.streams import StreamBody, looked_up_again
 

@@ -15,8 +15,8 @@ from proxy.http.message import HeaderList
 from proxy.s3.call import Call
 from proxy.s3.request.headers import TAGGING
 from proxy.s3.request.locks import HOLD, MODE, UNTIL
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.model import ObjectInfo
-from proxy.store.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.store import ObjectStore
 
 _BY_OPERATION: Final = {

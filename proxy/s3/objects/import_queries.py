@@ -29,13 +29,13 @@ from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.request.imports import QUERY, YES
 from proxy.s3.request.names import check_key
+from proxy.store.bucket_settings.quota_limits import CONTAINER_QUOTA, limit_of
+from proxy.store.bucket_settings.settings import LAST_IMPORT
 from proxy.store.data_format import has_format_3
 from proxy.store.envelope import Encryption, Mode
 from proxy.store.expired_copies import find_receipt, is_rule_marker
 from proxy.store.model import EncryptionRefused
 from proxy.store.names import ObjectName
-from proxy.store.quota_limits import CONTAINER_QUOTA, limit_of
-from proxy.store.settings import LAST_IMPORT
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, stored_name
 

@@ -55,9 +55,9 @@ from proxy.s3.request.storage_class import requested_storage
 from proxy.s3.settings import COPY_BYTES_MAX, PART_NUMBER_MAX, S3Settings
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, document, element, escape
+from proxy.store.bucket_settings.grants import OBJECT_OWNER
 from proxy.store.encryption.data_keys import unlocked
 from proxy.store.envelope import Ciphertext, Encryption, Envelope
-from proxy.store.grants import OBJECT_OWNER
 from proxy.store.model import BodySource, Metadata, ObjectInfo, PutObjectRequest
 from proxy.store.policies.policy import STANDARD
 from proxy.store.store import ObjectStore

@@ -55,8 +55,8 @@ from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.ranges import parse_range
 from proxy.s3.request.storage_class import requested_storage
 from proxy.s3.settings import PART_NUMBER_MAX
+from proxy.store.bucket_settings.lifecycle import DAY_US
 from proxy.store.encryption.data_keys import unlocked
-from proxy.store.lifecycle import DAY_US
 from proxy.store.model import (
     NO_CONDITIONS,
     OBJECT_SIZE_BYTES_MAX,

@@ -31,14 +31,15 @@ from proxy.s3.request.replicas import (
     Verb,
     pack_state,
 )
+from proxy.store.bucket_settings.settings import ENABLED, parse
 from proxy.store.data_format import has_format_3
-from proxy.store.dynamic_large import DLO
 from proxy.store.encryption.chunks import stored_bytes
 from proxy.store.encryption.key_service import chosen
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.imported import check_replica, find_replica
 from proxy.store.model import SYMLINK, TAGGING, Metadata, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
+from proxy.store.reads.dynamic_large import DLO
 from proxy.store.replica_marks import (
     REPLICA,
     bucket_id,
@@ -48,7 +49,6 @@ from proxy.store.replica_marks import (
     locks_of,
     stronger_locks,
 )
-from proxy.store.settings import ENABLED, parse
 from proxy.store.sites.ledger import PENDING, replication_status
 from proxy.store.sites.refills import refill_permit
 from proxy.store.sites.sync_keys import accepts

@@ -4,7 +4,7 @@ Problem: a part whose write failed can appear after its upload has ended. A prox
 upload. A write that handoffs took can replace a manifest that its proxy never saw. Nothing points to such parts.
 
 Idea: the aborter goes through a bucket's parts, a page at a time, and compares them with the manifests of their key. That
-only finds suspects. They are deleted on the proof of `proxy.store.part_owners`, for which every device has to answer.
+only finds suspects. They are deleted on the proof of `proxy.store.writes.part_owners`, for which every device has to answer.
 
 Invariant: a part's age, and whether its bucket exists, decide nothing.
 """
@@ -15,12 +15,12 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from proxy.concurrency import for_each
-from proxy.store.leftover_segments import Take
 from proxy.store.model import ListedObject, ListQuery, NoSuchContainer, Segment, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import marker_key, parts_container, split_part
+from proxy.store.writes.leftover_segments import Take
 
 _PAGE: Final = 1000
 

@@ -17,12 +17,12 @@ from proxy.access.symlinks import Found, follow_link
 from proxy.http.message import HeaderList
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
-from proxy.store.conditions import check_read
 from proxy.store.model import NO_CONDITIONS, BrokenLink, Conditions, NameInvalid, NoSuchObject, ObjectInfo
 from proxy.store.names import ObjectName
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.conditions import check_read
+from proxy.store.reads.object_reads import OpenObject
+from proxy.store.reads.symlinks import symlink_of
 from proxy.store.store import ObjectStore
-from proxy.store.symlinks import symlink_of
 
 LINK: Final = "x-ringstead-symlink"
 """In the answer to a GET or HEAD of a link: its target's path in the Swift API."""

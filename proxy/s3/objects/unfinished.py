@@ -6,7 +6,8 @@ true of what a proxy leaves that dies between an object and the end of its uploa
 Idea: all of this can be seen from a bucket's markers (`proxy.s3.objects.upload_store`). Whoever looks after a bucket
 lists them now and then, adds up their parts, aborts those to which no part was added for long enough, and ends those
 whose object is there. The sum is written as a row, named like the bucket, in an internal container of the account: the
-container's totals are then what the account's unfinished uploads hold, and one read gives them (`proxy.store.accounts`).
+container's totals are then what the account's unfinished uploads hold, and one read gives them
+(`proxy.store.listings.accounts`).
 
 The age is counted from the last part, not from the beginning: an upload that goes on for weeks is not forgotten.
 
@@ -30,10 +31,10 @@ from proxy.s3.errors import S3Error
 from proxy.s3.objects.stray_parts import sweep_page
 from proxy.s3.objects.upload_store import UPLOAD_ID, Part, Upload, UploadStore
 from proxy.s3.settings import S3Settings
-from proxy.store.accounts import UNFINISHED
 from proxy.store.cache import remember
-from proxy.store.catalogs import ROW_SUCCESS, is_live
-from proxy.store.expiry_queue import lead_of
+from proxy.store.listings.accounts import UNFINISHED
+from proxy.store.listings.catalogs import ROW_SUCCESS, is_live
+from proxy.store.listings.expiry_queue import lead_of
 from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas.quorum import shortage, write

@@ -9,14 +9,14 @@ completion and an abort, one proceeds and the other is told to try again. A clai
 `completion_s_max`. Whatever fails gives the claim back. A claim only keeps requests out of each other's way: what stops a
 completion that has lost it is `Fence`.
 
-When an upload ends with parts to spare, it is noted (proxy.store.leftover_segments), then the marker goes, then they do.
-If whoever ends the upload dies, or a device is away, the expirer deletes the rest.
+When an upload ends with parts to spare, it is noted (proxy.store.writes.leftover_segments), then the marker goes, then they
+do. If whoever ends the upload dies, or a device is away, the expirer deletes the rest.
 
 A marker names the creation of the bucket that it was begun in. Once that creation is deleted the upload is over, whether or
 not the name has a new bucket. It is removed only when a majority holds that deletion: one on a minority may be undone.
 
 Invariants:
-- A part is deleted only on the proof of `proxy.store.part_owners`.
+- A part is deleted only on the proof of `proxy.store.writes.part_owners`.
 - Nothing of an upload is visible outside these containers until its manifest is written.
 """
 
@@ -32,10 +32,9 @@ from proxy.concurrency import for_each
 from proxy.s3.errors import S3Error
 from proxy.s3.objects.stray_parts import sweep_page
 from proxy.s3.settings import S3Settings
-from proxy.store.catalogs import is_live, items_of
 from proxy.store.encryption.data_keys import customer_data_key
 from proxy.store.envelope import Encryption, Envelope
-from proxy.store.leftover_segments import Leftover, Take
+from proxy.store.listings.catalogs import is_live, items_of
 from proxy.store.model import (
     Conditions,
     ContainerNotEmpty,
@@ -70,6 +69,7 @@ from proxy.store.upload_names import (
     upload_random_bytes,
     uploads_container,
 )
+from proxy.store.writes.leftover_segments import Leftover, Take
 from storage_node.device.files.catalog import FIRST_CREATED
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Catalog

@@ -17,7 +17,7 @@ from proxy.http.message import HeaderList, Request
 from proxy.networks import Network, is_within
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.store.envelope import Encryption, Envelope, Mode
-from proxy.store.object_commits import md5_of
+from proxy.store.writes.object_commits import md5_of
 
 KEY_ID_CHARS_MAX: Final = 256
 CONTEXT_BYTES_MAX: Final = 2048

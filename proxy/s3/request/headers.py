@@ -29,11 +29,11 @@ from proxy.s3.request.locks import lock_headers
 from proxy.s3.request.replicas import STATUS_HEADER
 from proxy.s3.request.tags import pack_tags, parse_tag_header, unpack_tags
 from proxy.s3.settings import USER_METADATA_BYTES_MAX
-from proxy.store.lifecycle import Candidate, Rules, Tags, ending
+from proxy.store.bucket_settings.lifecycle import Candidate, Rules, Tags, ending
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.model import REDIRECT as REDIRECT
 from proxy.store.model import TAGGING as TAGGING
 from proxy.store.model import Metadata, ObjectInfo
-from proxy.store.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.replica_marks import REPLICA
 from proxy.store.version_names import NULL
 

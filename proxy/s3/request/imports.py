@@ -13,8 +13,8 @@ from __future__ import annotations
 from typing import Final
 
 from proxy.s3.errors import invalid_argument
+from proxy.store.bucket_settings.settings import MIGRATED, SOURCE
 from proxy.store.model import Metadata
-from proxy.store.settings import MIGRATED, SOURCE
 from proxy.store.version_names import parse_id
 
 IMPORT: Final = b"x-amz-ringstead-import"

@@ -11,10 +11,17 @@ from typing import Final
 from proxy.http.message import HeaderList
 from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error, invalid_argument
+from proxy.store.bucket_settings.object_lock import (
+    LEGAL_HOLD,
+    MODES,
+    RETENTION,
+    Retention,
+    pack_retention,
+    retention_of,
+)
+from proxy.store.bucket_settings.object_lock import moment as moment
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import Metadata
-from proxy.store.object_lock import LEGAL_HOLD, MODES, RETENTION, Retention, pack_retention, retention_of
-from proxy.store.object_lock import moment as moment
-from proxy.store.settings import ContainerSettings
 from storage_node.timestamp import wall_clock_us
 
 MODE: Final = b"x-amz-object-lock-mode"

@@ -16,8 +16,8 @@ from proxy.s3.request.headers import STORAGE_CLASS
 from proxy.s3.request.imports import IMPORT
 from proxy.store.model import NoSuchPolicy
 from proxy.store.policies.policy import STANDARD, Storage
-from proxy.store.policy_registry import PolicyRegistry
-from proxy.store.policy_table import STORAGE_CLASSES
+from proxy.store.storage_classes.policy_registry import PolicyRegistry
+from proxy.store.storage_classes.policy_table import STORAGE_CLASSES
 
 
 async def requested_storage(policies: PolicyRegistry, headers: Mapping[bytes, bytes]) -> Storage | None:

@@ -27,7 +27,6 @@ import structlog
 import trio
 
 from proxy.store.cache import Cache
-from proxy.store.containers import CACHE_S, Containers
 from proxy.store.encryption.data_keys import SALT_BYTES, DataKey, customer_data_key
 from proxy.store.encryption.keyring import (
     DEFAULT_KEY,
@@ -44,7 +43,8 @@ from proxy.store.encryption.keyring import (
 )
 from proxy.store.encryption.secret_copies import SecretCopies
 from proxy.store.envelope import BucketEncryption, Encryption, Mode
-from proxy.store.late_rows import LateRows
+from proxy.store.listings.containers import CACHE_S, Containers
+from proxy.store.listings.late_rows import LateRows
 from proxy.store.model import (
     BodySource,
     CustomerKeysBlocked,

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from proxy.store.containers import Containers
 from proxy.store.encryption.keyring import NONCE_BYTES, Keyring, Secret, master_id, seal, unseal
+from proxy.store.listings.containers import Containers
 from proxy.store.model import BodySource, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.stored import StoredRecords

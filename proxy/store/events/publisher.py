@@ -26,9 +26,9 @@ from urllib.parse import quote_plus
 import orjson
 
 from proxy.store.cache import Cache
-from proxy.store.containers import CACHE_S, Containers
 from proxy.store.events.rules import Rule, rules_of
 from proxy.store.events.targets import Target, Targets
+from proxy.store.listings.containers import CACHE_S, Containers
 from proxy.store.model import ObjectInfo
 from proxy.store.names import ObjectName
 from storage_node.timestamp import microseconds

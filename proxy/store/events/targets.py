@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from proxy.store.containers import Containers
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ListQuery, NoSuchContainer, Unavailable
 from proxy.store.names import CONTAINER, RESERVED_ACCOUNT, ObjectName, container_key
 from proxy.store.records.ballots import Ballots, RecordChanged
 from proxy.store.records.stored import Unconfirmed
-from proxy.store.row_table import RowTable
 from storage_node.wire.operations import Row
 
 TARGETS_MAX: Final = 1000

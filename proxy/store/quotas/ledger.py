@@ -20,9 +20,9 @@ from typing import Final
 
 import trio
 
-from proxy.store.containers import Containers
+from proxy.store.bucket_settings.quota_limits import Quota
+from proxy.store.listings.containers import Containers
 from proxy.store.model import QuotaExceeded
-from proxy.store.quota_limits import Quota
 from proxy.store.quotas.usage import Usage, bucket_usage, usage_by_bucket
 
 FRESH_S: Final = 1.0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
+from proxy.store.bucket_settings.quota_limits import Quota
 from proxy.store.model import BodySource, QuotaExceeded
-from proxy.store.quota_limits import Quota
 from proxy.store.quotas.ledger import Ledger
 from proxy.store.quotas.usage import Usage
 

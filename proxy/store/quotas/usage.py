@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from proxy.store.accounts import UNFINISHED, policy_of_row
-from proxy.store.catalogs import is_live
-from proxy.store.containers import Containers
+from proxy.store.listings.accounts import UNFINISHED, policy_of_row
+from proxy.store.listings.catalogs import is_live
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ListQuery
 from proxy.store.names import ACCOUNT, CONTAINER, account_key, container_key
-from proxy.store.policy_table import name_of
-from proxy.store.row_table import RowTable
+from proxy.store.storage_classes.policy_table import name_of
 from proxy.store.upload_names import part_prefix, parts_container, split_marker, uploads_container
 from proxy.store.version_names import versions_container
 

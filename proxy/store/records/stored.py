@@ -27,9 +27,9 @@ from functools import partial
 from typing import Final
 
 from proxy.store.cache import Outdated, remember
-from proxy.store.containers import Containers
 from proxy.store.entry import object_info, pack_meta, row_payload
-from proxy.store.late_rows import LateRows
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.late_rows import LateRows
 from proxy.store.model import InsufficientStorage, ListedObject, ListQuery, NoSuchContainer, Overwritten, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.records.ballots import Ballots, RecordChanged

@@ -22,7 +22,8 @@ from typing import Final, NamedTuple, TypeAlias
 import msgpack
 import trio
 
-from proxy.store.containers import Containers
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ObjectInfo, StoreError, Unavailable
 from proxy.store.names import ObjectName, internal
 from proxy.store.replica_marks import (
@@ -32,7 +33,6 @@ from proxy.store.replica_marks import (
     description_provenance,
     pack_provenance,
 )
-from proxy.store.row_table import RowTable
 from proxy.store.version_names import own_name, parse_id
 
 CHANGES_PER_ROW_MAX: Final = 50

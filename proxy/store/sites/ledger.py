@@ -18,11 +18,11 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from proxy.store.containers import Containers
+from proxy.store.bucket_settings.site_rules import Link
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import NO_METADATA, ListQuery, ObjectInfo
 from proxy.store.replica_marks import data_provenance
-from proxy.store.row_table import RowTable
-from proxy.store.site_rules import Link
 from proxy.store.sites.changes import Change, queue_of
 from proxy.store.version_names import id_of, parse_id
 from ring.versions import pack_age

@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.store.containers import Containers
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.imported import deleted_at
+from proxy.store.listings.containers import Containers
 from proxy.store.names import ObjectName
-from proxy.store.settings import ContainerSettings
 from proxy.store.sites.changes import Kind
 from proxy.store.sites.ledger import Ledger, failure_in
 from storage_node.timestamp import microseconds

@@ -15,8 +15,8 @@ from proxy.access.authorization import Action, Refused, authorize
 from proxy.access.manifests import TooDeep, check_parts
 from proxy.http.message import HeaderList
 from proxy.http.ranges import ByteRange, parse_ranges
-from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
 from proxy.store.model import ObjectInfo
+from proxy.store.reads.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
 from proxy.swift.objects.static_large import is_static

@@ -24,7 +24,7 @@ from functools import partial
 from proxy.access.authorization import Action
 from proxy.concurrency import for_each
 from proxy.http.message import Response
-from proxy.store.conditions import check_write
+from proxy.store.bucket_settings.object_lock import check_deletion
 from proxy.store.model import (
     Conditions,
     NoSuchContainer,
@@ -36,8 +36,8 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import check_deletion
-from proxy.store.symlinks import symlink_of
+from proxy.store.reads.conditions import check_write
+from proxy.store.reads.symlinks import symlink_of
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError, translated
 from proxy.swift.objects.bulk import Deletion, Tally, check_acceptable, delete_each, outcome, summarized, summary

@@ -21,8 +21,6 @@ from proxy.http.conditions import if_range_holds
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response, ResponseStream
 from proxy.http.ranges import ByteRange, MultipartRanges, parse_ranges
-from proxy.store.conditions import check_read as check_conditions
-from proxy.store.dynamic_large import DLO
 from proxy.store.model import (
     SYMLINK,
     NoSuchObject,
@@ -33,7 +31,9 @@ from proxy.store.model import (
     PreconditionFailed,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_reads import OpenObject, ended
+from proxy.store.reads.conditions import check_read as check_conditions
+from proxy.store.reads.dynamic_large import DLO
+from proxy.store.reads.object_reads import OpenObject, ended
 from proxy.store.streams import BytesStream, looked_up_again
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError

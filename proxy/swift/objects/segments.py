@@ -20,8 +20,8 @@ from proxy.concurrency import for_each
 from proxy.http.dates import parse_http_date_us
 from proxy.http.message import Response
 from proxy.store.data_format import has_format_3
-from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE
 from proxy.store.model import MANIFEST_ETAG, Manifest, NoSuchObject, ObjectInfo, PutObjectRequest, Segment
+from proxy.store.reads.dynamic_large import DLO, DLO_INCLUSIVE
 from proxy.swift.call import Call, Service, read_whole
 from proxy.swift.errors import SwiftError, error_response, translated
 from proxy.swift.listings import TEXT

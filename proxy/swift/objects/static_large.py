@@ -26,8 +26,8 @@ from typing import Any
 
 from proxy.http.dates import SECOND_US
 from proxy.http.ranges import ByteRange, parse_ranges
-from proxy.store.dynamic_large import DLO
 from proxy.store.model import MANIFEST_ETAG, ObjectInfo, Segment, SegmentDetails
+from proxy.store.reads.dynamic_large import DLO
 from proxy.swift.errors import SwiftError
 from proxy.swift.settings import SwiftSettings
 from proxy.swift.times import iso_time

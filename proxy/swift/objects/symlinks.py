@@ -5,8 +5,8 @@
     POST c/link      changes the link, and answers 307 with the target's path
 
 A link with an ETag is static: its target must exist, be readable and have that ETag, when the link is made and whenever it
-is read. What a link is in the store is in `proxy.store.symlinks`; who may follow one, in `proxy.access.symlinks`. Statuses
-and messages are those of Swift's middleware (swift/common/middleware/symlink.py).
+is read. What a link is in the store is in `proxy.store.reads.symlinks`; who may follow one, in `proxy.access.symlinks`.
+Statuses and messages are those of Swift's middleware (swift/common/middleware/symlink.py).
 
 Invariant: only `link_request` makes a link's metadata, also for a copy, so every stored link was checked for its own place.
 """
@@ -35,8 +35,8 @@ from proxy.store.model import (
     PutObjectRequest,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_reads import ended
-from proxy.store.symlinks import Chain, Symlink, mismatch, slo_etag_of, symlink_of
+from proxy.store.reads.object_reads import ended
+from proxy.store.reads.symlinks import Chain, Symlink, mismatch, slo_etag_of, symlink_of
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, challenge, translated
 from proxy.swift.metadata import expired, truthy

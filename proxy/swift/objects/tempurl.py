@@ -27,9 +27,9 @@ from urllib.parse import parse_qsl, quote
 
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Request, Response
-from proxy.store.accounts import DELETED
+from proxy.store.bucket_settings.settings import signing_keys
+from proxy.store.listings.accounts import DELETED
 from proxy.store.model import NoSuchContainer
-from proxy.store.settings import signing_keys
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError, challenge
 from proxy.swift.paths import Target

@@ -18,12 +18,12 @@ from os.path import splitext
 
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
-from proxy.store.conditions import OTHER_EXPIRY
 from proxy.store.data_format import has_format_3
-from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE
 from proxy.store.model import Conditions, NoSuchObject, ObjectInfo, PreconditionFailed, PutObjectRequest
 from proxy.store.names import ObjectName
-from proxy.store.symlinks import symlink_of
+from proxy.store.reads.conditions import OTHER_EXPIRY
+from proxy.store.reads.dynamic_large import DLO, DLO_INCLUSIVE
+from proxy.store.reads.symlinks import symlink_of
 from proxy.store.version_names import parse_id
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, page

@@ -12,10 +12,10 @@ from dataclasses import replace
 
 from proxy.http.message import Response
 from proxy.http.ranges import parse_ranges
-from proxy.store.dynamic_large import DLO
 from proxy.store.model import SYMLINK, NoSuchObject
 from proxy.store.names import ObjectName
-from proxy.store.symlinks import EMPTY_ETAG, Symlink
+from proxy.store.reads.dynamic_large import DLO
+from proxy.store.reads.symlinks import EMPTY_ETAG, Symlink
 from proxy.store.version_names import NULL
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError

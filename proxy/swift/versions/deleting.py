@@ -16,8 +16,8 @@ from __future__ import annotations
 from contextlib import aclosing, suppress
 from typing import Final
 
-from proxy.store.conditions import check_write
-from proxy.store.exact_copies import state_of
+from proxy.store.bucket_settings.object_lock import check_deletion
+from proxy.store.listings.version_listing import ListedVersion
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,
@@ -30,11 +30,11 @@ from proxy.store.model import (
     PreconditionFailed,
 )
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import check_deletion
+from proxy.store.reads.conditions import check_write
+from proxy.store.reads.exact_copies import state_of
 from proxy.store.replicas.newest import find_certainly
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import newest_version, stored_version, unlink
-from proxy.store.version_listing import ListedVersion
 from proxy.store.version_names import NULL, id_of, parse_id, stored_name, version_name
 from proxy.swift.errors import SwiftError
 from proxy.swift.version_ids import origin_of

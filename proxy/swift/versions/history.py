@@ -18,11 +18,11 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from proxy.store.listings.version_listing import PAGE, ListedVersion, list_versions
 from proxy.store.model import UNLINKED, ListedPrefix, ListQuery, NoSuchObject, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import may_be_placed, newest_version, stored_version
-from proxy.store.version_listing import PAGE, ListedVersion, list_versions
 from proxy.store.version_names import NULL, parse_id
 from proxy.swift.version_ids import coarse, null_position, origin_of
 

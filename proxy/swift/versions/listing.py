@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import orjson
 
-from proxy.store.archives import SWIFT_MARKER_TYPE
+from proxy.store.bucket_settings.settings import SOURCE
+from proxy.store.listings.version_listing import PAGE, ListedVersion
 from proxy.store.model import DEGRADED, ContainerInfo, ListedObject, ListedPrefix, ListQuery, NoSuchContainer
-from proxy.store.settings import SOURCE
+from proxy.store.reads.symlinks import EMPTY_ETAG
 from proxy.store.store import ObjectStore
-from proxy.store.symlinks import EMPTY_ETAG
-from proxy.store.version_listing import PAGE, ListedVersion
 from proxy.store.version_names import NULL, id_of, parse_id, versions_container
+from proxy.store.writes.archives import SWIFT_MARKER_TYPE
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
 from proxy.swift.listings import JSON, Item, accepted_format, chosen_format

@@ -21,7 +21,7 @@ from proxy.access.operations import NEEDS, X_TAGGING
 from proxy.access.side_permissions import authorize_sides, authorize_source_tags
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
-from proxy.store.archives import SWIFT_MARKER_TYPE
+from proxy.store.bucket_settings.settings import ENABLED, STACK
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.model import (
     MANIFEST_ETAG,
@@ -35,10 +35,10 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import ObjectName
-from proxy.store.settings import ENABLED, STACK
 from proxy.store.streams import repeated
 from proxy.store.unlinking import stored_version
 from proxy.store.version_names import NULL, id_of, parse_id
+from proxy.store.writes.archives import SWIFT_MARKER_TYPE
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, translated
 from proxy.swift.imports import IMPORT

@@ -20,16 +20,16 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from proxy.store.conditions import check_write
-from proxy.store.exact_copies import copy_exactly, state_of
+from proxy.store.bucket_settings.object_lock import without_locks
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
-from proxy.store.expiry_queue import DELETE_AT
+from proxy.store.listings.expiry_queue import DELETE_AT
+from proxy.store.listings.version_listing import ListedVersion
 from proxy.store.model import Conditions, Metadata, NoSuchObject, ObjectInfo, Overwritten, PreconditionFailed
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import without_locks
+from proxy.store.reads.conditions import check_write
+from proxy.store.reads.exact_copies import copy_exactly, state_of
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import newest_version, position_above, stored_version
-from proxy.store.version_listing import ListedVersion
 from proxy.store.version_names import NULL, id_of, parse_id, version_name
 from proxy.swift.errors import SwiftError
 from proxy.swift.version_ids import RESTORED, null_position, origin_of

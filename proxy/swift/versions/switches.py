@@ -1,7 +1,7 @@
 """A container's versioning headers: X-Versions-Enabled, X-Versions-Location and X-History-Location.
 
 X-Versions-Enabled is S3's versioning: true is Enabled, and false is Suspended once it has been enabled. The two locations
-name an archive (proxy.store.archives). A container has one kind or the other.
+name an archive (proxy.store.writes.archives). A container has one kind or the other.
 
 Invariants:
 - A change is acknowledged only when every proxy obeys it. Until then another proxy could overwrite without keeping.
@@ -19,11 +19,8 @@ import trio
 
 from proxy.access.authorization import Action
 from proxy.http.message import HeaderList
-from proxy.store.data_format import has_format_3
-from proxy.store.model import NO_METADATA, Metadata, NoSuchContainer
-from proxy.store.names import CONTAINER, container_key
-from proxy.store.object_lock import OBJECT_LOCK
-from proxy.store.settings import (
+from proxy.store.bucket_settings.object_lock import OBJECT_LOCK
+from proxy.store.bucket_settings.settings import (
     ARCHIVE,
     ENABLED,
     HISTORY,
@@ -35,6 +32,9 @@ from proxy.store.settings import (
     archive_of,
     versioning_of,
 )
+from proxy.store.data_format import has_format_3
+from proxy.store.model import NO_METADATA, Metadata, NoSuchContainer
+from proxy.store.names import CONTAINER, container_key
 from proxy.store.store import ObjectStore
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError

@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from proxy.concurrency import for_each
+from proxy.store.bucket_settings.settings import ENABLED, SOURCE, SWIFT_VERSIONING, versioning_of
 from proxy.store.model import (
     ContainerInfo,
     ContainerListing,
@@ -24,7 +25,6 @@ from proxy.store.model import (
     NoSuchContainer,
     Unavailable,
 )
-from proxy.store.settings import ENABLED, SOURCE, SWIFT_VERSIONING, versioning_of
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import versions_container
 from proxy.swift.versions.history import History, Line

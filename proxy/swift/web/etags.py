@@ -12,9 +12,9 @@ from __future__ import annotations
 import trio
 
 from proxy.http.message import HeaderList, Response
+from proxy.store.bucket_settings.quoted_etags import QUOTED_ETAGS
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import Metadata
-from proxy.store.quoted_etags import QUOTED_ETAGS
-from proxy.store.settings import ContainerSettings
 from proxy.swift.call import Service
 
 

@@ -22,9 +22,9 @@ from urllib.parse import quote, unquote_to_bytes
 from proxy.access.authorization import SignedUrl
 from proxy.http.message import Refusal, Request, Response, parse_query
 from proxy.http.multipart import Parts, TooLong, Truncated
-from proxy.store.accounts import DELETED
+from proxy.store.bucket_settings.settings import signing_keys
+from proxy.store.listings.accounts import DELETED
 from proxy.store.model import NoSuchContainer
-from proxy.store.settings import signing_keys
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError, reason, response_to
 from proxy.swift.objects.tempurl import parse_signature

@@ -13,7 +13,7 @@ from html import escape
 from typing import Any, Final
 from urllib.parse import quote
 
-from proxy.store.websites import StaticWeb
+from proxy.store.bucket_settings.websites import StaticWeb
 
 _UNITS: Final = ("", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 _BLANK: Final = "&nbsp;"

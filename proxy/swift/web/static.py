@@ -25,9 +25,9 @@ import trio
 
 from proxy.access.authorization import Action, Refused
 from proxy.http.message import Response
+from proxy.store.bucket_settings.settings import ContainerSettings
+from proxy.store.bucket_settings.websites import StaticWeb
 from proxy.store.model import StoreError
-from proxy.store.settings import ContainerSettings
-from proxy.store.websites import StaticWeb
 from proxy.swift.auth import requested_address
 from proxy.swift.call import NO_PARAMETERS, Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, error_response, page, response_to

@@ -11,8 +11,8 @@ from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.sites.status import LinkStatus
 from proxy.sites.watch import LinkReport, LinkWatch
+from proxy.store.bucket_settings.site_rules import Rule
 from proxy.store.model import NoSuchContainer
-from proxy.store.site_rules import Rule
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Table, Time, Tone
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend

@@ -17,7 +17,7 @@ from typing import Final
 from proxy.access import authorization
 from proxy.access.actions import Action
 from proxy.identity.users import User
-from proxy.store.settings import ContainerSettings
+from proxy.store.bucket_settings.settings import ContainerSettings
 from scheduler.service.service import Caller, Resource
 
 _READS: Final = (".list", "-list", ".show", "-show", ".status", ".download", ".trace")

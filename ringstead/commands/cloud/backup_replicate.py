@@ -20,7 +20,7 @@ from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
-    from proxy.store.settings import ContainerSettings
+    from proxy.store.bucket_settings.settings import ContainerSettings
     from scheduler.backups.replica import Found, ReplicaBucket
 
 T = TypeVar("T")

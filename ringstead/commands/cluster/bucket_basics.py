@@ -27,7 +27,7 @@ from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from proxy.identity.project_buckets import ProjectBucket
-    from proxy.store.settings import ContainerSettings
+    from proxy.store.bucket_settings.settings import ContainerSettings
     from proxy.store.store import ObjectStore
 
 
@@ -66,7 +66,7 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 
 
 def _listed(bucket: ProjectBucket) -> dict[str, Any]:
-    from proxy.store.policy_table import name_of
+    from proxy.store.storage_classes.policy_table import name_of
 
     return {
         "project": bucket.project,
@@ -134,7 +134,7 @@ def create(name: str, project: str | None, policy: str | None, data: Path, confi
 
 async def _create(store: ObjectStore, account: str, name: str, metadata: dict[str, str]) -> None:
     from proxy.store.bucket_names import BucketNames
-    from proxy.store.catalogs import is_live
+    from proxy.store.listings.catalogs import is_live
     from proxy.store.names import CONTAINER, container_key, project_of
 
     container, names = name.encode(), BucketNames(store, store.now_us)

@@ -19,7 +19,7 @@ from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
-    from proxy.store.settings import ContainerSettings
+    from proxy.store.bucket_settings.settings import ContainerSettings
 
 SHOWN_MAX: Final = 1000
 """Of each kind of difference. All are counted."""

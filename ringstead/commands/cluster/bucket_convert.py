@@ -20,7 +20,7 @@ from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
     from proxy.conversion.progress import Conversion
-    from proxy.store.settings import ContainerSettings
+    from proxy.store.bucket_settings.settings import ContainerSettings
     from proxy.store.store import ObjectStore
 
 POLL_S: Final = 1.0
@@ -86,7 +86,7 @@ async def _apply(
 ) -> Conversion:
     from proxy.conversion.progress import BucketConversions
     from proxy.store.model import NoSuchPolicy
-    from proxy.store.policy_table import name_of
+    from proxy.store.storage_classes.policy_table import name_of
 
     conversions, place = BucketConversions(store), (bucket.account, bucket.container)
     conversion: Conversion | None
@@ -165,7 +165,7 @@ def _project(conversion: Conversion) -> str:
 
 def describe(conversion: Conversion, now_us: int) -> dict[str, Any]:
     """A conversion for programs."""
-    from proxy.store.policy_table import name_of
+    from proxy.store.storage_classes.policy_table import name_of
 
     progress = conversion.progress
     return {
@@ -190,7 +190,7 @@ def describe(conversion: Conversion, now_us: int) -> dict[str, Any]:
 
 
 def _lines(conversion: Conversion, now_us: int) -> Iterator[str]:
-    from proxy.store.policy_table import name_of
+    from proxy.store.storage_classes.policy_table import name_of
 
     progress, bucket, policy = conversion.progress, conversion.bucket, name_of(conversion.policy)
     converted = f"{count_text(progress.converted_objects, 'object')} ({size_text(progress.converted_bytes)})"

@@ -9,7 +9,7 @@ from ring.messages import short
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
-    from proxy.store.settings import ContainerSettings
+    from proxy.store.bucket_settings.settings import ContainerSettings
     from proxy.store.store import ObjectStore
 
 

@@ -61,7 +61,7 @@ def storage_policy(
 
 async def _set_policy(store: ObjectStore, account: str, container: bytes, name: str) -> None:
     from proxy.conversion.progress import BucketConversions
-    from proxy.store.settings import CONVERSION
+    from proxy.store.bucket_settings.settings import CONVERSION
 
     if await BucketConversions(store).is_under_way(await store.settings(account, container)):
         raise RingsteadError(f"the bucket is being converted; wait, or use `ringstead bucket convert --policy {name}`")
@@ -77,7 +77,7 @@ async def policy_metadata(store: ObjectStore, name: str) -> dict[str, str]:
 
 async def describe_policy(store: ObjectStore, account: str, container: bytes) -> dict[str, Any]:
     """A bucket and its policy, for --json."""
-    from proxy.store.policy_table import name_of
+    from proxy.store.storage_classes.policy_table import name_of
     from ring.layout_plan import ring_layout
 
     policy = (await store.settings(account, container)).storage_policy

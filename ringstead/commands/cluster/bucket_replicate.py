@@ -22,8 +22,8 @@ from ringstead.settings.sizes import Base, decimal_size_text, parse_size
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
     from proxy.sites.status import LinkStatus
-    from proxy.store.settings import ContainerSettings
-    from proxy.store.site_rules import Link
+    from proxy.store.bucket_settings.settings import ContainerSettings
+    from proxy.store.bucket_settings.site_rules import Link
 
 POLL_S: Final = 0.5
 LOG_LINE_S: Final = 30.0
@@ -115,7 +115,7 @@ async def set_link(
 ) -> None:
     """Add a link, or change it. `changes` are fields of its rule."""
     from proxy.sites.errors import TargetMissing
-    from proxy.store.site_rules import Link
+    from proxy.store.bucket_settings.site_rules import Link
 
     if target is None or any(_is_to(link, target) for link in source.links):
         link = chosen_link(source, target)

@@ -24,7 +24,7 @@ from ringstead.commands.sizes import LIMIT
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
-    from proxy.store.quota_limits import Quota
+    from proxy.store.bucket_settings.quota_limits import Quota
     from proxy.store.quotas.usage import Usage
     from proxy.store.store import ObjectStore
 
@@ -88,7 +88,7 @@ def quota(
 async def _of_bucket(
     store: ObjectStore, name: str, project: str | None, limits: tuple[int | None, int | None]
 ) -> dict[str, Any]:
-    from proxy.store.quota_limits import CONTAINER_QUOTA
+    from proxy.store.bucket_settings.quota_limits import CONTAINER_QUOTA
     from proxy.store.quotas.usage import bucket_usage
 
     settings = await lookup_bucket(store, name, project)
@@ -100,7 +100,7 @@ async def _of_bucket(
 
 
 async def _of_project(store: ObjectStore, project: str, limits: tuple[int | None, int | None]) -> list[dict[str, Any]]:
-    from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
+    from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, quota_of
     from proxy.store.quotas.usage import Usage, usage_by_bucket
 
     account = f"AUTH_{project}"

@@ -14,7 +14,7 @@ from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
-    from proxy.store.cors import Rules
+    from proxy.store.bucket_settings.cors import Rules
     from proxy.store.store import ObjectStore
 
 ORIGINS_MAX: Final = 100
@@ -43,7 +43,7 @@ def default_cors(
     """
     import trio
 
-    from proxy.store.cors import S3_METHODS, Rule
+    from proxy.store.bucket_settings.cors import S3_METHODS, Rule
     from proxy.store.default_cors import INTERVAL_S, PATIENCE_S
     from ringstead.commands.access import with_store
 

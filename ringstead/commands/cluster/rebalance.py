@@ -34,7 +34,7 @@ from ringstead.rings.progress_text import progress_text as progress_text
 
 if TYPE_CHECKING:
     from proxy.monitoring.health.bodies import Census
-    from proxy.store.policy_table import PolicyTable
+    from proxy.store.storage_classes.policy_table import PolicyTable
     from ring.builder.move_preview import MovePreview
     from ring.moves import MoveOrders
     from ringstead.commands.cluster.device_status import DeviceStatus

@@ -150,7 +150,7 @@ def with_sites(data: Path, config: Path | None, work: Callable[[Sites], Awaitabl
     from proxy.sites.errors import RemoteError, SiteError
     from proxy.sites.registry import SEALING_PURPOSE
     from proxy.sites.service import Sites
-    from proxy.store.sealing import Sealer
+    from proxy.store.encryption.sealing import Sealer
     from ringstead.commands import access
     from ringstead.settings.cluster_key import load_cluster_key
 

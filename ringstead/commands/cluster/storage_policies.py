@@ -18,7 +18,7 @@ from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
     from proxy.store.policies.policy import StoragePolicy
-    from proxy.store.policy_table import PolicyTable
+    from proxy.store.storage_classes.policy_table import PolicyTable
     from proxy.store.store import ObjectStore
     from ring.layout_plan import Assessment, LayoutPlan
     from ring.layouts import Layout
@@ -261,7 +261,7 @@ async def _plan(store: ObjectStore, also: list[Layout], device_class: str | None
 
 
 def _describe(ring: Ring, table: PolicyTable, policy: StoragePolicy | None) -> dict[str, Any]:
-    from proxy.store.policy_table import name_of
+    from proxy.store.storage_classes.policy_table import name_of
     from ring.layout_plan import ring_layout
     from ringstead.rings.policy_advice import problem_of
 

@@ -24,7 +24,7 @@ from proxy.s3.request.names import check_key
 from proxy.s3.request.tags import check_tags, pack_bucket_tags
 from proxy.s3.settings import BUCKET_TAG_COUNT_MAX, LIFECYCLE_BYTES_MAX, TAG_COUNT_MAX
 from proxy.s3.xml import MalformedDocument, parse
-from proxy.store.lifecycle import pack
+from proxy.store.bucket_settings.lifecycle import pack
 from ringstead.commands.imports.endpoints import Endpoint, S3Failure
 from ringstead.commands.imports.queries import query
 from ringstead.commands.imports.remarks import Level, Remark, Topic, warning

@@ -23,11 +23,11 @@ from proxy.migration.read_through import ReadThrough, hide
 from proxy.migration.sources import NONCE_BYTES, SourceBucket, seal, unseal
 from proxy.s3.buckets.versioning import check_devices
 from proxy.s3.errors import S3Error
-from proxy.store.containers import CACHE_S
+from proxy.store.bucket_settings.settings import MIGRATED, SOURCE, ContainerSettings
 from proxy.store.imported import whiteouts_container
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import ListedContainer, ListedObject, ListQuery, NoSuchAccount, NoSuchContainer, NoSuchObject
 from proxy.store.names import ObjectName
-from proxy.store.settings import MIGRATED, SOURCE, ContainerSettings
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import open_cluster
 from ringstead.commands.imports.survey import BucketPlan

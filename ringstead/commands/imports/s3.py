@@ -26,7 +26,7 @@ from typing import Any, Final
 import click
 
 from proxy.s3.buckets.expiration import RULES_S
-from proxy.store.containers import CACHE_S
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.version_names import NULL
 from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, Step, Verdict
 from ringstead.commands.imports.differences import NO_RECEIPTS

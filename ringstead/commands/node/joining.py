@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from proxy.store.policy_table import PolicyTable
+from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.device_classes import class_text
 from ring.text import plain_utf8, toml_document
 from ring.topology import ZONE_MAX

@@ -17,9 +17,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 
-from proxy.store import object_lock
 from proxy.store.backup_container import CONTAINER as CONTAINER
 from proxy.store.backup_container import create_backup_container
+from proxy.store.bucket_settings import object_lock
 from proxy.store.model import (
     ListedObject,
     ListQuery,

@@ -23,12 +23,12 @@ from proxy.sites.upload import retried
 from proxy.store.backup_container import CONTAINER
 from proxy.store.bucket_names import BucketNames
 from proxy.store.data_format import has_format_3
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import CustomerKeyRequired, ListQuery, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.object_reads import OpenObject
 from proxy.store.store import ObjectStore
 from proxy.store.streams import read_all
-from proxy.store.version_listing import ListedVersion, list_versions
 from scheduler.backups.replica import ReplicaBucket
 from scheduler.drivers.hypervisor import Refused, TryAgain
 from scheduler.errors import RequestError

@@ -26,9 +26,9 @@ from old_imports import renamed_in
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.store.data_format import has_format_4
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.model import KeysUnavailable
 from proxy.store.replicas.cluster import Cluster
-from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from ringstead.api.core.rights import may
 from ringstead.api.service import LateApp, serve_api, serve_relayed

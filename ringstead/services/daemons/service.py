@@ -32,8 +32,8 @@ from proxy.reports.notifier import Notifier
 from proxy.sites.link_run import SiteSettings
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.replicas.cluster import Cluster
-from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from replicator.contention import Contention
 from replicator.daemons.aborter import AborterSettings

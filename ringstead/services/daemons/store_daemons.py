@@ -25,18 +25,18 @@ from proxy.removal.orphans import (
 from proxy.s3.buckets.expiration import Expiration, Page
 from proxy.s3.buckets.transitions import LifecycleTransitions, TransitionPage
 from proxy.s3.objects.unfinished import Held, Unfinished, bucket_of
-from proxy.store.catalogs import is_live
+from proxy.store.bucket_settings.lifecycle import DAY_US, LIFECYCLE
 from proxy.store.entry import CorruptEntry
-from proxy.store.expiry_queue import (
+from proxy.store.listings.catalogs import is_live
+from proxy.store.listings.expiry_queue import (
     SHARD_COUNT,
     QueuedExpiry,
 )
-from proxy.store.late_rows import repair_row
-from proxy.store.lifecycle import DAY_US, LIFECYCLE
+from proxy.store.listings.late_rows import repair_row
+from proxy.store.listings.version_audit import is_listed_despite_change, mend_version_rows
 from proxy.store.model import StoreError
 from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.store import ObjectStore
-from proxy.store.version_audit import is_listed_despite_change, mend_version_rows
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import Catalog
 

@@ -20,7 +20,7 @@ from proxy.access.bucket_policy import parse
 from proxy.access.operations import NEEDS
 from proxy.http.message import Request
 from proxy.s3.request import routing
-from proxy.store.settings import POLICY
+from proxy.store.bucket_settings.settings import POLICY
 from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp
 from proxy.swift.version_ids import current_id

@@ -24,8 +24,8 @@ from proxy.access.authorization import (
 )
 from proxy.http.message import Refusal, Request
 from proxy.identity.users import User
+from proxy.store.bucket_settings.settings import POLICY, READ_ACL, WRITE_ACL, ContainerSettings
 from proxy.store.model import NoSuchContainer, Unavailable
-from proxy.store.settings import POLICY, READ_ACL, WRITE_ACL, ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp

@@ -20,7 +20,7 @@ from proxy.access.authorization import RequestFacts, Resource, Who, may
 from proxy.access.bucket_policy import MalformedPolicy, compiled, parse
 from proxy.access.conditions import Patterns
 from proxy.identity.users import User
-from proxy.store.settings import ContainerSettings
+from proxy.store.bucket_settings.settings import ContainerSettings
 
 OWNER = User("main", "ada")
 OTHER = User("art", "bob")

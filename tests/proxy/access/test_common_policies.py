@@ -12,7 +12,7 @@ from proxy.access.authorization import Action, Resource, Who, may
 from proxy.access.conditions import Context, with_bucket_tags
 from proxy.access.facts import IN_QUERY, VERSION_4, RequestFacts, Signature
 from proxy.identity.users import User
-from proxy.store.settings import ContainerSettings
+from proxy.store.bucket_settings.settings import ContainerSettings
 from tests.proxy.access import routes
 from tests.proxy.access.routes import ETAG, LOCK, Site, Wish, in_days, is_denied, swift
 from tests.proxy.iam.client import allow, deny, policy

@@ -9,8 +9,8 @@ import pytest
 from proxy.access.authorization import Action, Resource, Who, may
 from proxy.access.granted_rights import summarize_rights
 from proxy.identity.users import User
-from proxy.store.grants import EVERYBODY, FULL_CONTROL, READ, USERS, WRITE, Grant
-from proxy.store.settings import ContainerSettings
+from proxy.store.bucket_settings.grants import EVERYBODY, FULL_CONTROL, READ, USERS, WRITE, Grant
+from proxy.store.bucket_settings.settings import ContainerSettings
 
 PRIVATE = "Only project demo and administrators have access."
 

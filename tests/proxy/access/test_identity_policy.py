@@ -20,8 +20,8 @@ from proxy.identity.directory import Directory, Group, IamUser, ManagedPolicy, P
 from proxy.identity.principals import record_of, role_session
 from proxy.identity.sessions import Origin, Session
 from proxy.identity.users import User
-from proxy.store.grants import EVERYBODY, USERS, Grant
-from proxy.store.settings import ContainerSettings
+from proxy.store.bucket_settings.grants import EVERYBODY, USERS, Grant
+from proxy.store.bucket_settings.settings import ContainerSettings
 from tests.proxy.access.test_bucket_policy import like, model_condition
 from tests.support.sizes import FULL_SIZE
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from proxy.access.authorization import Action, Resource, SignedUrl, Who, authorize, may, owned
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.users import User
-from proxy.store.settings import ContainerSettings
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from tests.proxy.s3.client import S3Client, S3World, s3_world
 from tests.support.small_cluster import small_cluster

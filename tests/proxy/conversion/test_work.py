@@ -8,10 +8,10 @@ import trio
 from proxy.conversion import bucket_pass, waiting
 from proxy.conversion.progress import BucketConversions
 from proxy.conversion.work import ConversionWork
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
 from proxy.store.model import Manifest, PutObjectRequest, Segment
 from proxy.store.names import ObjectName
 from proxy.store.policies.policy import REPLICATED, Storage, StoragePolicy
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.streams import BytesBody
 from replicator.daemons.converter import Converter, ConverterSettings
 from replicator.daemons.replicator import Replicator, ReplicatorSettings

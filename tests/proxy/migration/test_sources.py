@@ -14,9 +14,9 @@ from proxy.migration.client import SourceClient
 from proxy.migration.read_through import ReadThrough
 from proxy.migration.sources import NONCE_BYTES, SourceBucket, seal, unseal
 from proxy.s3.buckets.expiration import Expiration
+from proxy.store.bucket_settings.settings import SOURCE
 from proxy.store.imported import whiteouts_container
 from proxy.store.model import NoSuchObject, SourceUnavailable
-from proxy.store.settings import SOURCE
 from tests.proxy.s3.buckets.test_versioning import ENABLED
 from tests.proxy.s3.client import s3_world
 from tests.support.minio import KEYS, running_minio

@@ -8,8 +8,8 @@ import pytest
 
 from proxy.removal.deleted_accounts import DeletedAccounts
 from proxy.store.bucket_names import BucketNames
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
 from proxy.store.model import PutObjectRequest, StoreError
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.streams import BytesBody
 from tests.proxy.s3.objects.test_part_safety import once_before
 from tests.proxy.s3.steps import unpaced

@@ -12,15 +12,14 @@ from proxy.removal.expiry import (
     SETTLE_US,
     Expiry,
 )
-from proxy.store.expiry_queue import ACCOUNT as ACCOUNT_OF_QUEUE
-from proxy.store.expiry_queue import (
+from proxy.store.listings.expiry_queue import ACCOUNT as ACCOUNT_OF_QUEUE
+from proxy.store.listings.expiry_queue import (
     SHARD_COUNT,
     QueuedExpiry,
     parse_row,
     row_name,
     shard_container,
 )
-from proxy.store.leftover_segments import Leftover
 from proxy.store.model import (
     ListedObject,
     ListQuery,
@@ -35,6 +34,7 @@ from proxy.store.model import (
 from proxy.store.names import ObjectName, container_key
 from proxy.store.replicas.locking import hold_object
 from proxy.store.store import ObjectStore
+from proxy.store.writes.leftover_segments import Leftover
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import DeleteObject, GetObject, Row
 from tests.proxy.store.test_store import Body

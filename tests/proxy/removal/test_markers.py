@@ -8,14 +8,14 @@ import pytest
 
 from proxy.removal.expiry import Expiry
 from proxy.s3.buckets.expiration import Expiration
-from proxy.store.lifecycle import DAY_US, LIFECYCLE, Rule, pack
+from proxy.store.bucket_settings.lifecycle import DAY_US, LIFECYCLE, Rule, pack
+from proxy.store.bucket_settings.settings import ENABLED, SUSPENDED, VERSIONING
+from proxy.store.listings.version_audit import mend_version_rows
+from proxy.store.listings.version_listing import list_versions
 from proxy.store.model import ListQuery, PutObjectRequest
 from proxy.store.names import ObjectName, container_key
 from proxy.store.replicas.newest import find_certainly
-from proxy.store.settings import ENABLED, SUSPENDED, VERSIONING
 from proxy.store.streams import BytesBody
-from proxy.store.version_audit import mend_version_rows
-from proxy.store.version_listing import list_versions
 from proxy.store.version_names import versions_container
 from tests.proxy.s3.client import s3_world
 from tests.proxy.s3.cut_site import ACCOUNT, cut_site

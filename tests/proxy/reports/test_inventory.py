@@ -8,7 +8,7 @@ from hashlib import md5
 from urllib.parse import unquote_plus
 
 from proxy.reports import inventory
-from proxy.store.lifecycle import DAY_US
+from proxy.store.bucket_settings.lifecycle import DAY_US
 from proxy.store.model import PutObjectRequest
 from proxy.store.policies.policy import Storage
 from proxy.store.streams import BytesBody

@@ -11,7 +11,7 @@ from proxy.reports.notifier import Notifier
 from proxy.reports.senders import Endpoint, NotDelivered, sender_for
 from proxy.s3.buckets.expiration import Expiration
 from proxy.s3.objects.upload_store import UploadStore
-from proxy.store.lifecycle import DAY_US
+from proxy.store.bucket_settings.lifecycle import DAY_US
 from proxy.store.model import ListQuery, Unavailable
 from proxy.store.upload_names import parts_container
 from tests.proxy.s3.steps import begin_upload, keep_versions, unpaced

@@ -12,8 +12,8 @@ from proxy.identity.users import User
 from proxy.s3.access import ACTIONS
 from proxy.s3.grants import grants
 from proxy.s3.request.routing import OPERATIONS
+from proxy.store.bucket_settings.settings import PUBLIC_ACCESS_BLOCK, READ_ACL, WRITE_ACL, ContainerSettings
 from proxy.store.model import Manifest, PutObjectRequest, Segment
-from proxy.store.settings import PUBLIC_ACCESS_BLOCK, READ_ACL, WRITE_ACL, ContainerSettings
 from tests.proxy.s3.client import S3World
 
 ADA = User("science", "ada")

@@ -12,12 +12,12 @@ import trio
 import proxy.s3.buckets.buckets
 import proxy.s3.buckets.changes
 from proxy.s3.settings import S3Settings
-from proxy.store.catalogs import items_of
-from proxy.store.containers import CACHE_S
+from proxy.store.bucket_settings.object_lock import OBJECT_LOCK
+from proxy.store.bucket_settings.settings import ENABLED, POLICY, READ_ACL, SUSPENDED, VERSIONING
+from proxy.store.listings.catalogs import items_of
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import PutObjectRequest, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, account_key, container_key
-from proxy.store.object_lock import OBJECT_LOCK
-from proxy.store.settings import ENABLED, POLICY, READ_ACL, SUSPENDED, VERSIONING
 from proxy.store.streams import BytesBody
 from proxy.website import Websites
 from storage_node.wire.operations import PutCatalog

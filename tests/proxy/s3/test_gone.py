@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proxy.store.expiry_queue import DELETE_AT
+from proxy.store.listings.expiry_queue import DELETE_AT
 from storage_node.timestamp import wall_clock_us
 from tests.proxy.s3.client import S3World
 

@@ -11,7 +11,7 @@ from botocore.awsrequest import AWSRequest
 
 from proxy.http.message import Request
 from proxy.identity.access_keys import KeyLimits
-from proxy.store.settings import READ_ACL
+from proxy.store.bucket_settings.settings import READ_ACL
 from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp
 from tests.proxy.access.test_key_limits import client_with, delete_many

@@ -6,8 +6,8 @@ from urllib.parse import quote
 
 import pytest
 
-from proxy.store.settings import POLICY
-from proxy.store.site_rules import Link
+from proxy.store.bucket_settings.settings import POLICY
+from proxy.store.bucket_settings.site_rules import Link
 from tests.proxy.sites.swift import Swift
 
 TO = "//realm/far/AUTH_main/c"

@@ -15,7 +15,7 @@ from proxy.store.encryption.data_keys import DataKey
 from proxy.store.envelope import ENCRYPTION, BucketEncryption, Encryption, Mode, pack_bucket_encryption
 from proxy.store.model import SYMLINK, ObjectInfo, Provenance, Undecryptable
 from proxy.store.policies.policy import STORAGE_POLICY, pack_policy
-from proxy.store.symlinks import Symlink, symlink_of
+from proxy.store.reads.symlinks import Symlink, symlink_of
 from tests.proxy.sites.swift import failures
 from tests.support.bodies import CODED, MIB, layouts_of, some_bytes
 from tests.support.sites import running_site

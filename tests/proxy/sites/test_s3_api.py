@@ -7,7 +7,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from proxy.sites.errors import NotPermitted, SiteError
-from proxy.store.site_rules import Link, Rule
+from proxy.store.bucket_settings.site_rules import Link, Rule
 from tests.support.sites import running_site
 
 

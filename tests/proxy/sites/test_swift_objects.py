@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
-from proxy.store.settings import POLICY
-from proxy.store.site_rules import Link
+from proxy.store.bucket_settings.settings import POLICY
+from proxy.store.bucket_settings.site_rules import Link
 from tests.proxy.sites.swift import Swift, failures
 
 

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from proxy.sites import watch
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.model import Unavailable
-from proxy.store.site_rules import Link
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from proxy.s3.request.replicas import REPLICA_HEADER
 from proxy.sites import link_run
 from proxy.sites.errors import RemoteError
 from proxy.sites.transport import Reply
-from proxy.store.settings import SUSPENDED, VERSIONING
+from proxy.store.bucket_settings.settings import SUSPENDED, VERSIONING
 from proxy.store.sites.ledger import Ledger
 from tests.support.minio import KMS_KEY
 

@@ -7,18 +7,7 @@ import pytest
 import trio
 
 from proxy.removal.expiry import Expiry
-from proxy.store.expiry_queue import DELETE_AT
-from proxy.store.model import (
-    Conditions,
-    ListQuery,
-    NoSuchObject,
-    NoSuchVersion,
-    ObjectLocked,
-    PreconditionFailed,
-    Unavailable,
-)
-from proxy.store.names import ObjectName
-from proxy.store.object_lock import (
+from proxy.store.bucket_settings.object_lock import (
     COMPLIANCE,
     GOVERNANCE,
     LEGAL_HOLD,
@@ -29,8 +18,19 @@ from proxy.store.object_lock import (
     pack_retention,
     retention_of,
 )
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
+from proxy.store.listings.expiry_queue import DELETE_AT
+from proxy.store.model import (
+    Conditions,
+    ListQuery,
+    NoSuchObject,
+    NoSuchVersion,
+    ObjectLocked,
+    PreconditionFailed,
+    Unavailable,
+)
+from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_certainly
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.version_names import NULL, stored_name
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from storage_node.timestamp import Clock, wall_clock_us
@@ -49,7 +49,7 @@ from storage_node.wire.operations import (
 )
 from tests.proxy.removal.test_expiry import queued, take
 from tests.proxy.store.test_store import ACCOUNT
-from tests.proxy.store.test_versions import get, names, put, versions
+from tests.proxy.store.writes.test_versions import get, names, put, versions
 from tests.support.peers import running_peers
 from tests.support.small_cluster import small_cluster
 

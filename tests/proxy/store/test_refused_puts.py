@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from proxy.store.containers import row_question
+from proxy.store.listings.containers import row_question
 from proxy.store.model import NoSuchContainer, NoSuchObject
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas.cluster import Replica
@@ -33,7 +33,7 @@ KEY = container_key(ACCOUNT, b"c")
 @pytest.fixture(autouse=True)
 def _lasting_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     """However slowly a test runs, the proxy learns of the container's deletion only when it writes the row."""
-    monkeypatch.setattr("proxy.store.containers.CACHE_S", 3_600.0)
+    monkeypatch.setattr("proxy.store.listings.containers.CACHE_S", 3_600.0)
 
 
 async def read(store: ObjectStore) -> bytes | None:

@@ -30,7 +30,7 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import CONTAINER, ObjectName, container_key
-from proxy.store.object_reads import OpenObject
+from proxy.store.reads.object_reads import OpenObject
 from proxy.store.replicas.quorum import WriteResult, write, write_newest
 from proxy.store.store import ObjectStore
 from proxy.store.streams import looked_up_again
@@ -464,7 +464,7 @@ async def test_handoffs_that_do_not_know_a_container_do_not_end_it(monkeypatch: 
             await cluster.start(*away)
             return await find_catalog(*arguments)
 
-        monkeypatch.setattr("proxy.store.containers.write", scripted_write)
+        monkeypatch.setattr("proxy.store.listings.containers.write", scripted_write)
         monkeypatch.setattr(store.catalogs, "find_catalog", scripted_find)
         with pytest.raises(Unavailable):
             await store.put_row(ACCOUNT, b"c", b"x", 1, 0, 0, b"")

@@ -8,19 +8,19 @@ from unittest.mock import patch
 
 import pytest
 
-from proxy.store import versions as version_writes
+from proxy.store.bucket_settings.object_lock import GOVERNANCE, OBJECT_LOCK, RETENTION, Retention, pack_retention
+from proxy.store.bucket_settings.settings import ENABLED, SUSPENDED, VERSIONING
+from proxy.store.listings.version_audit import mend_version_rows
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import Conditions, ListQuery, NoSuchVersion, ObjectLocked, PreconditionFailed, Unavailable
 from proxy.store.names import ObjectName, container_key
-from proxy.store.object_lock import GOVERNANCE, OBJECT_LOCK, RETENTION, Retention, pack_retention
 from proxy.store.replicas.newest import Version
-from proxy.store.settings import ENABLED, SUSPENDED, VERSIONING
 from proxy.store.store import ObjectStore
-from proxy.store.version_audit import mend_version_rows
-from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import NULL, parse_id, version_name
+from proxy.store.writes import versions as version_writes
 from storage_node.timestamp import Clock, wall_clock_us
 from tests.proxy.store.test_store import ACCOUNT
-from tests.proxy.store.test_versions import get, names, put, versions
+from tests.proxy.store.writes.test_versions import get, names, put, versions
 from tests.support.small_cluster import SmallCluster, small_cluster
 
 X = ObjectName(ACCOUNT, b"c", b"x")

@@ -17,11 +17,11 @@ from proxy.identity.users import Conflict, IamPrincipal, InvalidUser, User, User
 from proxy.s3.access import BucketAccess
 from proxy.s3.errors import S3Error
 from proxy.s3.grants import grants
-from proxy.store.accounts import ACCOUNT_ACL
 from proxy.store.bucket_names import BucketNames
-from proxy.store.grants import FULL_CONTROL, Grant
+from proxy.store.bucket_settings.grants import FULL_CONTROL, Grant
+from proxy.store.bucket_settings.settings import POLICY, PUBLIC_ACCESS_BLOCK, READ_ACL, ContainerSettings
+from proxy.store.listings.accounts import ACCOUNT_ACL
 from proxy.store.model import Unavailable
-from proxy.store.settings import POLICY, PUBLIC_ACCESS_BLOCK, READ_ACL, ContainerSettings
 from ringstead.api.core import rights
 from tests.proxy.swift.conftest import Cloud
 

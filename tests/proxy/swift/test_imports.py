@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.store.settings import ARCHIVE, ENABLED, VERSIONING
+from proxy.store.bucket_settings.settings import ARCHIVE, ENABLED, VERSIONING
 from proxy.store.version_names import id_of
 from storage_node.timestamp import from_microseconds
 from tests.proxy.swift.conftest import Cloud

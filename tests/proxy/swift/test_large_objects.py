@@ -236,7 +236,7 @@ async def test_a_prefix_without_a_slash_gets_none(cloud: Cloud) -> None:
 
 async def test_dynamic_manifests_of_nothing(cloud: Cloud, monkeypatch: pytest.MonkeyPatch) -> None:
     """No segments are an empty object, no container is 404; too many are a conflict."""
-    monkeypatch.setattr("proxy.store.dynamic_large.SEGMENTS_MAX", 5)
+    monkeypatch.setattr("proxy.store.reads.dynamic_large.SEGMENTS_MAX", 5)
     await cloud.put("c/big", b"", x_object_manifest="none/x")
     assert (await cloud.ask("GET", "c/big")).status == 404
     await cloud.ask("PUT", "none")

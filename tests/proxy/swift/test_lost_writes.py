@@ -8,10 +8,10 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from proxy.store.dynamic_large import DLO
-from proxy.store.late_rows import LateRows
+from proxy.store.listings.late_rows import LateRows
 from proxy.store.model import NoSuchVersion, Unavailable
 from proxy.store.names import ObjectName
+from proxy.store.reads.dynamic_large import DLO
 from proxy.store.replicas.everyone import UNLOCKED, ask_all
 from proxy.store.replicas.locking import Hold, hold_object
 from proxy.store.replicas.newest import find_version

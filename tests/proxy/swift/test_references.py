@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from proxy.store.settings import POLICY, WEBSITE
+from proxy.store.bucket_settings.settings import POLICY, WEBSITE
 from proxy.swift.app import SwiftApp
 from tests.proxy.swift.conftest import SETTINGS, Cloud
 from tests.proxy.swift.test_large_objects import WHOLE, put_manifest, segments

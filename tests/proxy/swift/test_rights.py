@@ -11,7 +11,7 @@ import orjson
 import pytest
 
 from proxy.http.message import Refusal, Request
-from proxy.store.settings import PUBLIC_ACCESS_BLOCK
+from proxy.store.bucket_settings.settings import PUBLIC_ACCESS_BLOCK
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
 from tests.proxy.swift.conftest import Body, Cloud

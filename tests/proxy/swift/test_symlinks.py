@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
 from proxy.store.model import NO_CONDITIONS, ListQuery, SegmentMissing
 from proxy.store.names import ObjectName
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.swift.app import SwiftApp
 from tests.proxy.s3.client import Answer, S3Client, s3_world
 from tests.proxy.s3.objects.test_encryption import OWN

@@ -6,9 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
-from proxy.store import policy_totals
 from proxy.store.model import PutObjectRequest, QuotaExceeded, Unavailable
 from proxy.store.policies.policy import Storage, StoragePolicy
+from proxy.store.storage_classes import policy_totals
 from proxy.store.streams import BytesBody
 from ring.layouts import Layout
 from ringstead.control_data.store_records import QUOTAS, read_records

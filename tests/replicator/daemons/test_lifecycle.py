@@ -18,11 +18,11 @@ from proxy.s3.app import S3App
 from proxy.s3.buckets import expiration
 from proxy.s3.buckets.expiration import Expiration
 from proxy.s3.buckets.expiration import Page as FoundPage
-from proxy.store.lifecycle import DAY_US, LIFECYCLE, Rule, pack
+from proxy.store.bucket_settings.lifecycle import DAY_US, LIFECYCLE, Rule, pack
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import ListQuery, PutObjectRequest
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
-from proxy.store.version_listing import ListedVersion, list_versions
 from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
 from replicator.peers import Peers
 from ringstead.services.daemons.store_daemons import StoreRules

@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from proxy.s3.buckets import expiration, transitions
+from proxy.store.bucket_settings.lifecycle import Rule, Transition
+from proxy.store.bucket_settings.settings import ENABLED, NOTIFICATIONS, VERSIONING
 from proxy.store.events.targets import Target
-from proxy.store.lifecycle import Rule, Transition
+from proxy.store.listings.version_listing import list_versions
 from proxy.store.model import ListQuery, PutObjectRequest
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.settings import ENABLED, NOTIFICATIONS, VERSIONING
-from proxy.store.version_listing import list_versions
 from replicator.daemons.lifecycle import Lifecycle
 from replicator.pace import Pace
 from ring.layouts import Layout

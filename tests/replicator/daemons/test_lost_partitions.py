@@ -12,11 +12,11 @@ import trio
 from proxy.monitoring.health.asking import ask_statistics
 from proxy.store.bodies.owners import Use, use_of
 from proxy.store.model import NoSuchObject, Unavailable
-from proxy.store.part_owners import find_settled
 from proxy.store.replicas.loss import accept_loss, lost_fillings
 from proxy.store.replicas.newest import find_certainly
 from proxy.store.replicas.quorum import write
 from proxy.store.replicas.upload import Upload
+from proxy.store.writes.part_owners import find_settled
 from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from storage_node.device.device import Device

@@ -16,7 +16,7 @@ from starlette.routing import Router
 
 from proxy.audit.log import Entry
 from proxy.http.listeners import open_listeners
-from proxy.store.row_table import RowTable
+from proxy.store.listings.row_table import RowTable
 from ringstead.api.app import OPENSTACK_APIS
 from ringstead.api.core.call import BODY_BYTES_MAX, time_us, time_z
 from ringstead.api.core.errors import fault_body

@@ -18,8 +18,8 @@ import trio
 from sqlalchemy import text
 
 from proxy.s3.buckets.inventory import SCHEDULE
-from proxy.store.row_table import RowTable
-from proxy.store.settings import SWIFT_VERSIONING
+from proxy.store.bucket_settings.settings import SWIFT_VERSIONING
+from proxy.store.listings.row_table import RowTable
 from ringstead.cli import cli
 from ringstead.commands.access import Target, open_store
 from ringstead.control_data import archive, postgresql

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.policy_table import PolicyTable
+from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.layouts import Layout, body_weight
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node.approval import Survey

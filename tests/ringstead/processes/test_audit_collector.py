@@ -11,7 +11,7 @@ import trio
 from structlog.testing import capture_logs
 
 from proxy.audit.log import AUDIT_LOG, AuditLog, Entry
-from proxy.store.row_table import RowTable
+from proxy.store.listings.row_table import RowTable
 from ringstead.processes import audit_collector
 from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.audit_spool import SpoolFile

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from proxy.store.quota_limits import ACCOUNT_QUOTA
-from proxy.store.settings import READ_ACL
+from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA
+from proxy.store.bucket_settings.settings import READ_ACL
 from ringstead.processes import neighbours
 from ringstead.processes.neighbours import SUFFIX, Neighbours
 from ringstead.processes.sockets import listen

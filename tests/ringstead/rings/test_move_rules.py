@@ -11,7 +11,7 @@ import trio
 from proxy.monitoring.health.availability import DOWN, DeviceState
 from proxy.monitoring.health.bodies import Census, Spread
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.policy_table import PolicyTable
+from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.builder.new_ring import build_ring
 from ring.generations import GENERATIONS_MAX
 from ring.layouts import Layout

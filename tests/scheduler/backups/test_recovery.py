@@ -18,9 +18,9 @@ from proxy.sites.link_run import SiteSettings
 from proxy.sites.service import Sites
 from proxy.sites.transport import HttpTransport
 from proxy.store.backup_container import CONTAINER
+from proxy.store.bucket_settings.site_rules import Link, Rule
+from proxy.store.encryption.sealing import Sealer
 from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.sealing import Sealer
-from proxy.store.site_rules import Link, Rule
 from replicator.pace import Pace
 from ringstead.services.controller.replica_buckets import open_bucket, open_for_recovery
 from scheduler.backups.manifest import Manifest, encode

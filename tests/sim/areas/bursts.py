@@ -21,12 +21,12 @@ from unittest.mock import AsyncMock, patch
 
 import trio
 
-from proxy.store import late_rows
 from proxy.store.entry import pack_meta
+from proxy.store.listings import late_rows
+from proxy.store.listings.pending import reader, writer
+from proxy.store.listings.pending.entries import LEASE_S
 from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo, PutObjectRequest
 from proxy.store.names import ObjectName
-from proxy.store.pending import reader, writer
-from proxy.store.pending.entries import LEASE_S
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import ROW_SUCCESS
 from proxy.store.store import ObjectStore
@@ -298,7 +298,7 @@ def _any_copy_is_listed() -> Iterator[None]:
 
     with (
         patch("ringstead.services.daemons.store_daemons.repair_row", repair),
-        patch("proxy.store.object_writes.find_lost", AsyncMock(return_value=None)),
+        patch("proxy.store.writes.object_writes.find_lost", AsyncMock(return_value=None)),
     ):
         yield
 
@@ -316,7 +316,10 @@ AREA = Area(
     shape=_shape,
     canaries=(
         _canary(
-            "readers ignore entries", 1, partial(patch, "proxy.store.catalogs.has_pending", lambda *_: False), "nothing"
+            "readers ignore entries",
+            1,
+            partial(patch, "proxy.store.listings.catalogs.has_pending", lambda *_: False),
+            "nothing",
         ),
         _canary("an entry is shown without its object", 1, _entries_are_believed, "refused object"),
         _canary("a writer ignores its lease", 1, partial(patch.object, writer, "LEASE_S", 60.0), "late object"),
@@ -324,7 +327,7 @@ AREA = Area(
         _canary(
             "a repeated deletion trusts one tombstone",
             3,
-            partial(patch, "proxy.store.object_commits.find_for_deletion", partial(find_version, data=False)),
+            partial(patch, "proxy.store.writes.object_commits.find_for_deletion", partial(find_version, data=False)),
             "one tombstone",
         ),
         Canary(

@@ -17,17 +17,7 @@ from random import Random
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
-from proxy.store.model import (
-    Conditions,
-    ListQuery,
-    Metadata,
-    NoSuchObject,
-    ObjectInfo,
-    ObjectLocked,
-    PutObjectRequest,
-)
-from proxy.store.names import ObjectName
-from proxy.store.object_lock import (
+from proxy.store.bucket_settings.object_lock import (
     COMPLIANCE,
     GOVERNANCE,
     LEGAL_HOLD,
@@ -38,8 +28,18 @@ from proxy.store.object_lock import (
     check_retention,
     pack_retention,
 )
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
+from proxy.store.model import (
+    Conditions,
+    ListQuery,
+    Metadata,
+    NoSuchObject,
+    ObjectInfo,
+    ObjectLocked,
+    PutObjectRequest,
+)
+from proxy.store.names import ObjectName
 from proxy.store.policies.policy import Storage
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, stored_name
 from storage_node.wire.codec import SINCE
@@ -279,7 +279,7 @@ AREA = Area(
         _canary(
             "a listed name without copies stays",
             1,
-            partial(patch, "proxy.store.object_writes.find_lost", AsyncMock(return_value=None)),
+            partial(patch, "proxy.store.writes.object_writes.find_lost", AsyncMock(return_value=None)),
             "update",
         ),
     ),

@@ -31,8 +31,8 @@ import trio
 from proxy.removal.expiry import Expiry
 from proxy.s3.buckets.expiration import RULES_S
 from proxy.s3.request.imports import IMPORT, QUERY
-from proxy.store.late_rows import LateRows
-from proxy.store.lifecycle import end_of_age
+from proxy.store.bucket_settings.lifecycle import end_of_age
+from proxy.store.listings.late_rows import LateRows
 from proxy.store.model import Conditions
 from proxy.store.names import ObjectName, account_key, container_key
 from proxy.store.replicas.locking import LEASE_MS

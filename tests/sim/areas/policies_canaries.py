@@ -42,7 +42,7 @@ def freeing_ignores_the_lock() -> AbstractContextManager[object]:
 
 def any_readable_body_is_acknowledged() -> AbstractContextManager[object]:
     """K fragments are enough for the record to be written."""
-    return patch("proxy.store.body_commits.is_safe", lambda *_: True)
+    return patch("proxy.store.writes.body_commits.is_safe", lambda *_: True)
 
 
 def update_ignores_the_body() -> AbstractContextManager[object]:

@@ -24,7 +24,9 @@ from proxy.conversion.progress import BucketConversions
 from proxy.s3.objects.stray_parts import sweep_page
 from proxy.store.bodies.fragments import Fragment
 from proxy.store.bodies.upload import FragmentUpload
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
 from proxy.store.envelope import Encryption, Mode
+from proxy.store.listings.version_listing import list_versions
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,
@@ -36,9 +38,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.policies.policy import STORAGE_POLICY, Storage, StoragePolicy, pack_policy
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
-from proxy.store.version_listing import list_versions
 from proxy.store.version_names import NULL, stored_name
 from ring.layouts import Layout
 from storage_node.timestamp import TIMESTAMP_MAX

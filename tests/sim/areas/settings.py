@@ -27,13 +27,13 @@ import trio
 from proxy.http.message import Response
 from proxy.s3.buckets.versioning import Versioning
 from proxy.s3.call import Call
-from proxy.store.admission import Admission
-from proxy.store.catalogs import Catalogs
-from proxy.store.containers import CACHE_S
+from proxy.store.bucket_settings.settings import VERSIONING
+from proxy.store.listings.catalogs import Catalogs
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import CERTAIN
 from proxy.store.names import ACCOUNT as ACCOUNTS
 from proxy.store.names import account_key, container_key
-from proxy.store.settings import VERSIONING
+from proxy.store.writes.admission import Admission
 from tests.proxy.s3.client import Answer
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas.cuts import cut_pairs, primaries_of

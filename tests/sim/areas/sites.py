@@ -19,9 +19,9 @@ from typing import Any
 from unittest.mock import patch
 
 from proxy.sites.upload import Stored, Uploader
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.model import Metadata, ObjectInfo, Provenance
-from proxy.store.object_lock import LEGAL_HOLD
-from proxy.store.site_rules import Link
 from proxy.store.sites.ledger import COMPLETED
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas.sites_workload import COMPARISON_S, RULES, Replicating

@@ -8,7 +8,7 @@ from itertools import combinations
 
 from proxy.s3.request.replicas import REPLICA_HEADER
 from proxy.sites.upload import stored_by
-from proxy.store.site_rules import Rule
+from proxy.store.bucket_settings.site_rules import Rule
 from tests.sim.areas.sites_model import Act, Held, Site
 from tests.sim.areas.sites_wan import Exchange, Wan
 from tests.sim.world import Unsettled, Violation

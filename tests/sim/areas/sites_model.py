@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
+from proxy.store.bucket_settings.object_lock import COMPLIANCE, LEGAL_HOLD, ON, retention_of
 from proxy.store.entry import object_info
 from proxy.store.model import TAGGING, ObjectInfo
 from proxy.store.names import ObjectName, split_object_key
-from proxy.store.object_lock import COMPLIANCE, LEGAL_HOLD, ON, retention_of
 from proxy.store.replica_marks import data_provenance
 from proxy.store.version_names import own_name, version_id
 from storage_node.wire.operations import Entry, FoundEntries, ListEntries, Space

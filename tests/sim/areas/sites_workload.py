@@ -14,8 +14,8 @@ import trio
 from proxy.migration.sources import SourceBucket
 from proxy.sites.key_sync import LOST
 from proxy.sites.status import LinkStatus
-from proxy.store.containers import CACHE_S
-from proxy.store.site_rules import Link, Rule
+from proxy.store.bucket_settings.site_rules import Link, Rule
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.store import ObjectStore
 from storage_node.wire.operations import DeleteObject, DeleteReleased, GetObject, PutObject

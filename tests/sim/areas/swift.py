@@ -55,7 +55,7 @@ AREA = Area(
         Canary(
             "a PUT replaces what it has not archived",
             (1,),
-            replaced=partial(patch, "proxy.store.archives._exactly", lambda _: Conditions(archived=True)),
+            replaced=partial(patch, "proxy.store.writes.archives._exactly", lambda _: Conditions(archived=True)),
             kinds=MILD,
             focus={"subject": "archives", "mode": "history", "split": False},
         ),

@@ -13,7 +13,7 @@ from functools import partial
 from math import inf
 from random import Random
 
-from proxy.store.archives import SWIFT_MARKER_TYPE, archive_prefix
+from proxy.store.writes.archives import SWIFT_MARKER_TYPE, archive_prefix
 from tests.sim.areas.setting_history import History
 from tests.sim.areas.swift_clients import SwiftClients, status_of
 from tests.sim.clients import Action

@@ -17,7 +17,7 @@ from random import Random
 import trio
 
 from proxy.removal.expiry import Expiry
-from proxy.store.expiry_queue import QueuedExpiry, row_name
+from proxy.store.listings.expiry_queue import QueuedExpiry, row_name
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 from tests.sim.areas.swift_clients import SwiftClients, is_certain, status_of
@@ -84,7 +84,9 @@ class Expiries(SwiftClients):
     async def _expire(self, proxy: Proxy, one: Expiring) -> None:
         """What an expirer does with the object's row."""
         key = ObjectName(ACCOUNT, *one.path[1:].encode().split(b"/")).key
-        row = QueuedExpiry(proxy.store.expiry_queue.shard_of(key), one.due_s, key, row_name(one.due_s, key), 1, 0)
+        row = QueuedExpiry(
+            proxy.store.listings.expiry_queue.shard_of(key), one.due_s, key, row_name(one.due_s, key), 1, 0
+        )
         delay_us = int(self._cluster.shape.expired_s * 10**6)
 
         async def settle(store: ObjectStore) -> None:

@@ -17,7 +17,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from proxy.identity.users import User
-from proxy.store.symlinks import SYMLOOP_MAX
+from proxy.store.reads.symlinks import SYMLOOP_MAX
 from tests.sim.areas.setting_history import History
 from tests.sim.areas.swift_clients import Outcome, SwiftClients, etag_of, status_of
 from tests.sim.clients import Action

@@ -11,15 +11,15 @@ import trio
 
 from proxy.s3.buckets.buckets import Buckets
 from proxy.s3.objects.upload_store import Upload, UploadStore
-from proxy.store import leftover_segments, part_owners
-from proxy.store.containers import Containers
+from proxy.store.listings.containers import Containers
 from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.object_commits import Commits
-from proxy.store.part_owners import PartOwners, certain_rows
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.upload_names import parts_container
 from proxy.store.version_names import versions_container
+from proxy.store.writes import leftover_segments, part_owners
+from proxy.store.writes.object_commits import Commits
+from proxy.store.writes.part_owners import PartOwners, certain_rows
 from storage_node.timestamp import TIMESTAMP_MAX
 
 

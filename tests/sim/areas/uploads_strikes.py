@@ -68,6 +68,6 @@ def strikes() -> Iterator[None]:
     with ExitStack() as stack:
         for module in _WRITERS:
             stack.enter_context(patch(f"proxy.store.{module}.write", _write))
-        stack.enter_context(patch("proxy.store.containers.write_together", _write_together))
+        stack.enter_context(patch("proxy.store.listings.containers.write_together", _write_together))
         stack.enter_context(patch("proxy.s3.slow.answer_slowly", _in_the_requests_task))
         yield

@@ -8,8 +8,8 @@ from dataclasses import replace
 from random import Random
 from unittest.mock import AsyncMock, patch
 
-from proxy.store.containers import Containers
-from proxy.store.current_rows import version_rows
+from proxy.store.listings.containers import Containers
+from proxy.store.listings.current_rows import version_rows
 from proxy.store.model import NoSuchContainer
 from proxy.store.names import ObjectName, internal
 from proxy.store.version_names import versions_container
@@ -55,7 +55,10 @@ def _skip_a_missing_listing() -> Iterator[None]:
                 return ()
         return await version_rows(containers, target)
 
-    with patch("proxy.store.versions.version_rows", rows), patch("proxy.store.late_rows.version_rows", rows):
+    with (
+        patch("proxy.store.writes.versions.version_rows", rows),
+        patch("proxy.store.listings.late_rows.version_rows", rows),
+    ):
         yield
 
 

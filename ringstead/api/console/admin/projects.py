@@ -9,7 +9,7 @@ from typing import Final
 from proxy.identity.members import Members
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Project
-from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
+from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from proxy.store.quotas.usage import usage_by_bucket
 from ringstead.api.console.admin.roles import role_table
 from ringstead.api.console.cluster.overview import cloud_quota

@@ -16,7 +16,7 @@ from proxy.sites.registry import Remote
 from proxy.sites.remote_fields import parse_certificates, parse_keys, parse_region, parse_url
 from proxy.sites.status import LinkStatus, status_of
 from proxy.sites.watch import source_name
-from proxy.store.sealing import SecretUnreadable
+from proxy.store.encryption.sealing import SecretUnreadable
 from ringstead.api.console.admin.projects import require_projects
 from ringstead.api.console.buckets.bucket import bucket_of
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes

@@ -20,8 +20,8 @@ from proxy.access.container_acl import clean_read_acl, clean_write_acl
 from proxy.access.policy import BUCKET_ARN
 from proxy.identity.user_store import UserStore
 from proxy.s3.xml import document, element
-from proxy.store.grants import EVERYBODY, READ, USERS, Grant
-from proxy.store.settings import OWNER_ENFORCED, READ_ACL, WRITE_ACL, is_public
+from proxy.store.bucket_settings.grants import EVERYBODY, READ, USERS, Grant
+from proxy.store.bucket_settings.settings import OWNER_ENFORCED, READ_ACL, WRITE_ACL, is_public
 from ring.messages import short_message
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.readers import Readers, readers_of

@@ -13,10 +13,10 @@ from proxy.access.actions import Action
 from proxy.identity.project_buckets import ProjectBucket, list_buckets, possible_owners
 from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_bucket
+from proxy.store.bucket_settings.settings import ENABLED, ContainerSettings
 from proxy.store.model import NoSuchAccount, NoSuchContainer, NoSuchPolicy, Unavailable
 from proxy.store.policies.policy import STORAGE_POLICY, pack_policy
-from proxy.store.policy_table import name_of
-from proxy.store.settings import ENABLED, ContainerSettings
+from proxy.store.storage_classes.policy_table import name_of
 from ringstead.api.console.buckets import archive
 from ringstead.api.console.buckets.access import readers
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of, find_bucket

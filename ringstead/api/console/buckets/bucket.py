@@ -24,9 +24,9 @@ from proxy.s3.errors import S3Error
 from proxy.s3.request.names import check_bucket
 from proxy.s3.settings import S3Settings
 from proxy.store.bucket_names import BucketNames
+from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.model import NoSuchAccount, NoSuchContainer
 from proxy.store.names import project_of
-from proxy.store.settings import ContainerSettings
 from proxy.store.streams import EMPTY_BODY
 from proxy.swift.app import SwiftApp
 from ringstead.api.console.buckets.client import BucketClient

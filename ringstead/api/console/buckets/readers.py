@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from proxy.access.granted_rights import Right, summarize_rights
-from proxy.store.settings import ContainerSettings
+from proxy.store.bucket_settings.settings import ContainerSettings
 from ringstead.api.console.frame.view import Badge, Tone
 
 

@@ -17,7 +17,7 @@ from proxy.s3.request.tags import check_tags
 from proxy.sites.errors import TargetMissing
 from proxy.sites.rights import check_readable, is_administrator, is_owner
 from proxy.sites.status import status_of
-from proxy.store.site_rules import Link, Rule
+from proxy.store.bucket_settings.site_rules import Link, Rule
 from ringstead.api.console.buckets.bucket import Bucket, admitted_bucket
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
 from ringstead.api.console.frame.view import Block, Button, Done, Field, Form, Notice, Page, Refused

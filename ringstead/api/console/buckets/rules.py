@@ -15,7 +15,7 @@ from xml.etree.ElementTree import Element, tostring
 
 from proxy.access.actions import Action
 from proxy.s3.xml import document, element
-from proxy.store.cors import S3_METHODS
+from proxy.store.bucket_settings.cors import S3_METHODS
 from proxy.store.events.rules import target_of
 from ringstead.api.console.buckets.bucket import bucket_of, client_of
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes

@@ -9,12 +9,12 @@ from xml.etree.ElementTree import tostring
 from proxy.access.actions import Action
 from proxy.conversion.progress import BucketConversions
 from proxy.s3.xml import document, element
-from proxy.store.object_lock import BucketLock
+from proxy.store.bucket_settings.object_lock import BucketLock
+from proxy.store.bucket_settings.quota_limits import Quota
+from proxy.store.bucket_settings.settings import ENABLED, SUSPENDED
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.policy_table import name_of
-from proxy.store.quota_limits import Quota
 from proxy.store.quotas.usage import bucket_usage
-from proxy.store.settings import ENABLED, SUSPENDED
+from proxy.store.storage_classes.policy_table import name_of
 from ring.layout_plan import ring_layout
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.client import BucketClient

@@ -20,8 +20,8 @@ from proxy.monitoring.health.forecast import rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import Level, Verdict
 from proxy.sites.watch import trouble_text
+from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, quota_of
 from proxy.store.model import NoSuchAccount, StoreError
-from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
 from ringstead.api.console.cloud.server_health import project_findings
 from ringstead.api.console.cloud.things import link, pools_of
 from ringstead.api.console.cluster import ring_disks

@@ -11,7 +11,7 @@ import trio
 
 from proxy.store.model import NoSuchPolicy, PolicyRefused
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.policy_table import STORAGE_CLASSES, PolicyTable, name_of
+from proxy.store.storage_classes.policy_table import STORAGE_CLASSES, PolicyTable, name_of
 from ring.layout_checks import survives_a_zone
 from ring.layout_plan import Assessment, LayoutPlan, plan_layouts, ring_layout
 from ring.layouts import Layout

@@ -20,7 +20,7 @@ import orjson
 
 from proxy.identity.console_profiles import ConsoleProfile, ConsoleProfiles
 from proxy.identity.users import BadCredentials, User
-from proxy.store.sealing import Sealer, SecretUnreadable
+from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from ringstead.api.core.backend import Backend
 
 LIFE_S: Final = 12 * 3600

@@ -17,8 +17,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from proxy.store.archives import SWIFT_MARKER_TYPE
 from proxy.store.version_names import NULL, id_of
+from proxy.store.writes.archives import SWIFT_MARKER_TYPE
 from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, Verdict, decide
 from storage_node.timestamp import from_microseconds
 

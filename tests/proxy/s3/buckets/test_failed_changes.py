@@ -7,11 +7,11 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from proxy.s3.objects.unfinished import Unfinished
-from proxy.store import catalogs
+from proxy.store.bucket_settings.settings import POLICY
+from proxy.store.listings import catalogs
 from proxy.store.model import ContainerNotEmpty, NameInvalid, PutObjectRequest, Unavailable
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas import quorum
-from proxy.store.settings import POLICY
 from proxy.store.streams import BytesBody
 from replicator.copying.catalog_plan import Verdict, plan_catalog, restored
 from storage_node.wire.operations import DeleteCatalog, GetCatalog, JoinCatalog, PutCatalog

@@ -12,10 +12,10 @@ import trio
 
 from proxy.removal.deleted_accounts import DeletedAccounts
 from proxy.s3.buckets.expiration import Expiration
-from proxy.store.lifecycle import LIFECYCLE, Rule, pack
+from proxy.store.bucket_settings.lifecycle import LIFECYCLE, Rule, pack
+from proxy.store.bucket_settings.settings import WRITE_ACL
 from proxy.store.model import ObjectLocked, PutObjectRequest, StoreError
 from proxy.store.names import ObjectName
-from proxy.store.settings import WRITE_ACL
 from storage_node.timestamp import wall_clock_us
 from tests.proxy.s3.client import S3Client, S3World
 from tests.proxy.store.test_store import Body

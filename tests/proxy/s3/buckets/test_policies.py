@@ -7,7 +7,7 @@ import hashlib
 import json
 
 from proxy.http.message import Refusal, Request
-from proxy.store.settings import READ_ACL
+from proxy.store.bucket_settings.settings import READ_ACL
 from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp
 from tests.proxy.s3.client import Answer, S3Client, S3World

@@ -13,7 +13,7 @@ from botocore.serialize import create_serializer
 from proxy.reports.notifier import Notifier
 from proxy.reports.senders import Endpoint
 from proxy.s3.buckets import lifecycle, stored_documents
-from proxy.store.lifecycle import LIFECYCLE
+from proxy.store.bucket_settings.lifecycle import LIFECYCLE
 from tests.proxy.s3.steps import keep_versions
 
 TAGS = [{"Key": "z", "Value": ""}, {"Key": "a", "Value": "1"}]

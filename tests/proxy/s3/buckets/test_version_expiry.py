@@ -11,10 +11,10 @@ import trio
 
 import storage_node.timestamp
 from proxy.s3.buckets.expiration import Expiration
-from proxy.store.leftover_segments import Take
-from proxy.store.lifecycle import DAY_US, LIFECYCLE, Rule, pack
+from proxy.store.bucket_settings.lifecycle import DAY_US, LIFECYCLE, Rule, pack
 from proxy.store.model import ListedObject, ListQuery
 from proxy.store.names import ObjectName
+from proxy.store.writes.leftover_segments import Take
 from ringstead.services.daemons.store_daemons import mend_row
 from storage_node.timestamp import wall_clock_us
 from tests.proxy.s3.buckets.test_object_lock import ACCOUNT, LOCKED, default, put, retention

@@ -7,9 +7,9 @@ import pytest
 from proxy.removal.expiry import Expiry
 from proxy.s3.acls import Acls
 from proxy.s3.buckets.expiration import Expiration
+from proxy.store.bucket_settings.lifecycle import DAY_US
 from proxy.store.expired_copies import RECEIPT_S, store_receipt
-from proxy.store.expiry_queue import SHARD_COUNT
-from proxy.store.lifecycle import DAY_US
+from proxy.store.listings.expiry_queue import SHARD_COUNT
 from proxy.store.model import Unavailable
 from tests.proxy.removal.test_expiry import take
 from tests.proxy.s3.buckets.test_versioning import ENABLED

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from proxy.http.message import BodyTimeout
-from proxy.store.settings import READ_ACL
+from proxy.store.bucket_settings.settings import READ_ACL
 from tests.proxy.s3.client import Answer, S3Client, S3World
 
 LARGE = bytes(range(256)) * 4096 * 2

@@ -17,11 +17,11 @@ from proxy.store.bucket_names import BucketNames
 from proxy.store.entry import pack_meta
 from proxy.store.model import NoSuchContainer, PutObjectRequest, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.part_owners import certain_rows
 from proxy.store.replicas.locking import Hold
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.store.upload_names import marker_key, part_name, parts_container
+from proxy.store.writes.part_owners import certain_rows
 from storage_node.wire.operations import Operation, PutObject, UnlockObject
 from tests.proxy.s3.client import Answer, S3Client
 from tests.proxy.s3.objects.test_multipart import begin, finish, send
@@ -87,9 +87,9 @@ class World:
 
 @pytest.fixture
 async def world(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
-    monkeypatch.setattr("proxy.store.part_owners._LOCK_WAITS_S", (0,))
+    monkeypatch.setattr("proxy.store.writes.part_owners._LOCK_WAITS_S", (0,))
     monkeypatch.setattr("proxy.store.replicas.locking.SPARE_S", 60)
-    monkeypatch.setattr("proxy.store.leftover_segments.LeftoverSegments._clear_noted", _nothing)
+    monkeypatch.setattr("proxy.store.writes.leftover_segments.LeftoverSegments._clear_noted", _nothing)
     async with site_of() as site:
         made = World(site)
         made.main = await made.proxy()

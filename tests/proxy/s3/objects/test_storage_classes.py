@@ -11,7 +11,7 @@ import trio
 from proxy.s3.buckets.expiration import Expiration
 from proxy.s3.settings import PART_BYTES_MIN
 from proxy.store.bodies.owners import Use, use_of
-from proxy.store.lifecycle import DAY_US
+from proxy.store.bucket_settings.lifecycle import DAY_US
 from proxy.store.policies.policy import Storage, StoragePolicy
 from proxy.store.store import ObjectStore
 from ring.layouts import Layout

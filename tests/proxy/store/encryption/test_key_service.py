@@ -11,11 +11,11 @@ import msgpack
 import pytest
 import trio
 
-from proxy.store.containers import CACHE_S
 from proxy.store.encryption.key_service import KEYRING, KeyService
 from proxy.store.encryption.keyring import name_of, unseal
 from proxy.store.encryption.secret_copies import COPIES
 from proxy.store.envelope import ENCRYPTION, BucketEncryption, Encryption, Mode, pack_bucket_encryption
+from proxy.store.listings.containers import CACHE_S
 from proxy.store.model import (
     EncryptionRefused,
     KeyDisabled,

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from proxy.store.events.targets import Target
+from proxy.store.listings.row_table import RowTable
 from proxy.store.model import Unavailable
-from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 from ringstead.control_data.store_records import read_records, write_record
 from storage_node.wire.operations import PutRow
@@ -32,7 +32,7 @@ def fails_on_a(store: ObjectStore) -> Iterator[None]:
         raise Unavailable
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("proxy.store.containers.write", only_on_a)
+        patch.setattr("proxy.store.listings.containers.write", only_on_a)
         with pytest.raises(Unavailable):
             yield
 

@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from proxy.monitoring.health.watch import HealthWatch
+from proxy.store.bucket_settings.settings import ENABLED, VERSIONING
 from proxy.store.model import PutObjectRequest
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.quorum import write_newest
-from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from storage_node.cluster_time import MajorityClock

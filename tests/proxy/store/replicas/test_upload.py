@@ -12,7 +12,7 @@ from proxy.store.replicas.sender import ROUND_BYTES, SMALL_BYTES, _joined
 from proxy.store.replicas.upload import _frames
 from storage_node.wire.bulk import CHUNK_BYTES
 from tests.proxy.store.test_store import ACCOUNT
-from tests.proxy.store.test_versions import get, put
+from tests.proxy.store.writes.test_versions import get, put
 from tests.support.small_cluster import small_cluster
 
 SIZES = st.integers(0, 3 * CHUNK_BYTES) | st.integers(0, 200)

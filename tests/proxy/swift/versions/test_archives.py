@@ -9,12 +9,12 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from proxy.store.archives import SWIFT_MARKER_TYPE
+from proxy.store.bucket_settings.grants import ACL
+from proxy.store.bucket_settings.settings import ARCHIVE, POLICY
 from proxy.store.envelope import Encryption, Mode
-from proxy.store.grants import ACL
 from proxy.store.model import NoSuchObject, PutObjectRequest, Unavailable
-from proxy.store.settings import ARCHIVE, POLICY
 from proxy.store.streams import BytesBody
+from proxy.store.writes.archives import SWIFT_MARKER_TYPE
 from storage_node.wire.operations import SMALL_BYTES_MAX
 from tests.proxy.s3.client import s3_world
 from tests.proxy.swift.conftest import Body, Cloud

@@ -10,7 +10,7 @@ from proxy.store.model import Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas import newest_version
 from proxy.store.replicas.newest import find_version
-from proxy.store.versions import Versions
+from proxy.store.writes.versions import Versions
 from proxy.swift import app
 from proxy.swift.version_ids import coarse
 from proxy.swift.versions import deleting, restoring

@@ -11,12 +11,12 @@ import pytest
 import trio
 
 from proxy.removal.expiry import Expiry
+from proxy.store.bucket_settings.object_lock import LEGAL_HOLD, OBJECT_LOCK, ON
+from proxy.store.bucket_settings.settings import ENABLED, POLICY, SUSPENDED, VERSIONING
+from proxy.store.listings.version_listing import ListedVersion, list_versions
 from proxy.store.model import ListQuery, Unavailable
 from proxy.store.names import ObjectName
-from proxy.store.object_lock import LEGAL_HOLD, OBJECT_LOCK, ON
 from proxy.store.replicas.locking import Hold
-from proxy.store.settings import ENABLED, POLICY, SUSPENDED, VERSIONING
-from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import id_of
 from proxy.swift.app import SwiftApp
 from proxy.swift.version_ids import parse_version

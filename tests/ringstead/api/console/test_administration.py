@@ -14,7 +14,7 @@ from proxy.identity.access_keys import KeyLimits
 from proxy.identity.directory_store import read_directory
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import UnknownAccessKey
-from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
+from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from ringstead.api.console.app import ROUTES
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.service.volumes import CreateVolume

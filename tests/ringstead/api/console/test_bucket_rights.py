@@ -12,8 +12,8 @@ from starlette.requests import Request
 from proxy.access.authorization import Action, Resource, Who, may
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import BadCredentials
+from proxy.store.bucket_settings.settings import POLICY, ContainerSettings
 from proxy.store.policies.policy import StoragePolicy
-from proxy.store.settings import POLICY, ContainerSettings
 from ring.layouts import Layout
 from ringstead.api.console.admin import bucket_users
 from ringstead.api.console.buckets import browser, pages

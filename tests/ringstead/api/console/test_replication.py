@@ -13,7 +13,7 @@ from proxy.sites import work
 from proxy.sites.link_run import SiteSettings
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
-from proxy.store.site_rules import Link, Rule
+from proxy.store.bucket_settings.site_rules import Link, Rule
 from replicator.pace import Pace
 from ringstead.api.console import site_links
 from ringstead.api.console.buckets import bucket

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from proxy.conversion.progress import BucketConversions
 from proxy.store.bucket_names import BucketNames
-from proxy.store.lifecycle import LIFECYCLE, Rule, Transition, pack
+from proxy.store.bucket_settings.lifecycle import LIFECYCLE, Rule, Transition, pack
 from proxy.store.policies.policy import StoragePolicy
 from ring.layouts import Layout
 from tests.ringstead.api.console.visitor import new_visitor

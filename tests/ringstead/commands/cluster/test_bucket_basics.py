@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from proxy.store.settings import SOURCE
+from proxy.store.bucket_settings.settings import SOURCE
 from ringstead.cli import cli
 from ringstead.commands.access import with_store
 from tests.support.cluster import TestCluster

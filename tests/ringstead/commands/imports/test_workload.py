@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from proxy.s3.buckets.expiration import Expiration
-from proxy.store.lifecycle import DAY_US
+from proxy.store.bucket_settings.lifecycle import DAY_US
 from proxy.store.store import ObjectStore
 from ringstead.cli import cli
 from ringstead.commands.access import Target, open_cluster

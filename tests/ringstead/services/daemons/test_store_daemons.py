@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from proxy.removal.deleted_accounts import DeletedAccounts
-from proxy.store.accounts import DELETED_ACCOUNTS
 from proxy.store.bucket_names import BucketNames
+from proxy.store.listings.accounts import DELETED_ACCOUNTS
 from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount, NoSuchObject, PutObjectRequest, StoreError
 from proxy.store.names import RESERVED_ACCOUNT, account_key, container_key
 from proxy.store.store import ObjectStore

@@ -11,8 +11,8 @@ import trio
 from proxy.migration.sources import SourceBucket
 from proxy.sites.errors import RemoteError
 from proxy.sites.transport import Body, Reply
+from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.model import ObjectInfo
-from proxy.store.site_rules import Link
 from proxy.store.store import ObjectStore
 from ringstead.commands.cluster.bucket_compare import compare_link
 from tests.proxy.s3.client import Answer

@@ -1,0 +1,1 @@
+"""A container's settings as values, and the decisions that follow from them."""

@@ -1,0 +1,1 @@
+"""Reads objects: their preconditions, links and bytes."""

@@ -1,0 +1,1 @@
+"""Writes and deletes objects, with their versions and parts."""
