@@ -44,7 +44,7 @@ class _Work:
         self.done = trio.Event()
 
     async def run(self) -> None:
-        """Do it. Raises nothing but cancellation."""
+        """Raises nothing but cancellation."""
         try:
             self._outcome = await self._work()
         except Exception as error:

@@ -49,7 +49,6 @@ class Pausable:
 
     @property
     def paused(self) -> bool:
-        """Whether work is paused."""
         return not self._running.is_set()
 
     def pause(self) -> None:
@@ -58,7 +57,6 @@ class Pausable:
             self._running = trio.Event()
 
     def resume(self) -> None:
-        """Continue."""
         self._running.set()
 
     async def hold(self) -> None:
@@ -78,7 +76,6 @@ class Pace(Pausable):
 
     @property
     def rate_per_s(self) -> float:
-        """How much a second."""
         return self._rate_per_s
 
     @rate_per_s.setter

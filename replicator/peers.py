@@ -122,12 +122,12 @@ class Peers:
 
     @property
     def ring(self) -> Ring:
-        """The newest ring."""
+        """The newest ring in force."""
         return self.rings[0]
 
     @property
     def local(self) -> tuple[Peer, ...]:
-        """Those on this machine."""
+        """The peers on this machine."""
         return tuple(peer for peer in self.by_id.values() if peer.reader is not None)
 
     @property

@@ -44,7 +44,6 @@ class Retries(Generic[K]):
         self._failed: dict[K, _Failed] = {}
 
     def __len__(self) -> int:
-        """How many those are."""
         return len(self._failed)
 
     def __iter__(self) -> Iterator[K]:

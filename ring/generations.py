@@ -114,7 +114,7 @@ class Generations:
     """The rings in force at a path, as last looked at."""
 
     def __init__(self, path: Path) -> None:
-        """Load them. Raises OSError, RingFileError."""
+        """Load the rings. Raises OSError, RingFileError."""
         self.path = path
         self._watched = path, moving_dir(path)
         self._seen: object = None

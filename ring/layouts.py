@@ -58,7 +58,7 @@ class Layout:
 
     @property
     def width(self) -> int:
-        """Fragments in all."""
+        """The total number of fragments."""
         return self.data_count + self.parity_count
 
     @property
@@ -108,7 +108,7 @@ class Groups:
 
     @classmethod
     def of(cls, ring: Ring) -> Groups:
-        """Those of a ring's disks."""
+        """The placement groups of a ring's disks."""
         return cls(ring.disks, ring.seed)
 
     def home(self, group: int) -> tuple[Device, ...]:

@@ -82,7 +82,7 @@ class LocalTime:
         return self._wall_us()
 
     def report(self) -> ClockReport:
-        """The machines' offsets."""
+        """The offsets of the machines' clocks."""
         return ClockReport({}, 0)
 
 

@@ -45,7 +45,6 @@ def record_key_of(key: bytes) -> bytes:
 
 
 def is_fragment(key: bytes) -> bool:
-    """Whether this is a fragment's key."""
     return key.startswith(FRAGMENT_MARK)
 
 

@@ -148,7 +148,7 @@ class SignedUrl(NamedTuple):
 
 
 class Who(NamedTuple):
-    """Who asks."""
+    """The sender of a request."""
 
     user: User | None
     """None: nobody in particular."""

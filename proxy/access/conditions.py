@@ -256,8 +256,6 @@ _BY_LOWER_CASE: Final = {name.lower(): name for name in (*_OPERATORS, "Null")}
 
 
 class Key(NamedTuple):
-    """A condition key."""
-
     kind: str
     read: Callable[[Context], Value]
     actions: frozenset[Action] | None = None

@@ -47,7 +47,7 @@ class Right(Enum):
 
     @property
     def label(self) -> str:
-        """For lists."""
+        """The text that lists show."""
         return self.name.lower().replace("_", " ")
 
     @property

@@ -84,8 +84,6 @@ class Entry:
 
 
 class AuditLog:
-    """The audit log of one cluster."""
-
     def __init__(self, store: ObjectStore) -> None:
         self._catalogs = store.catalogs
         self._now_us = store.now_us

@@ -90,7 +90,6 @@ class Conversion:
 
 
 def pack_conversion(conversion: Conversion) -> bytes:
-    """The stored form."""
     return json.dumps({**asdict(conversion), "policy": pack_policy(conversion.policy)}).encode()
 
 

@@ -34,24 +34,19 @@ class NoBody:
 
     @property
     def length(self) -> int | None:
-        """0."""
         return 0
 
     async def read(self) -> bytes:
-        """b""."""
         return b""
 
     @property
     def finished(self) -> bool:
-        """True: there is nothing to read."""
         return True
 
     def can_be_drained(self, bytes_max: int) -> bool:
-        """True: there is nothing to drain."""
         return True
 
     async def drain(self, bytes_max: int) -> bool:
-        """Nothing to do."""
         return True
 
 
@@ -162,7 +157,7 @@ class LengthBody(_Body):
 
     @property
     def finished(self) -> bool:
-        """All of it was read."""
+        """Whether the whole body was read."""
         return not self._left
 
     def can_be_drained(self, bytes_max: int) -> bool:
@@ -190,7 +185,6 @@ class ChunkedBody(_Body):
 
     @property
     def length(self) -> int | None:
-        """None: nobody knows."""
         return None
 
     async def read(self) -> bytes:
@@ -233,7 +227,7 @@ class ChunkedBody(_Body):
 
     @property
     def finished(self) -> bool:
-        """All of it was read."""
+        """Whether the whole body was read."""
         return self._decoder.done
 
     def can_be_drained(self, bytes_max: int) -> bool:

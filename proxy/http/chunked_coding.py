@@ -30,8 +30,6 @@ TRAILER_LINE: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t\x20-\x7e\x80
 
 
 class Expecting(IntEnum):
-    """What comes next."""
-
     SIZE = 0
     PAYLOAD = 1
     PAYLOAD_END = 2
@@ -40,8 +38,6 @@ class Expecting(IntEnum):
 
 
 class ChunkedDecoder:
-    """Decodes one body."""
-
     __slots__ = ("_body_bytes_max", "_buffer", "_expecting", "_total_bytes", "_trailer_bytes", "payload_left")
 
     def __init__(self, body_bytes_max: int) -> None:
@@ -55,7 +51,6 @@ class ChunkedDecoder:
 
     @property
     def done(self) -> bool:
-        """The body is complete."""
         return self._expecting is Expecting.NOTHING
 
     @property

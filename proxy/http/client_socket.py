@@ -190,7 +190,7 @@ class ClientSocket:
         return sent
 
     async def send(self, data: bytes | memoryview) -> None:
-        """All of it. Raises `ReadsTooSlowly`, `ClientGone`."""
+        """Send all of the data. Raises `ReadsTooSlowly`, `ClientGone`."""
         if self.budget < 0:
             await self.step_back()
         sent = self.give(data)

@@ -62,11 +62,11 @@ class Caller(Protocol):
 
     @property
     def full_name(self) -> str:
-        """For logs and events."""
+        """The caller's name in logs and events."""
 
     @property
     def account(self) -> str:
-        """Their own."""
+        """The caller's own account."""
 
 
 class Request:

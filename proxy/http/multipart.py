@@ -19,7 +19,7 @@ _LINE_END: Final = b"\r\n"
 
 
 class Pieces(Protocol):
-    """A body."""
+    """A body that is read piece by piece."""
 
     async def read(self) -> bytes:
         """The next piece; b"" at the end."""

@@ -125,7 +125,6 @@ class HttpServer:
         )
 
     def statistics(self) -> HttpStatistics:
-        """As of now."""
         counters = self._counters
         return HttpStatistics(
             connections=len(self._connections),

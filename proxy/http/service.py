@@ -19,7 +19,7 @@ Meter: TypeAlias = Callable[[str, str, int, int], None]
 
 
 def no_meter(account: str, method: str, received_bytes: int, sent_bytes: int) -> None:
-    """Counts nothing."""
+    """The meter of a server that counts nothing."""
 
 
 class AccessLog(Protocol):

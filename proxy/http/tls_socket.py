@@ -137,7 +137,6 @@ class TlsClientSocket(ClientSocket):
             await self.step_back()
 
     async def park_for_body(self) -> None:
-        """See `ClientSocket`."""
         if not self._rest:
             await super().park_for_body()
 
@@ -194,7 +193,6 @@ class TlsClientSocket(ClientSocket):
         await super().linger(bytes_max)
 
     def close(self, reset: bool = False) -> None:
-        """See `ClientSocket`."""
         if not reset:
             self._tls.try_end()
         super().close(reset)

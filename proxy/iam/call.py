@@ -63,7 +63,6 @@ class Call:
 
     @property
     def now_us(self) -> int:
-        """Microseconds since 1970."""
         return int(self.context.now_s * 1_000_000)
 
     def require(self, arn: str, action: str = "") -> None:

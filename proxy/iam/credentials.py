@@ -146,7 +146,6 @@ async def _delete_profile(call: Call) -> None:
 
 
 def operations() -> dict[str, Operation]:
-    """All of them, by name."""
     return {
         "CreateAccessKey": Operation(_create_key, IamUser),
         "UpdateAccessKey": Operation(_update_key, IamUser, "AccessKeyId Status"),

@@ -183,7 +183,6 @@ async def _summary(call: Call) -> Result:
 
 
 def operations() -> dict[str, Operation]:
-    """All of them, by name."""
     settings = "Description MaxSessionDuration"
     new_role = f"RoleName Path Tags PermissionsBoundary AssumeRolePolicyDocument {settings}"
     found = {

@@ -260,7 +260,6 @@ async def _list_versions(call: Call) -> Result:
 
 
 def operations() -> dict[str, Operation]:
-    """All of them, by name."""
     filters = f"PathPrefix PolicyUsageFilter {PAGING}"
     found = {
         "CreatePolicy": Operation(

@@ -128,7 +128,6 @@ class Parameters:
         return value
 
     def path(self, name: str, default: str = "/") -> str:
-        """An entity's path."""
         value = self.text(name, default, 512)
         if not _PATH.fullmatch(value):
             raise invalid(f"{name} must begin and end with / and consist of printable ASCII characters.")
@@ -184,7 +183,6 @@ class Parameters:
 
 
 def render(root: str, service: str, content: Result) -> bytes:
-    """A whole answer."""
     namespace = f"https://{service}.amazonaws.com/doc/{VERSIONS[service]}/"
     return f'{DECLARATION}<{root} xmlns="{namespace}">{_content(content)}</{root}>'.encode()
 

@@ -77,7 +77,6 @@ async def _update_thumbprints(call: Call) -> None:
 
 
 def operations(issuers: Issuers) -> dict[str, Operation]:
-    """All of them, by name."""
     new = "Url ClientIDList ThumbprintList Tags"
     return {
         "CreateOpenIDConnectProvider": Operation(partial(_create, issuers), Provider, new, creates=True),

@@ -50,11 +50,10 @@ class SessionTags:
 
     @property
     def condition_keys(self) -> dict[str, Value]:
-        """For `Context.given`."""
+        """The tags as keys for `Context.given`."""
         return {**request_keys(self.pairs), "sts:transitivetagkeys": tuple(self.transitive_keys) or None}
 
     def applied_to(self, session: Session) -> Session:
-        """The session with these tags."""
         return replace(session, tags=dict(self.pairs), transitive_keys=self.transitive_keys)
 
 

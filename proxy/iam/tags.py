@@ -16,7 +16,6 @@ TAGS_MAX: Final = 50
 
 
 def requested_tags(parameters: Parameters) -> list[tuple[str, str]]:
-    """The parameter Tags."""
     names = parameters.members("Tags", ".Key", chars_max=128)
     return list(zip(names, parameters.members("Tags", ".Value", "", 256), strict=True))
 
@@ -72,7 +71,6 @@ async def _list(kind: type[Entity], call: Call) -> Result:
 
 
 def operations() -> dict[str, Operation]:
-    """All of them, by name."""
     found = {}
     for kind in (IamUser, Role, ManagedPolicy, Provider):
         found[f"Tag{NOUNS[kind]}"] = Operation(partial(_tag, kind), kind, "Tags")

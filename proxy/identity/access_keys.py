@@ -96,7 +96,6 @@ class AccessKey:
         return not self.disabled and not self.has_expired(now_us)
 
     def has_expired(self, now_us: float) -> bool:
-        """Whether its time is over."""
         return 0 < self.expires_us <= now_us
 
 

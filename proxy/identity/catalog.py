@@ -82,15 +82,12 @@ class Catalog:
     regions: Mapping[str, Region] = field(default_factory=dict)
 
     def service(self, key: str) -> Service:
-        """A stored service."""
         return _entry(self.services, key, "service")
 
     def endpoint(self, key: str) -> Endpoint:
-        """A stored endpoint."""
         return _entry(self.endpoints, key, "endpoint")
 
     def region(self, key: str) -> Region:
-        """A stored region."""
         return _entry(self.regions, key, "region")
 
     def with_service(self, service: Service, built_in: BuiltIn) -> Catalog:
@@ -142,7 +139,6 @@ class Catalog:
         )
 
     def without_endpoint(self, key: str) -> Catalog:
-        """The catalog without an endpoint."""
         self.endpoint(key)
         return replace(self, endpoints={one.id: one for one in self.endpoints.values() if one.id != key})
 

@@ -38,8 +38,6 @@ class Passkey:
 
 @dataclass(frozen=True, slots=True)
 class ConsoleProfile:
-    """One user's."""
-
     totp_secret: str = field(default="", repr=False)
     """In base32; empty without an authenticator app."""
     totp_step: int = 0
@@ -62,7 +60,7 @@ class ConsoleProfile:
         return bool(self.totp_secret or self.passkeys)
 
     def signed_out(self) -> ConsoleProfile:
-        """With all sessions ended."""
+        """The profile with all sessions ended."""
         return replace(self, generation=self.generation + 1, ended_sessions={})
 
     def reset(self) -> ConsoleProfile:

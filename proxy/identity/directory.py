@@ -122,7 +122,7 @@ class ManagedPolicy(Entity):
 
     @property
     def document(self) -> str:
-        """The one in force."""
+        """The policy document that is in force."""
         return self.versions[self.default_version].document
 
 
@@ -206,7 +206,6 @@ class Directory:
         return [group for group in map(self.entities.get, user.groups) if isinstance(group, Group)]
 
     def arn(self, entity: Entity) -> str:
-        """An entity's ARN."""
         project = "aws" if isinstance(entity, ManagedPolicy) and entity.built_in else self.project
         return f"arn:aws:iam::{project}:{entity.kind}{entity.path}{entity.name}"
 
@@ -215,7 +214,6 @@ class Directory:
         return replace(self, entities={**self.entities, entity.id: entity})
 
     def without(self, entity: Entity) -> Directory:
-        """The directory without an entity."""
         return replace(self, entities={id_: one for id_, one in self.entities.items() if id_ != entity.id})
 
 

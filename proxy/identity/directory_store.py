@@ -76,7 +76,6 @@ async def change_directory(
 
 
 async def all_directories(store: ObjectStore) -> list[Directory]:
-    """The directories of all projects."""
     return [await read_directory(store, name) for name in await store.records.etags(RESERVED_ACCOUNT, DIRECTORIES)]
 
 

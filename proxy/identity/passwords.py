@@ -54,7 +54,6 @@ class Passwords:
         self._known: dict[bytes, float] = {}
 
     async def hash(self, password: str, salt: bytes) -> bytes:
-        """A password's hash."""
         return await trio.to_thread.run_sync(_scrypt, _clear(password), salt, limiter=self._hashing)
 
     async def matches(self, password: str, salt: bytes = bytes(16), expected: bytes = b"") -> bool:
@@ -117,7 +116,7 @@ def _network(client: str) -> str:
 
 
 def _scrypt(password: bytes, salt: bytes) -> bytes:
-    """16 MiB and about 40 ms."""
+    """One hash takes 16 MiB and about 40 ms."""
     return hashlib.scrypt(password, salt=salt, n=1 << 14, r=8, p=1, maxmem=64 * 1024 * 1024, dklen=32)
 
 

@@ -111,7 +111,6 @@ class Trust:
     """How many more tokens it gives; None: any number."""
 
     def has_expired(self, now_s: float) -> bool:
-        """Whether its time is over."""
         return 0 < self.expires_s <= now_s
 
 
@@ -141,8 +140,6 @@ class ApplicationCredential:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """See the module."""
-
     domain: str = DEFAULT_DOMAIN
     description: str = ""
     default_project: str = ""
@@ -180,11 +177,9 @@ class Profile:
         return is_active and self.direct_role(home) not in (None, ProjectRole.GUEST, ProjectRole.READER)
 
     def credential(self, credential_id: str) -> ApplicationCredential | None:
-        """The application credential with this ID."""
         return next((one for one in self.credentials if one.id == credential_id), None)
 
     def trust(self, trust_id: str) -> Trust | None:
-        """The trust with this ID."""
         return next((one for one in self.trusts if one.id == trust_id), None)
 
     def without_project(self, project: str) -> Profile:

@@ -27,7 +27,7 @@ class ProjectBucket(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Of the bucket."""
+        """The name of the bucket."""
         return self.row.name.decode()
 
 

@@ -60,7 +60,6 @@ class Projects:
         return [registry.project(name) for name in sorted(names.union(registry.projects, [DEFAULT_PROJECT]))]
 
     async def get(self, name: str) -> Project:
-        """One project."""
         if not await self._identity.users.has_project(name):
             raise NotFound(f"there is no project {name!r}")
         return (await self._identity.registry(fresh=True)).project(name)

@@ -79,12 +79,12 @@ class Project:
 
     @property
     def state(self) -> str:
-        """For lists."""
+        """The text that lists show."""
         return "deleting" if self.deleting else "enabled" if self.enabled else "disabled"
 
     @property
     def label(self) -> str:
-        """For lists that go by ID."""
+        """The project's label in lists that go by ID."""
         return f"{self.name} (renamed to {self.renamed_to})" if self.renamed_to else self.name
 
 

@@ -90,7 +90,6 @@ class Trusts:
         return trustor, _trust_in(trustor, trust_id)
 
     async def all(self) -> list[Trust]:
-        """The trusts of all users."""
         return [trust for record in await self._identity.users.all() for trust in record.profile.trusts]
 
     async def delete(self, trust_id: str) -> None:

@@ -46,7 +46,7 @@ class IdentityError(Exception):
 
 
 class UnknownUser(IdentityError):
-    """No such user."""
+    """The user does not exist."""
 
 
 class UnknownAccessKey(UnknownUser):
@@ -380,7 +380,6 @@ def without_key(record: UserRecord, access_key: str) -> tuple[tuple[str, bytes],
 
 
 def encode_record(record: UserRecord) -> bytes:
-    """A record as it is stored."""
     user = record.user
     keys = [(record.access_key(name), secret) for name, secret in record.secret_keys]
     stored: dict[str, Any] = {

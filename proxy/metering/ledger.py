@@ -40,7 +40,7 @@ Accounts = Callable[[], Awaitable[Iterable[str]]]
 
 @dataclass(slots=True)
 class AccountUsage:
-    """Of one account in a period."""
+    """The usage of one account in a period."""
 
     traffic: Traffic = Traffic()  # noqa: RUF009 (a tuple)
     byte_hours: int = 0

@@ -45,13 +45,13 @@ class SourceBucket:
 
     @property
     def host(self) -> str:
-        """The Host header."""
+        """The value of the Host header."""
         server = urlsplit(self.url).netloc
         return f"{self.bucket}.{server}" if self.host_style and self.bucket else server
 
     @property
     def root(self) -> str:
-        """The bucket's path."""
+        """The path of the bucket's URL."""
         path = urlsplit(self.url).path
         return path if self.host_style else f"{path}/{quote(self.bucket)}"
 
@@ -64,7 +64,7 @@ def seal(source: SourceBucket, cluster_key: bytes, account: str, container: byte
 
 
 def unseal(text: str, cluster_key: bytes, account: str, container: bytes) -> SourceBucket:
-    """The reverse. Raises SourceUnavailable."""
+    """The reverse of `seal`. Raises SourceUnavailable."""
     try:
         data = base64.b64decode(text)
         clear = Sealer(cluster_key, _PURPOSE).open(data, container_key(account, container))

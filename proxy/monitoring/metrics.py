@@ -356,7 +356,6 @@ class _Left(Collector):
         self._families += [family for family in families if legacy and family.name in RENAMED]
 
     def collect(self) -> Iterator[Metric]:
-        """Each family once."""
         for family in self._families:
             labels = sorted({label for labels, _ in family.samples for label in labels})
             make = CounterMetricFamily if family.kind == COUNTER else GaugeMetricFamily

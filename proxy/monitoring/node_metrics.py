@@ -47,7 +47,6 @@ class Family:
     samples: list[tuple[Mapping[str, str], float]] = field(default_factory=list)
 
     def add(self, value: float, **labels: str) -> None:
-        """One more figure."""
         self.samples.append((labels, float(value)))
 
 

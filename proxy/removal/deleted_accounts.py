@@ -61,15 +61,13 @@ Note = Callable[[int, int], None]
 
 
 class DeletedAccount(NamedTuple):
-    """A deleted account."""
-
     account: str
     timestamp: int
     sub_timestamp: int
 
     @property
     def name(self) -> bytes:
-        """The row's name."""
+        """The name of the account's row."""
         return self.account.encode()
 
     @property

@@ -128,7 +128,6 @@ class AccessLogs:
 
 
 def line(visit: Visit, sent_bytes: int, ended_us: int) -> bytes:
-    """A request's line."""
     request, response = visit.request, visit.response
     account, bucket, key = visit.target
     headers, parameters = request.headers, parse_query(request.query)

@@ -40,8 +40,6 @@ class Activity:
         self.logs = AccessLogs(store, settings.region)
 
     def of_s3(self, handler: Handler) -> Handler:
-        """The S3 dialect, watched."""
-
         def target(request: Request) -> ObjectName:
             host = request.headers.get(b"host")
             bucket, key = split_target(host, request.path, self._settings.host_suffixes)
@@ -50,8 +48,6 @@ class Activity:
         return self._watched("REST", handler, target)
 
     def of_swift(self, handler: Handler) -> Handler:
-        """The Swift dialect, watched."""
-
         def target(request: Request) -> ObjectName:
             account, container, name = [*unquote_to_bytes(request.path).split(b"/", 4), b"", b"", b""][2:5]
             return ObjectName(account.decode("utf-8", "replace"), container, name)
@@ -59,8 +55,6 @@ class Activity:
         return self._watched("SWIFT", handler, target)
 
     def of_websites(self, websites: Websites) -> Handler:
-        """Websites, watched."""
-
         def target(request: Request) -> ObjectName:
             return ObjectName("", websites.bucket_of(request), unquote_to_bytes(request.path[1:]))
 

@@ -78,11 +78,10 @@ class Sender(Protocol):
         """Raises NotDelivered."""
 
     def close(self) -> None:
-        """Never raises."""
+        """Close the connection. Never raises."""
 
 
 def sender_for(endpoint: Endpoint) -> Sender:
-    """By the URL's scheme."""
     return _Broker(endpoint) if urlsplit(endpoint.url).scheme.startswith("amqp") else _Webhook(endpoint)
 
 

@@ -34,7 +34,6 @@ class ShownGrant:
     """For display."""
 
     def render(self) -> str:
-        """The Grant element."""
         if self.grantee.startswith((GROUPS, LOG_DELIVERY)):
             grantee = f'<Grantee {_INSTANCE} xsi:type="Group">{element("URI", self.grantee)}</Grantee>'
         else:

@@ -109,7 +109,7 @@ def _request(parameters: Mapping[str, str], marker: bytes, after: bytes, **more:
 
 
 def parse_list_v1(parameters: Mapping[str, str]) -> ListRequest:
-    """ListObjects. Raises InvalidArgument."""
+    """Raises InvalidArgument."""
     marker = text_parameter(parameters, "marker")
     return _request(parameters, marker, marker)
 
@@ -129,7 +129,7 @@ def parse_list_v2(parameters: Mapping[str, str]) -> ListRequest:
 
 
 def parse_list_versions(parameters: Mapping[str, str]) -> ListRequest:
-    """ListObjectVersions. Raises InvalidArgument."""
+    """Raises InvalidArgument."""
     marker = text_parameter(parameters, "key-marker")
     version_id_marker = parameters.get("version-id-marker", "")
     if version_id_marker and not marker:
@@ -213,7 +213,6 @@ def _prefix_v1(request: ListRequest) -> str:
 
 
 def render_list_v1(bucket: bytes, request: ListRequest, listing: ObjectListing, owner: str) -> bytes:
-    """The answer of ListObjects."""
     parts = document_head(bucket, request, _prefix_v1(request))
     parts.append(f"<Marker>{request.name(request.marker)}</Marker>")
     parts.append(f"<IsTruncated>{'true' if listing.truncated else 'false'}</IsTruncated>")
@@ -226,7 +225,6 @@ def render_list_v1(bucket: bytes, request: ListRequest, listing: ObjectListing, 
 def render_list_v2(
     bucket: bytes, request: ListRequest, listing: ObjectListing, owner: str, details: Sequence[str] = ()
 ) -> bytes:
-    """The answer of ListObjectsV2."""
     parts = document_head(bucket, request, request.name(request.query.prefix))
     parts.append(f"<KeyCount>{len(listing.items)}</KeyCount>")
     parts.append(f"<IsTruncated>{'true' if listing.truncated else 'false'}</IsTruncated>")
@@ -241,7 +239,7 @@ def render_list_v2(
 
 
 def listing_headers(container: ContainerInfo) -> HeaderList:
-    """Of a page of objects or versions. One that a minority gave says so."""
+    """The headers of a page of objects or versions. One that a minority gave says so."""
     return (
         [CONTENT_TYPE, (b"x-ringstead-consistency", b"degraded")] if container.consistency.degraded else [CONTENT_TYPE]
     )

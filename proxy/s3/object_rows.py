@@ -46,7 +46,6 @@ def elements(
 
 
 def element_of(item: ListedObject, form: str, name: Callable[[bytes], str]) -> str:
-    """One object."""
     date = iso_date(microseconds(item.timestamp))
     checksum = _checksum(item.checksum_algorithm)
     return form % (name(item.name), date, item.etag, checksum, item.size_bytes, item.storage_class or STANDARD)

@@ -42,8 +42,6 @@ _TARGET: Final = re.compile(r"[\w.~%-]+/[\w.~%/-]+", re.ASCII)
 
 
 class Extras(NamedTuple):
-    """Of one request."""
-
     items: Metadata = NO_METADATA
     ciphertext: Ciphertext | None = None
     """Of its body. At the start of an upload only the envelope counts."""

@@ -51,8 +51,6 @@ XML_THREAD_BYTES_MIN = 64 * 1024
 
 @dataclass(frozen=True, slots=True)
 class S3Settings:
-    """Settings of the S3 dialect."""
-
     region: str = "us-east-1"
     """The region that this cluster says it is."""
     host_suffixes: tuple[str, ...] = ("localhost",)

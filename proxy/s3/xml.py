@@ -77,7 +77,6 @@ def long_document(name: str, before: str, rows: list[bytes], behind: str) -> byt
 
 
 def element(name: str, text: str) -> str:
-    """One element with text."""
     return f"<{name}>{text.translate(_ESCAPES)}</{name}>"
 
 

@@ -41,8 +41,6 @@ class Finding(StrEnum):
 
 
 class Compared(NamedTuple):
-    """One version."""
-
     key: bytes
     version_id: str
     finding: Finding

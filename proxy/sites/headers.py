@@ -42,7 +42,7 @@ def content_headers(info: ObjectInfo) -> dict[str, str]:
 
 
 def description_headers(info: ObjectInfo) -> dict[str, str]:
-    """The same with the tags."""
+    """The headers that describe an object, including its tags."""
     headers = content_headers(info)
     if TAGGING in info.metadata:
         headers["x-amz-tagging"] = urlencode(unpack_tags(info.metadata[TAGGING]), quote_via=quote)
@@ -90,7 +90,7 @@ def headers_of_locks(locks: Metadata) -> dict[str, str]:
 
 
 def locks_in(headers: Mapping[str, str]) -> dict[str, str]:
-    """The reverse, from a response."""
+    """The locks that a response's headers state."""
     locks = {LEGAL_HOLD: headers.get(HOLD.decode(), "")}
     if (mode := headers.get(MODE.decode(), "")).isalpha() and (until_us := moment(headers.get(UNTIL.decode(), ""))):
         locks[RETENTION] = pack_retention(Retention(mode, until_us))

@@ -51,8 +51,6 @@ Take: TypeAlias = Callable[[float], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class SiteSettings:
-    """How one node replicates."""
-
     interval_s: float = 1.0
     comparison_interval_s: float = 86_400.0
     retry_s: float = 30.0

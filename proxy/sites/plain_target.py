@@ -38,7 +38,6 @@ class PlainTarget(Target):
     """See Target."""
 
     def key_obstacle(self, key: bytes) -> str:
-        """See Target."""
         return key_obstacle(key, exact_keys=self.state.exact_keys)
 
     def expected(self, key: bytes, items: list[Item]) -> list[Item]:
@@ -51,7 +50,6 @@ class PlainTarget(Target):
         return [item for item in items if not (key.endswith(b"/") and is_merged(item))]
 
     async def find(self, key: bytes, send: Sequence[Item], history: History) -> tuple[list[Copy], str]:
-        """See Target."""
         known = {one for copy in history.copies.values() for one in copy.remote_ids} - {NULL}
         reply = await self.head(key)
         current = stored_by(reply) if reply else Stored("", "")
@@ -71,7 +69,6 @@ class PlainTarget(Target):
         return [copy_of(item, Stored(row.version_id, row.etag), current=False) for item, row in pairs], current.etag
 
     async def send(self, key: bytes, item: Item, current_etag: str) -> Copy:
-        """See Target."""
         if obstacle := _obstacle(item.info):
             raise SiteError(obstacle)
         if self.state.versioning and not self.state.exact_keys and key.endswith(b"/") and item.info.size_bytes:
@@ -101,7 +98,6 @@ class PlainTarget(Target):
         return copy_of(item, stored, current=True)
 
     async def update(self, key: bytes, item: Item, copy: Copy) -> bool:
-        """See Target."""
         there = await self.head(key, copy.remote_ids[-1])
         if there is None or stored_by(there).etag != copy.remote_etag:
             return False
@@ -121,7 +117,6 @@ class PlainTarget(Target):
         return True
 
     async def cover(self, key: bytes, copy: Copy) -> None:
-        """See Target."""
         there = await self.head(key)
         if there is not None and stored_by(there) == (copy.remote_ids[-1], copy.remote_etag):
             await self._delete_current(key, copy.remote_etag, accept=(404,))
@@ -135,7 +130,6 @@ class PlainTarget(Target):
         return await self.client.request("DELETE", key)
 
     def ids_of(self, copy: Copy) -> Sequence[str]:
-        """See Target."""
         return copy.remote_ids
 
     async def _unknown_versions(self, key: bytes, known: set[str], count_max: int) -> list[SourceRow]:

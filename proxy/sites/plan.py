@@ -49,8 +49,6 @@ class Item:
 
 @dataclass(slots=True)
 class Plan:
-    """What to do."""
-
     forget: list[Copy] = field(default_factory=list)
     """Their versions are deleted, and they stay at the target."""
     delete: list[Copy] = field(default_factory=list)
@@ -63,7 +61,7 @@ class Plan:
 
 
 def wanted(link: Link, key: bytes, history: History) -> list[Item]:
-    """The oldest first."""
+    """The items that the target should have, oldest first."""
     items = []
     for version, info in history.versions.items():
         if (rule := link.rule_for(key, info)) is not None:
@@ -104,7 +102,7 @@ def came_from(target: TargetState, info: ObjectInfo) -> bool:
 
 
 def headers_digest(info: ObjectInfo) -> int:
-    """Of what S3 can't change in a stored version."""
+    """A digest of what S3 can't change in a stored version."""
     items = sorted(pair for pair in description_of(info.metadata).items() if pair[0] != TAGGING)
     return xxh3_64_intdigest(ascii((info.content_type, items)).encode())
 

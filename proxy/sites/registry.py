@@ -34,7 +34,7 @@ _VERSION: Final = 1
 
 
 class Remote(NamedTuple):
-    """Another S3 server."""
+    """Another S3 server, to which buckets are replicated."""
 
     name: str
     url: str
@@ -82,7 +82,6 @@ class Contents:
         return replace(self, remotes={**self.remotes, remote.name: remote._replace(projects=tuple(sorted(projects)))})
 
     def pack(self) -> bytes:
-        """As it is stored."""
         packed: bytes = msgpack.packb((_VERSION, list(self.remotes.values()), list(self.links.values())))
         return packed
 
@@ -105,7 +104,7 @@ class Registry:
         self._known = "", Contents()
 
     async def read(self) -> Contents:
-        """By a majority."""
+        """Read the registry from a majority."""
         etag, contents = self._known
         record = await self._records.read(RECORD, known_etag=etag)
         if record.etag != etag:

@@ -40,7 +40,6 @@ class RingsteadTarget(Target):
         return [], ""
 
     async def send(self, key: bytes, item: Item, current_etag: str) -> Copy:
-        """See Target."""
         mark = self._mark(self._verb, item)
         try:
             if item.info.delete_marker:
@@ -73,14 +72,13 @@ class RingsteadTarget(Target):
         return await self.uploader.upload_ciphertext(key, opened, headers, mark, of_part)
 
     async def _etag_there(self, key: bytes, item: Item) -> str:
-        """Of an earlier copy of a static large object, which may have other parts than the original."""
+        """The etag of an earlier copy of a static large object, which may have other parts than the original."""
         if "-" not in item.info.etag or (reply := await self.head(key, id_of(item.written))) is None:
             return ""
         is_copy = reply.headers.get(REPLICA_HEADER.decode(), "").startswith(id_of(item.written))
         return stored_by(reply).etag if is_copy else ""
 
     def has_same_description(self, info: ObjectInfo, reply: Reply) -> bool:
-        """See Target."""
         needs_encryption = info.envelope is not None and info.customer_envelope is None
         same = fingerprint(info) in reply.headers.get(REPLICA_HEADER.decode(), "").split()
         return same and (ENCRYPTION in reply.headers or not needs_encryption)
@@ -118,7 +116,6 @@ class RingsteadTarget(Target):
         return may_be_null and await self._has_as(key, NULL, item, copy)
 
     def ids_of(self, copy: Copy) -> Sequence[str]:
-        """See Target."""
         return [id_of(copy.written) if self.state.versioning else NULL]
 
     @property

@@ -63,14 +63,11 @@ _SHAPE: Final[Shape] = {
 
 
 class ReplicationSettings:
-    """The operations."""
-
     def __init__(self, sites: Sites) -> None:
         self._sites = sites
         self._store = sites.store
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {
             "DeleteBucketReplication": self.delete,
             "GetBucketReplication": self.get,
@@ -78,7 +75,7 @@ class ReplicationSettings:
         }
 
     async def get(self, call: Call) -> Response:
-        """GetBucketReplication."""
+        """The S3 operation GetBucketReplication."""
         stored = unpack((await self._store.head_container(call.account, call.bucket)).metadata.get(REPLICATION, ""))
         if not stored.links:
             raise S3Error("ReplicationConfigurationNotFoundError", fields=(("BucketName", call.bucket_text),))
@@ -87,7 +84,7 @@ class ReplicationSettings:
         )
 
     async def put(self, call: Call) -> Response:
-        """PutBucketReplication."""
+        """The S3 operation PutBucketReplication."""
         root = await call.document(_ROOT, XML_BODY_BYTES_MAX)
         if len(root) > RULES_MAX + 1:
             raise S3Error("InvalidArgument", f"A bucket may have {RULES_MAX} replication rules at most.")
@@ -110,13 +107,12 @@ class ReplicationSettings:
         return Response(200)
 
     async def delete(self, call: Call) -> Response:
-        """DeleteBucketReplication."""
+        """The S3 operation DeleteBucketReplication."""
         await self._sites.set_links(call.account, call.bucket, (), admin=False)
         return Response(204)
 
 
 def replication_operations(store: ObjectStore, identity: Identity) -> dict[str, Operation]:
-    """For `S3App`."""
     return ReplicationSettings(Sites(store, identity.sealer(SEALING_PURPOSE))).operations()
 
 

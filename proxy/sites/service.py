@@ -264,12 +264,10 @@ class Sites:
         return ActiveLink(entry, source, link, (await self.registry.read()).remotes.get(link.remote))
 
     async def links(self) -> list[ActiveLink]:
-        """Of all buckets."""
         entries = sorted((await self.registry.read()).links.values())
         return [active for entry in entries if (active := await self.active(entry, paused_too=True)) is not None]
 
     async def statuses(self) -> list[LinkStatus]:
-        """Of all buckets."""
         return [await status_of(self.store, active.source, active.link) for active in await self.links()]
 
     async def open_target(self, source: ContainerSettings, link: Link) -> Target:

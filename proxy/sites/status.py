@@ -16,8 +16,6 @@ FAILURES_SHOWN: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class LinkStatus:
-    """One link."""
-
     account: str
     container: bytes
     link: Link
@@ -34,7 +32,7 @@ class LinkStatus:
 
     @property
     def state(self) -> str:
-        """In a word or two."""
+        """The link's state in a word or two."""
         if not self.link.enabled:
             return "paused"
         if self.progress.problem:

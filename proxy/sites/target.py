@@ -118,7 +118,7 @@ class Target(ABC):
         return ObjectName(self.source.account, self.source.container, key)
 
     async def head(self, key: bytes, version_id: str = "") -> Reply | None:
-        """Of a version, or of the current object; None if there is none. A delete marker counts only by its id."""
+        """HEAD of a version, or of the current object; None if there is none. A delete marker counts only by its id."""
         by_id = bool(version_id and self.state.versioning)
         # 400: the id is not of this server's form, because the remote was replaced by another kind.
         query, accept = ({"versionId": version_id}, (400, 404, 405)) if by_id else ({}, (404,))

@@ -69,7 +69,6 @@ class HttpTransport:
         self._idle: list[tuple[float, trio.abc.Stream]] = []
 
     async def send(self, method: str, target: str, headers: Mapping[str, str], body: Body) -> Reply:
-        """See Transport."""
         import httptools  # daemons load it only once a bucket is replicated
 
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
@@ -94,7 +93,6 @@ class HttpTransport:
         return exchange.reply
 
     async def aclose(self) -> None:
-        """See Transport."""
         with trio.CancelScope(shield=True):
             while self._idle:
                 await trio.aclose_forcefully(self._idle.pop()[1])

@@ -52,12 +52,10 @@ class LinkReport:
 
     @property
     def backlog(self) -> int:
-        """The sum of the backlogs."""
         return sum(one.backlog for one in self.enabled)
 
     @property
     def failed_count(self) -> int:
-        """The sum of the failed keys."""
         return sum(one.failed_count for one in self.enabled)
 
     def oldest_s(self, now_us: int) -> float:

@@ -75,7 +75,6 @@ class Ciphertext:
 
 
 def pack_envelope(envelope: Envelope) -> bytes:
-    """An envelope as it is stored."""
     how = envelope.encryption
     key = (how.mode.value, how.key_id, how.context, how.bucket_key, envelope.secret_id)
     packed: bytes = msgpack.packb(

@@ -73,8 +73,6 @@ DEGRADED = Consistency(degraded=True)
 
 @dataclass(frozen=True, slots=True)
 class AccountInfo:
-    """An account's totals and metadata."""
-
     timestamp: int
     container_count: int
     object_count: int
@@ -92,8 +90,6 @@ class AccountInfo:
 
 @dataclass(frozen=True, slots=True)
 class ContainerInfo:
-    """A container's totals and metadata."""
-
     timestamp: int
     """When it was created."""
     object_count: int
@@ -158,7 +154,7 @@ class ObjectInfo:
 
     @property
     def modified_us(self) -> int:
-        """The same in microseconds since 1970."""
+        """The time of modification, in microseconds since 1970."""
         return microseconds(self.modified_timestamp)
 
 

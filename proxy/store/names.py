@@ -59,5 +59,5 @@ class ObjectName(NamedTuple):
 
     @property
     def key(self) -> bytes:
-        """What places it."""
+        """The key that places the object."""
         return b"/".join((b"", self.account.encode(), self.container, self.name))

@@ -45,7 +45,7 @@ def bucket_id(account: str, container: bytes, created: int) -> str:
 
 
 def pack_provenance(provenance: Provenance) -> str:
-    """As metadata and headers have it."""
+    """The provenance as text, for metadata and headers."""
     return ".".join((f"{provenance.timestamp:016x}", *provenance.path))
 
 
@@ -62,7 +62,7 @@ def data_provenance(info: ObjectInfo) -> Provenance:
 
 
 def description_provenance(info: ObjectInfo) -> Provenance:
-    """The same of its description."""
+    """The provenance of the object's description."""
     stored = unpack_provenance(info.metadata[REPLICA_UPDATE]) if REPLICA_UPDATE in info.metadata else None
     return stored or Provenance(max(info.timestamp, info.meta_timestamp))
 

@@ -80,7 +80,7 @@ class BytesStream:
         """All is at hand."""
 
     async def read(self) -> bytes | memoryview:
-        """All of it; then nothing."""
+        """The first read returns all bytes, and later reads none."""
         data, self._data = self._data, b""
         return data
 
@@ -183,7 +183,6 @@ class VersionStream:
             await bulk.aclose()
 
     async def aclose(self) -> None:
-        """Let go of the open source."""
         self._sources.clear()
         self._position = self._stop
         await self._close_source()
@@ -252,7 +251,6 @@ class StreamBody:
 
     @property
     def length(self) -> int | None:
-        """Bytes in all."""
         return self._length
 
     async def read(self) -> bytes:
@@ -275,11 +273,10 @@ class BytesBody:
 
     @property
     def length(self) -> int | None:
-        """Bytes in all."""
         return self._length
 
     async def read(self) -> bytes:
-        """All of it; then b""."""
+        """The first read returns all bytes, and later reads none."""
         data, self._data = self._data, b""
         return data
 
@@ -291,11 +288,9 @@ class EmptyBody:
 
     @property
     def length(self) -> int | None:
-        """None at all: 0."""
         return 0
 
     async def read(self) -> bytes:
-        """The end."""
         return b""
 
 

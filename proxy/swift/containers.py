@@ -81,7 +81,7 @@ async def get_account(service: Service, call: Call) -> Response:
 
 
 async def head_account(service: Service, call: Call) -> Response:
-    """HEAD: 204; 404."""
+    """Answers 204, or 404."""
 
     async def head() -> AccountInfo:
         return await service.store.head_account(call.account)
@@ -197,7 +197,7 @@ async def _with_json(service: Service, call: Call, info: ContainerInfo, document
 
 
 async def head_container(service: Service, call: Call) -> Response:
-    """HEAD: 204; 404."""
+    """Answers 204, or 404."""
     info = await service.store.head_container(call.account, call.container)
     info = await with_bytes_of_versions(service.store, call.account, call.container, info)
     return Response(204, format_headers(call, chosen_format(call)) + _container_headers(call, info))

@@ -73,7 +73,6 @@ def reason(status: int) -> str:
 
 
 def page(status: int) -> bytes:
-    """The HTML page of a status."""
     return f"<html><h1>{escape(reason(status))}</h1><p>{escape(PAGES.get(status, ''))}</p></html>".encode()
 
 

@@ -14,7 +14,7 @@ _ALLOW = (b"Allow", b"GET, HEAD, OPTIONS")
 
 
 async def answer_info(service: Service, request: Request, version: str) -> Response:
-    """200; 403, 405."""
+    """Answers 200, or else 403 or 405."""
     if request.method == "OPTIONS":
         return Response(200, [HTML, _ALLOW])
     if request.method not in ("GET", "HEAD"):

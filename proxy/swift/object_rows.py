@@ -35,7 +35,7 @@ JSON_ONLY: Final = frozenset(("symlink_path", "symlink_etag", "symlink_bytes", "
 
 
 def json_page(page: ObjectPage) -> bytes:
-    """The document. Raises CorruptEntry."""
+    """Raises CorruptEntry."""
     names = page.stored.names()
     if not (without(names, _ESCAPED) and all_utf8(names)):
         names = [_inside(name.decode("utf-8", "replace")) for name in names]

@@ -22,7 +22,6 @@ def requested_policy(call: Call) -> str:
 
 
 def policy_name(info: ContainerInfo) -> str:
-    """The name of a container's policy."""
     return name_of(unpack_policy(info.metadata.get(STORAGE_POLICY, "")))
 
 

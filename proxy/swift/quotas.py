@@ -83,7 +83,7 @@ def _changes(headers: Mapping[bytes, bytes], items: tuple[str, str]) -> dict[str
 
 
 def _header(item: str) -> bytes:
-    """`sys:quota-bytes` is `account-quota-bytes`."""
+    """The item's name in headers: `sys:quota-bytes` is `account-quota-bytes`."""
     return b"account-" + item.partition(":")[2].encode()
 
 

@@ -68,7 +68,7 @@ def summary_headers(media_type: str | None) -> HeaderList:
 
 
 def status_line(status: int) -> str:
-    """`404 Not Found`."""
+    """A line such as `404 Not Found`."""
     return f"{status} {reason(status)}"
 
 

@@ -69,7 +69,6 @@ class Concerned(NamedTuple):
 
     @property
     def everyone(self) -> tuple[int, ...]:
-        """Both."""
         return self.primaries + self.others
 
 

@@ -55,8 +55,6 @@ class CatalogState(NamedTuple):
 
 
 class CatalogPlan(NamedTuple):
-    """What to do about one catalog."""
-
     verdict: Verdict
     joined: CatalogState
     lacking: tuple[int, ...]
@@ -70,12 +68,11 @@ class CatalogPlan(NamedTuple):
 
 
 def is_live(catalog: Catalog) -> bool:
-    """Whether it exists for clients."""
+    """Whether the catalog exists for clients."""
     return catalog.created_timestamp > catalog.deleted_timestamp
 
 
 def life_of(catalog: Catalog) -> Life:
-    """A replica's times."""
     return Life(catalog.created_timestamp, catalog.deleted_timestamp, catalog.touched_timestamp)
 
 
@@ -175,8 +172,6 @@ def restored(found: Collection[Catalog], timestamp: int) -> CatalogState:
 
 
 class RowPlan(NamedTuple):
-    """What to do about one row."""
-
     newest: Row
     lacking: tuple[int, ...]
     """Primaries that answered and have it older or not at all."""

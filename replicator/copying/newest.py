@@ -46,8 +46,6 @@ class Copy(NamedTuple):
 
 
 class ObjectPlan(NamedTuple):
-    """What to do about one object."""
-
     newest: Entry
     holders: tuple[int, ...]
     """Devices that hold exactly that entry."""

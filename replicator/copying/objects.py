@@ -65,7 +65,7 @@ class Manner:
 
     @classmethod
     def at(cls, now_us: int, settle_s: float, *, takeover: bool, full: frozenset[int] = frozenset()) -> Manner:
-        """For a pass that begins now."""
+        """The settings for a pass that begins now."""
         before = from_microseconds(max(0, now_us - int(settle_s * 1_000_000)))
         return cls(before, takeover, from_microseconds(now_us + FUTURE_US), full)
 

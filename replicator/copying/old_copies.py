@@ -91,7 +91,7 @@ class OldCopies:
 
     @property
     def devices(self) -> frozenset[int]:
-        """Their ids, as of now."""
+        """The current ids of the devices."""
         return frozenset(number for number, peer in self._peers.by_id.items() if peer.client.old_copy)
 
     def judge(self, space: int, hash_: bytes, answered: Collection[int], latest: int) -> Judgement:

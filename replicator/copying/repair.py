@@ -73,7 +73,7 @@ class FragmentPace:
     device: int
 
     async def after_read(self, size_bytes: int) -> None:
-        """So many bytes were read."""
+        """Called after `size_bytes` were read."""
         await self.throttle.take(self.device, size_bytes)
 
     async def before_write(self, device: int, size_bytes: int) -> None:

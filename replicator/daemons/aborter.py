@@ -48,11 +48,11 @@ class Held(Protocol):
 
     @property
     def upload_count(self) -> int:
-        """Those that are not finished."""
+        """The number of unfinished uploads."""
 
     @property
     def size_bytes(self) -> int:
-        """Of their parts."""
+        """The total size of the uploads' parts."""
 
     @property
     def aborted(self) -> int:
@@ -74,8 +74,6 @@ class Uploads(Protocol):
 
 @dataclass(frozen=True)
 class AborterSettings:
-    """When, and how fast."""
-
     age_s: float = 7 * 86_400.0
     """From an upload's last part to its end."""
     interval_s: float = 10.0
@@ -134,7 +132,6 @@ class Aborter:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         return Daemon(
             name="aborter",
             text="Aborts abandoned multipart uploads, and counts the bytes of unfinished ones.",
@@ -148,7 +145,6 @@ class Aborter:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         await look_every(self.settings.interval_s, self.look, task_status)
 
     async def look(self) -> None:

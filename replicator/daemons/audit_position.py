@@ -61,7 +61,7 @@ def load_position(root: Path) -> AuditPosition:
 
 
 def save_position(root: Path, position: AuditPosition) -> None:
-    """Durably. Raises OSError."""
+    """Save the position durably. Raises OSError."""
     content = {
         "version": VERSION,
         "space": int(position.space),

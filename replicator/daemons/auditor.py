@@ -88,8 +88,6 @@ log = structlog.get_logger("replicator.daemons.auditor")
 
 @dataclass(frozen=True)
 class AuditorSettings:
-    """How fast, and how often."""
-
     entries_per_s: float = 2_000.0
     """Objects, tombstones, rows and catalogs looked at, over all devices."""
     bytes_per_s: float = 32.0 * MIB
@@ -202,11 +200,9 @@ class Auditor:
         self.entries_pace.pause()
 
     def resume(self) -> None:
-        """Let it go on."""
         self.entries_pace.resume()
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         pace, throttle = self.entries_pace, self.throttle
         return Daemon(
             name="auditor",

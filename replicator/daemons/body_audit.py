@@ -75,7 +75,6 @@ class BodyAudit:
         """What the files list; None until they were read."""
 
     async def run(self) -> None:
-        """Work until cancelled."""
         while True:
             await self.look()
             await next_poll(LOOK_S)

@@ -43,8 +43,6 @@ RETRY_MAX_S: Final = 30.0
 
 @dataclass(frozen=True)
 class CollectorSettings:
-    """How often, how patient, how fast."""
-
     interval_s: float = 1.0
     """Between two looks at the notes."""
     sweep_interval_s: float = 86_400.0
@@ -99,8 +97,6 @@ class _Pending:
 
 
 class Collector:
-    """One node's collector."""
-
     def __init__(self, peers: Peers, bodies: Bodies, settings: CollectorSettings = CollectorSettings()) -> None:
         self._peers, self._bodies = peers, bodies
         self.settings = settings
@@ -133,12 +129,10 @@ class Collector:
         self._sweep_pace.pause()
 
     def resume(self) -> None:
-        """Go on."""
         self._pace.resume()
         self._sweep_pace.resume()
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         return Daemon(
             name="collector",
             text="Frees the fragments of deleted and replaced objects, and of uploads that never finished.",
@@ -155,7 +149,6 @@ class Collector:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         self._due = [(-math.inf, body_id) for body_id in sorted(self._pending)]  # a failure may have lost some
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sweep_for_ever)

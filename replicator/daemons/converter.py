@@ -51,8 +51,6 @@ class Conversions(Protocol):
 
 @dataclass(frozen=True)
 class ConverterSettings:
-    """How soon, and how fast."""
-
     interval_s: float = 5.0
     bytes_per_s: float = 64.0 * 1024 * 1024
     sweep_interval_s: float = 86_400.0
@@ -110,7 +108,7 @@ class Converter:
         self._worker = QueueWorker(self, described, now_us)
 
     def statistics(self) -> ConverterStatistics:
-        """As of the last look."""
+        """The statistics as of the last poll."""
         return ConverterStatistics(
             **self._worker.statistics()._asdict(),
             waiting=sum(count for count, _ in self._queued.values()),
@@ -121,7 +119,6 @@ class Converter:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         worker = self._worker.daemon()
 
         def pause() -> None:
@@ -143,7 +140,6 @@ class Converter:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._worker.run)
             task_status.started()

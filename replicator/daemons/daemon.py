@@ -39,7 +39,7 @@ class DaemonStatistics(Protocol):
 
     @property
     def paused(self) -> bool:
-        """Whether it is held."""
+        """Whether the daemon is paused."""
 
     def _asdict(self) -> dict[str, Any]: ...
 
@@ -68,7 +68,6 @@ class Rate:
 
     @classmethod
     def of(cls, pace: Pace, name: str, text: str) -> Rate:
-        """The rate of a pace."""
         return cls(name, text, lambda: pace.rate_per_s, lambda value: setattr(pace, "rate_per_s", value))
 
 

@@ -81,8 +81,6 @@ class Queue(Protocol):
 
 @dataclass(frozen=True)
 class ExpirerSettings:
-    """How soon, and how fast."""
-
     interval_s: float = 5.0
     """Between two looks at the queue: an object is gone at most so long after its time, and the time that the work takes."""
     objects_per_s_max: float = 200.0
@@ -150,7 +148,6 @@ class Expirer:
         self._look_s = 0.0
 
     def statistics(self) -> ExpirerStatistics:
-        """As of now."""
         waiting = {**{place.name: place.due_s for place in self._retries}, **self._working}
         oldest_s = max(0.0, self._now_us() / 1e6 - self.settings.delay_s - min(waiting.values())) if waiting else 0.0
         return ExpirerStatistics(
@@ -168,7 +165,6 @@ class Expirer:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         return Daemon(
             name="expirer",
             text="Deletes expired objects (X-Delete-At).",
@@ -182,7 +178,6 @@ class Expirer:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         await look_every(self.settings.interval_s, self.look, task_status)
 
     async def look(self) -> None:

@@ -145,8 +145,6 @@ class Transitions(Protocol):
 
 @dataclass(frozen=True)
 class LifecycleSettings:
-    """When, and how fast."""
-
     day_s: float = 86_400.0
     interval_s: float = 10.0
     """Between two looks for new rules."""
@@ -305,7 +303,6 @@ class Lifecycle:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         return Daemon(
             name="lifecycle",
             text="Applies the lifecycle rules of buckets once a day.",
@@ -328,12 +325,10 @@ class Lifecycle:
             pace.pause()
 
     def resume(self) -> None:
-        """Let them go on."""
         for pace in (self.pace, self.row_pace, self.byte_pace):
             pace.resume()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         async with trio.open_nursery() as nursery:
             task_status.started()
             converting = False

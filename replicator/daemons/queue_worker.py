@@ -87,7 +87,7 @@ class QueueWorker:
         self._failed = 0
 
     def statistics(self) -> WorkerStatistics:
-        """As of the last look."""
+        """The statistics as of the last poll."""
         now_us = self._now_us()
         return WorkerStatistics(
             backlog=sum(count for count, _ in self._waiting.values()),
@@ -98,7 +98,6 @@ class QueueWorker:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         settings = self._settings
         return Daemon(
             name=settings.name,
@@ -113,7 +112,6 @@ class QueueWorker:
         )
 
     async def run(self) -> None:
-        """Work until cancelled."""
         slots = trio.CapacityLimiter(self._settings.parallel)
         async with trio.open_nursery() as nursery:
             while True:

@@ -39,7 +39,7 @@ class DeletedAccount(Protocol):
 
     @property
     def account(self) -> str:
-        """Its name."""
+        """The name of the account."""
 
     @property
     def deleted_us(self) -> int:
@@ -64,8 +64,6 @@ class DeletedAccounts(Protocol):
 
 @dataclass(frozen=True)
 class ReaperSettings:
-    """When, and how fast."""
-
     delay_s: float = 86_400.0
     """From an account's deletion to the removal of what it held."""
     interval_s: float = 30.0
@@ -115,7 +113,6 @@ class Reaper:
         self._accounts = self._containers = self._objects = self._failed = 0
 
     def statistics(self) -> ReaperStatistics:
-        """As of now."""
         now_s = self._now_us() / 1e6
         return ReaperStatistics(
             backlog=len(self._due),
@@ -130,7 +127,6 @@ class Reaper:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         return Daemon(
             name="reaper",
             text="Removes the contents of deleted accounts after a delay.",
@@ -144,7 +140,6 @@ class Reaper:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         await look_every(self.settings.interval_s, self.look, task_status)
 
     async def look(self) -> None:

@@ -53,8 +53,6 @@ RELIST_SHARE: Final = 0.1
 
 @dataclass(frozen=True)
 class RebuilderSettings:
-    """How often, how soon, how fast."""
-
     interval_s: float = 10.0
     """Between the beginnings of two rounds."""
     settle_s: float = 5.0
@@ -145,7 +143,7 @@ class PlacementGroups(Protocol):
         """A value that changes when a device comes or goes, and when the rings change."""
 
     def epochs(self) -> tuple[int, ...]:
-        """Of the rings in force, newest first."""
+        """The epochs of the rings in force, newest first."""
 
     async def is_empty(self) -> bool:
         """Whether there is no fragment that a ring move would have to wait for."""
@@ -171,7 +169,7 @@ class Work:
         self._since_s = math.inf
 
     def begin(self) -> None:
-        """A round begins."""
+        """Called when a round begins."""
         self.changed, self._since_s = trio.Event(), trio.current_time()
 
     async def step(self) -> bool:
@@ -181,7 +179,7 @@ class Work:
         return not self.changed.is_set() and not self.pause.paused
 
     async def after_read(self, size_bytes: int) -> None:
-        """So many bytes were read."""
+        """Called after `size_bytes` were read."""
         self.read_bytes += size_bytes
         await self.step()
 
@@ -301,7 +299,6 @@ class Rebuilder:
         return (self._epochs == self._groups.epochs() and in_place_s >= since_s) or await self._groups.is_empty()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
             task_status.started()

@@ -79,8 +79,6 @@ log = structlog.get_logger("replicator.daemons.reclaimer")
 
 @dataclass(frozen=True)
 class ReclaimSettings:
-    """When, and how fast."""
-
     age_s: float = 14 * 86_400.0
     """Younger tombstones stay: longer than a pass of the auditor, which mends listings that still show what is deleted."""
     interval_s: float = 3_600.0
@@ -137,7 +135,6 @@ class Reclaimer:
         """Of those that wait: the earliest timestamp; 0 if none does."""
 
     def statistics(self) -> ReclaimStatistics:
-        """As of now."""
         oldest_us = microseconds(self._oldest) + int(self.settings.age_s * 1_000_000)
         return ReclaimStatistics(
             backlog=self._waiting,
@@ -153,7 +150,6 @@ class Reclaimer:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         pace = self.pace
         return Daemon(
             name="reclaimer",

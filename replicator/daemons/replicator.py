@@ -68,8 +68,6 @@ log = structlog.get_logger("replicator")
 
 @dataclass(frozen=True)
 class ReplicatorSettings:
-    """How often, how fast, how careful."""
-
     interval_s: float = 10.0
     """Between the beginnings of two rounds."""
     settle_s: float = 5.0
@@ -224,7 +222,6 @@ class Replicator:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         throttle = self.throttle
         return Daemon(
             name="replicator",
@@ -252,7 +249,6 @@ class Replicator:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_returns)
             task_status.started()

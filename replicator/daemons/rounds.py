@@ -85,8 +85,6 @@ class Compared(NamedTuple):
 
 
 class Round(NamedTuple):
-    """How a round went."""
-
     cells: int
     """Compared, over all spaces."""
     differing: int
@@ -137,7 +135,7 @@ class Rounds:
 
     @property
     def membership(self) -> Membership:
-        """Of the rings in force."""
+        """The membership of the rings in force."""
         epochs = [ring.epoch for ring in self._peers.rings]
         if self._membership is None or epochs != self._epochs:
             self._membership, self._epochs = Membership(self._peers.rings), epochs

@@ -151,7 +151,6 @@ class Updater:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it."""
         look, update = self.look_pace, self.update_pace
         return Daemon(
             name="updater",
@@ -174,12 +173,10 @@ class Updater:
         self.update_pace.pause()
 
     def resume(self) -> None:
-        """Let both go on."""
         self.look_pace.resume()
         self.update_pace.resume()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
         self._watches = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._update_for_ever)

@@ -36,7 +36,7 @@ class TierDispersion:
 
     @property
     def part_count(self) -> int:
-        """Replicas in it."""
+        """The number of replicas in the tier."""
         return sum(index * count for index, count in enumerate(self.counts))
 
     @property

@@ -40,7 +40,7 @@ class Change:
 
     @property
     def moved(self) -> NDArray[np.bool_]:
-        """Which entries change."""
+        """A mask of the entries that change."""
         moved: NDArray[np.bool_] = self.before != self.after
         return moved
 

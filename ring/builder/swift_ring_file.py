@@ -276,7 +276,6 @@ class _Writer:
         return len(_GZIP_HEAD) + self.packed.tell(), self.plain.tell()
 
     def piece(self, data: bytes) -> None:
-        """Write compressed."""
         deflater = zlib.compressobj(_LEVEL, zlib.DEFLATED, -zlib.MAX_WBITS)
         self.plain.write(data)
         self.packed.write(deflater.compress(data) + deflater.flush(zlib.Z_FULL_FLUSH))

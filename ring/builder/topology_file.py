@@ -95,7 +95,6 @@ class Settings:
 
     @property
     def part_count(self) -> int:
-        """How many partitions there are."""
         return 1 << self.part_power
 
     @property

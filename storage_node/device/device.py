@@ -126,7 +126,7 @@ class Device:
         replayed_notes: list[str],
         wall_us: Callable[[], int] = wall_clock_us,
     ) -> None:
-        """Use Device.open."""
+        """Callers use `Device.open` instead."""
         self.path = Path(parts.layout.root)
         self.name = parts.identity.name
         self.uuid = parts.identity.uuid
@@ -546,7 +546,6 @@ class Device:
             return Status.CORRUPT
 
     def statistics(self) -> Statistics:
-        """The device's figures."""
         parts = self._parts
         state, counters = parts.state, parts.state.counters
         try:
@@ -677,7 +676,6 @@ class Device:
 
     @property
     def has_fragments(self) -> bool:
-        """Whether it stores any."""
         return next(self._parts.fresh_view().entries(Space.FRAGMENT, b"", None), None) is not None
 
     @property

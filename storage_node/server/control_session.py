@@ -97,7 +97,6 @@ class ControlSession:
         self._taken_s = 0.0
 
     def start(self) -> None:
-        """Begin to serve."""
         self._connection.start()
 
     @property
@@ -107,13 +106,13 @@ class ControlSession:
         return bool(waiting) and not self._connection.closed
 
     def quiesce(self) -> None:
-        """Read nothing more."""
+        """Stop reading from the client."""
         self._quiet = True
         if not self._connection.closed:
             self._connection.pause_reading()
 
     def close(self) -> None:
-        """Idempotent."""
+        """Closing twice is harmless."""
         self._connection.close()
 
     @property

@@ -166,7 +166,7 @@ class GroupCommit:
         self._bell.ring()
 
     async def wait_published(self) -> None:
-        """Until the next group is published."""
+        """Wait until the next group is published."""
         await self._published.park()
 
     async def run(self) -> None:
@@ -263,7 +263,6 @@ class GroupCommit:
             self._thread_since_s = 0.0
 
     def _take(self) -> tuple[list[DeviceWrite], list[tuple[Sink, int]]]:
-        """The next group."""
         operations, sinks = self._operations, self._sinks
         count = len(operations)
         if count > self._settings.batch_operations_max or self._pending_bytes > self._settings.batch_bytes_max:

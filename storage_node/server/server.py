@@ -210,7 +210,6 @@ class StorageServer:
         return any(version < protocol for version in self._control.values())
 
     def statistics(self) -> ServerStatistics:
-        """The server's figures."""
         return ServerStatistics(
             len(self._control),
             len(self._bulk),

@@ -141,7 +141,6 @@ class BulkPool:
         self._vacate(connection)
 
     def discard(self, connection: _BulkConnection) -> None:
-        """Close it."""
         connection.transport.close()
         self._vacate(connection)
 

@@ -77,7 +77,7 @@ class Burst:
 
 
 class Bursts:
-    """Those of one transfer."""
+    """The bursts of one transfer."""
 
     __slots__ = ("_since_s",)
 

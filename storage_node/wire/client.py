@@ -205,7 +205,6 @@ class DeviceClient:
 
     @property
     def address(self) -> str:
-        """Where the device's server is."""
         return self._peer.address
 
     @property
@@ -220,7 +219,7 @@ class DeviceClient:
 
     @property
     def waiting_bytes(self) -> int:
-        """Of the requests that are not answered yet."""
+        """The size of the requests that are not answered yet."""
         return self._waiting_bytes
 
     @property

@@ -83,7 +83,6 @@ class Connection:
         """Since the start: changes when the peer takes what it is sent."""
 
     def start(self) -> None:
-        """Begin to serve."""
         self._hub.register(self._fd, self)
         self.on_ready(READABLE)  # TLS may hold something already, of which epoll knows nothing
 
@@ -152,7 +151,6 @@ class Connection:
         self._wait_for(self._events & ~READABLE)
 
     def resume_reading(self) -> None:
-        """Read again."""
         self._reading = True
         self._wait_for(self._events | READABLE)
 
@@ -168,7 +166,7 @@ class Connection:
             self._shut()
 
     def on_ready(self, events: int) -> None:
-        """The hub's call."""
+        """Called by the hub when the socket is ready."""
         if events & WRITABLE:
             self._send_backlog()
         if events & READABLE and not self.closed:

@@ -65,9 +65,7 @@ class Hub(Protocol):
         """Counts up about every TICK_S while the hub runs."""
         ...
 
-    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled."""
-        ...
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None: ...
 
     def close(self) -> None:
         """Let go of what it holds. After run() has ended; idempotent."""
@@ -104,7 +102,7 @@ class Hub(Protocol):
         ...
 
     def remove_tick(self, function: Callable[[], bool | None]) -> None:
-        """No more. Idempotent."""
+        """Removing a function twice is harmless."""
         ...
 
 
@@ -131,14 +129,12 @@ class EpollHub(trio.abc.Instrument):
 
     @property
     def ticks(self) -> int:
-        """See Hub."""
         if self._rests_since_s is None:
             return self._ticks
         rested = round((self._now_s() - self._rests_since_s) / TICK_S)
         return self._ticks + min(rested, REST_TICKS)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """See Hub."""
         if self.running:
             raise RuntimeError("the hub runs already")
         self.running = True
@@ -154,44 +150,36 @@ class EpollHub(trio.abc.Instrument):
             self.running = False
 
     def close(self) -> None:
-        """See Hub."""
         self._epoll.close()
 
     def register(self, fd: int, handler: Handler, events: int = READABLE) -> None:
-        """See Hub."""
         self._epoll.register(fd, events)
         self._handlers[fd] = handler
 
     def change(self, fd: int, events: int) -> None:
-        """See Hub."""
         self._epoll.modify(fd, events)
 
     def unregister(self, fd: int) -> None:
-        """See Hub."""
         del self._handlers[fd]
         self._epoll.unregister(fd)
 
     def call_later(self, function: Callable[[], None], *, first: bool = False) -> None:
-        """See Hub."""
         if first:
             self._later.insert(0, function)
         else:
             self._later.append(function)
 
     def call_after_input(self, function: Callable[[], None]) -> bool:
-        """See Hub."""
         if self._after_input is None:
             return False
         self._after_input.append(function)
         return True
 
     def add_tick(self, function: Callable[[], bool | None]) -> None:
-        """See Hub."""
         self._on_tick[function] = None
         self._tick_wanted.set()
 
     def remove_tick(self, function: Callable[[], bool | None]) -> None:
-        """See Hub."""
         self._on_tick.pop(function, None)
 
     def before_io_wait(self, timeout: float) -> None:

@@ -42,8 +42,6 @@ class ServerSettings:
 
 @dataclass(frozen=True, slots=True)
 class ClientSettings:
-    """How a client treats one device."""
-
     in_flight_max: int = 8192
     """Requests that wait for an answer; more are answered BUSY."""
     in_flight_bytes_max: int = 64 * MIB

@@ -156,13 +156,13 @@ class Listener(Protocol):
     """One address at which a server listens."""
 
     async def wait(self) -> None:
-        """Until somebody has connected."""
+        """Wait until somebody has connected."""
 
     def try_accept(self) -> Transport | None:
         """Who has connected, or None for nobody (any more). Raises OSError, of one connection or of the process."""
 
     def close(self) -> None:
-        """Idempotent."""
+        """Closing twice is harmless."""
 
 
 class SocketListener:

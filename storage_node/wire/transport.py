@@ -41,7 +41,7 @@ class Transport(Protocol):
         ...
 
     def fileno(self) -> int:
-        """For epoll."""
+        """The file descriptor, for epoll."""
         ...
 
     def try_receive(self, bytes_max: int) -> bytes | None:
@@ -66,11 +66,11 @@ class Transport(Protocol):
         ...
 
     async def wait_readable(self) -> None:
-        """Until try_receive would give something."""
+        """Wait until try_receive would give something."""
         ...
 
     async def wait_writable(self) -> None:
-        """Until try_send would take something."""
+        """Wait until try_send would take something."""
         ...
 
     def shut_down(self) -> None:
@@ -78,13 +78,11 @@ class Transport(Protocol):
         ...
 
     def close(self) -> None:
-        """Idempotent."""
+        """Closing twice is harmless."""
         ...
 
 
 class SocketTransport:
-    """A plain socket."""
-
     __slots__ = ("_sock",)
 
     def __init__(self, sock: socket.socket) -> None:
@@ -94,7 +92,6 @@ class SocketTransport:
         """Nothing to agree on."""
 
     def fileno(self) -> int:
-        """For epoll."""
         return self._sock.fileno()
 
     def try_receive(self, bytes_max: int) -> bytes | None:
@@ -127,7 +124,6 @@ class SocketTransport:
 
     @property
     def holds_output(self) -> bool:
-        """Never."""
         return False
 
     async def wait_readable(self) -> None:
@@ -144,7 +140,6 @@ class SocketTransport:
             self._sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Idempotent."""
         if self._sock.fileno() >= 0:
             trio.lowlevel.notify_closing(self._sock)
             self._sock.close()
@@ -209,7 +204,6 @@ class TlsTransport:
         return False
 
     def fileno(self) -> int:
-        """For epoll."""
         return self._socket.fileno()
 
     def try_receive(self, bytes_max: int) -> bytes | None:
@@ -333,7 +327,7 @@ async def receive_into(transport: Transport, buffers: Sequence[memoryview]) -> i
 
 
 async def send_all(transport: Transport, data: Buffer) -> None:
-    """Send all of it. Raises OSError."""
+    """Raises OSError."""
     count = transport.try_send(data)
     if count < len(data) or transport.holds_output:
         rest = memoryview(data)[count:]

@@ -67,7 +67,7 @@ class BodyCounts(NamedTuple):
 
     @classmethod
     def of_daemons(cls, daemons: Mapping[str, Any]) -> BodyCounts:
-        """Of one node, from what its daemons' process answers to `status`."""
+        """The counts of one node, from what its daemons' process answers to `status`."""
         names = ("rebuilder", "converter", "auditor")
         rebuilder, converter, auditor = (daemons.get(name, {}).get("statistics", {}) for name in names)
         return cls.total([{**rebuilder, "unconverted": converter.get("backlog", 0)}, auditor])
@@ -79,7 +79,7 @@ class BodyCounts(NamedTuple):
 
     @property
     def text(self) -> str:
-        """Those that are not zero."""
+        """The counts that are not zero."""
         parts = (
             (self.degraded, "body lacks a fragment", "bodies lack a fragment"),
             (self.critical, "has none to spare", "have none to spare"),
@@ -111,7 +111,7 @@ class Census:
         return sorted({*(one.layout for one in self.spreads), *(one.layout for one in self.policies)}, key=str)
 
     def held_by(self, device: int) -> Held:
-        """Of all layouts together."""
+        """What a device holds, over all layouts."""
         own = [held for (number, _), held in self.held.items() if number == device]
         return Held(sum(one.fragment_count for one in own), sum(one.size_bytes for one in own))
 
@@ -169,7 +169,7 @@ class LayoutHealth:
 
     @property
     def title(self) -> str:
-        """`archive (4+2)`."""
+        """A title such as `archive (4+2)`."""
         return f"{', '.join(self.policies)} ({self.layout})" if self.policies else str(self.layout)
 
     @property
@@ -192,7 +192,6 @@ class LayoutHealth:
         return "; ".join(said + ["new large objects are stored replicated"] * self.diverted)
 
     def as_json(self) -> dict[str, object]:
-        """For programs."""
         return {
             "layout": str(self.layout),
             "policies": list(self.policies),
@@ -213,7 +212,7 @@ def unit_of(layout: Layout) -> str:
 
 
 def layout_health(census: Census, ring: Ring, states: Mapping[int, DeviceState]) -> tuple[LayoutHealth, ...]:
-    """Of each layout. `ring` is the newest; a device that is not in `states` is down."""
+    """The health of each layout. `ring` is the newest; a device that is not in `states` is down."""
     fewest = census.fewest({number for number, state in states.items() if state.up})
     unreadable = {one.layout for one in census.unreadable(states)}
     lost = {one.layout for one in census.spreads if one.lost}

@@ -24,11 +24,9 @@ class Names:
         self._one_node = len({device.node for device in self._devices}) == 1
 
     def device(self, device: Device) -> str:
-        """One device."""
         return device.name if self._one_node else f"{device.node}/{device.name}"
 
     def zone(self, device: Device) -> str:
-        """The zone that it stands in."""
         return f"z{device.zone}" if self._one_region else f"r{device.region}z{device.zone}"
 
     def domains(self, ids: Collection[int]) -> dict[str, list[int]]:

@@ -33,7 +33,7 @@ from ring.topology import Device
 
 
 class Level(IntEnum):
-    """How bad it is."""
+    """The severity of a problem."""
 
     WELL = 0
     """All data has all its copies, and every device takes writes."""

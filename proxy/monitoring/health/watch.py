@@ -88,7 +88,6 @@ class HealthWatch:
             await next_change(change, LOOK_S, ASK_S if shown else CENSUS_S)
 
     async def look(self) -> None:
-        """Ask the devices, and judge."""
         rings = self._cluster.rings
         states = states_of(self._cluster, await ask_statistics(self._cluster))
         unsettled, problem = await trio.to_thread.run_sync(self._unsettled), self._problem()
@@ -203,7 +202,7 @@ class HealthWatch:
 
 
 def _layout_families(layouts: Sequence[LayoutHealth]) -> list[Family]:
-    """Those that have a sample."""
+    """The metric families that have a sample."""
     families = [
         Family(f"ringstead_layout_{name}", text, GAUGE)
         for name, text in (

@@ -87,7 +87,7 @@ class Checksum(Protocol):
         """Take in the next bytes."""
 
     def digest(self) -> bytes:
-        """Of all bytes so far."""
+        """The checksum of all bytes so far."""
 
 
 class Crc:
@@ -101,11 +101,10 @@ class Crc:
         self._value = 0
 
     def update(self, data: bytes, /) -> None:
-        """Take in the next bytes."""
         self._value = self._function(data, self._value)
 
     def digest(self) -> bytes:
-        """Of all bytes so far, big-endian."""
+        """The checksum of all bytes so far, big-endian."""
         return self._value.to_bytes(DIGEST_BYTES[self.name], "big")
 
 
@@ -119,11 +118,10 @@ class XxHash:
         self._hash = _XXHASHES[name]()
 
     def update(self, data: bytes, /) -> None:
-        """Take in the next bytes."""
         self._hash.update(data)
 
     def digest(self) -> bytes:
-        """Of all bytes so far, big-endian."""
+        """The checksum of all bytes so far, big-endian."""
         return self._hash.digest()
 
 
@@ -150,7 +148,7 @@ def digest(name: str, data: bytes) -> bytes:
 
 
 def encode(raw_digest: bytes) -> str:
-    """The base64 form."""
+    """The digest in base64."""
     return binascii.b2a_base64(raw_digest, newline=False).decode("ascii")
 
 

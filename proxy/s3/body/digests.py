@@ -84,7 +84,6 @@ class DigestingBody:
 
     @property
     def length(self) -> int | None:
-        """As of the body within."""
         return self._body.length
 
     async def read(self) -> bytes:

@@ -47,7 +47,7 @@ class FormReader:
 
     @property
     def length(self) -> int | None:
-        """Of the file: unknown until its end."""
+        """The file's length is unknown until its end."""
         return None
 
     async def read_fields(self) -> dict[str, str]:

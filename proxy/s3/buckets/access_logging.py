@@ -31,17 +31,14 @@ _SHAPE: Final[Shape] = {
 
 
 class AccessLogging:
-    """The operations."""
-
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {"GetBucketLogging": self.get, "PutBucketLogging": self.put}
 
     async def get(self, call: Call) -> Response:
-        """GetBucketLogging."""
+        """The S3 operation GetBucketLogging."""
         return shown(_ROOT, await load(self._store, call, LOGGING))
 
     async def put(self, call: Call) -> Response:

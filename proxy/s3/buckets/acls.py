@@ -33,14 +33,11 @@ _GROUPS = {f"{GROUPS}AllUsers": EVERYBODY, f"{GROUPS}AuthenticatedUsers": USERS}
 
 
 class AclOperations:
-    """The operations on access control lists."""
-
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
         self._acls = Acls(store)
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {
             "GetBucketAcl": self.get_bucket_acl,
             "GetObjectAcl": self.get_object_acl,
@@ -54,7 +51,7 @@ class AclOperations:
         return await self._answer(call, info.metadata, grants(info.metadata))
 
     async def get_object_acl(self, call: Call) -> Response:
-        """The same, of an object."""
+        """The S3 operation GetObjectAcl."""
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
         return await self._answer(call, info.metadata, await self._readers(call))
 

@@ -67,8 +67,6 @@ _LOCATION_CHARS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxy
 
 
 class Buckets:
-    """The operations on buckets."""
-
     def __init__(self, store: ObjectStore, registry: BucketNames, uploads: UploadStore, settings: S3Settings) -> None:
         self._store = store
         self._registry = registry
@@ -123,7 +121,6 @@ class Buckets:
         return found[: query.limit], 0 < query.limit < len(found)
 
     async def create_bucket(self, call: Call) -> Response:
-        """CreateBucket."""
         check_new_bucket(call.bucket)
         metadata = _metadata_of_headers(call) | await self._metadata_of_document(call)
         if not ACL_HEADERS.isdisjoint(call.headers):
@@ -188,7 +185,6 @@ class Buckets:
         return metadata
 
     async def head_bucket(self, call: Call) -> Response:
-        """HeadBucket."""
         info = await self._store.head_container(call.account, call.bucket, totals=False)
         region = info.metadata.get(LOCATION) or self._settings.region
         headers: HeaderList = [(b"x-amz-bucket-region", region.encode()), (b"x-amz-access-point-alias", b"false")]
@@ -197,7 +193,6 @@ class Buckets:
         return Response(200, headers)
 
     async def delete_bucket(self, call: Call) -> Response:
-        """DeleteBucket."""
         await self.delete(call.account, call.bucket)
         return Response(204)
 
@@ -217,7 +212,7 @@ class Buckets:
         )
 
     async def list_v1(self, call: Call) -> Response:
-        """ListObjects."""
+        """The S3 operation ListObjects."""
         request = parse_list_v1(call.parameters)
         listing = await self._page(call, request.query)
         return Response(
@@ -225,7 +220,7 @@ class Buckets:
         )
 
     async def list_v2(self, call: Call) -> Response:
-        """ListObjectsV2."""
+        """The S3 operation ListObjectsV2."""
         request = parse_list_v2(call.parameters)
         listing = await self._page(call, request.query)
         details = await listed_metadata(self._store, call, listing.items)

@@ -32,8 +32,6 @@ _TRUTHS: Final = {"true": "1", "1": "1", "false": "0", "0": "0"}
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """One kind of configuration."""
-
     root: str
     """The document's root element, in requests and answers."""
     read: Callable[[Element], str]

@@ -76,7 +76,6 @@ class BucketCors:
         """Of bucket names: until when it counts, and the account."""
 
     def operations(self) -> dict[str, Operation]:
-        """All of them, by name."""
         return {"DeleteBucketCors": self.delete, "GetBucketCors": self.get, "PutBucketCors": self.put}
 
     async def get(self, call: Call) -> Response:
@@ -88,14 +87,14 @@ class BucketCors:
         return Response(200, [CONTENT_TYPE], document(_ROOT, "".join(_render(rule) for rule in rules)))
 
     async def put(self, call: Call) -> Response:
-        """PutBucketCors."""
+        """The S3 operation PutBucketCors."""
         await self._store.head_container(call.account, call.bucket)
         rules = read_rules(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         await change_settings(self._store, call, rules_changes(rules))
         return Response(200)
 
     async def delete(self, call: Call) -> Response:
-        """DeleteBucketCors."""
+        """The S3 operation DeleteBucketCors."""
         await self._store.update_container(call.account, call.bucket, rules_changes(()))
         return Response(204)
 

@@ -41,18 +41,17 @@ class DefaultEncryption:
         self._settle_s = settle_s
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {"GetBucketEncryption": self.get, "PutBucketEncryption": self.put, "DeleteBucketEncryption": self.delete}
 
     async def get(self, call: Call) -> Response:
-        """GetBucketEncryption."""
+        """The S3 operation GetBucketEncryption."""
         stored = (await self._store.head_container(call.account, call.bucket)).metadata.get(ENCRYPTION)
         if not stored:
             raise S3Error("ServerSideEncryptionConfigurationNotFoundError", fields=(("BucketName", call.bucket_text),))
         return Response(200, [CONTENT_TYPE], render(unpack_bucket_encryption(stored)))
 
     async def put(self, call: Call) -> Response:
-        """PutBucketEncryption."""
+        """The S3 operation PutBucketEncryption."""
         configuration = parse(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         await self._store.keys.for_write(call.account, configuration.default)
         await change_settings(self._store, call, {ENCRYPTION: pack_bucket_encryption(configuration)}, self._settle_s)

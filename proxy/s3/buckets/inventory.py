@@ -65,13 +65,10 @@ _SHAPE: Final[Shape] = {
 
 
 class InventorySettings:
-    """The operations."""
-
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {
             "GetBucketInventoryConfiguration": self.get,
             "PutBucketInventoryConfiguration": self.put,
@@ -115,7 +112,7 @@ class InventorySettings:
         return Response(200)
 
     async def delete(self, call: Call) -> Response:
-        """Remove one. Its reports stay."""
+        """Remove an inventory configuration. Its reports stay."""
         await save(self._store, call, INVENTORY + _id_of(call), {})
         return Response(204)
 

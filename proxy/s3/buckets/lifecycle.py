@@ -67,7 +67,6 @@ class Lifecycle:
         self._default_minimum = _VARIES if archives_small_objects else _ALL_CLASSES
 
     def operations(self) -> dict[str, Operation]:
-        """All of them, by name."""
         return {
             "DeleteBucketLifecycle": self.delete,
             "GetBucketLifecycleConfiguration": self.get,
@@ -75,7 +74,7 @@ class Lifecycle:
         }
 
     async def get(self, call: Call) -> Response:
-        """GetBucketLifecycleConfiguration."""
+        """The S3 operation GetBucketLifecycleConfiguration."""
         info = await self._store.head_container(call.account, call.bucket)
         rules = unpack(info.metadata.get(LIFECYCLE, ""))
         if not rules:
@@ -106,7 +105,7 @@ class Lifecycle:
                 raise S3Error("InvalidStorageClass", f"Invalid transition: {error}.") from None
 
     async def delete(self, call: Call) -> Response:
-        """DeleteBucketLifecycle."""
+        """The S3 operation DeleteBucketLifecycle."""
         await self._store.update_container(call.account, call.bucket, {LIFECYCLE: ""})
         return Response(204)
 

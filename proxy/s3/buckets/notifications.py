@@ -44,11 +44,10 @@ class Notifications:
         self._settle_s = settle_s
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {"GetBucketNotificationConfiguration": self.get, "PutBucketNotificationConfiguration": self.put}
 
     async def get(self, call: Call) -> Response:
-        """GetBucketNotificationConfiguration."""
+        """The S3 operation GetBucketNotificationConfiguration."""
         return shown(_ROOT, await load(self._store, call, NOTIFICATIONS))
 
     async def put(self, call: Call) -> Response:

@@ -60,7 +60,6 @@ class ObjectLocks:
         self._now_us = now_us
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {
             "GetObjectLegalHold": self.get_legal_hold,
             "GetObjectLockConfiguration": self.get_configuration,
@@ -71,7 +70,7 @@ class ObjectLocks:
         }
 
     async def get_configuration(self, call: Call) -> Response:
-        """GetObjectLockConfiguration."""
+        """The S3 operation GetObjectLockConfiguration."""
         info = await self._store.head_container(call.account, call.bucket)
         lock = unpack_bucket_lock(info.metadata.get(OBJECT_LOCK, ""))
         if lock is None:
@@ -94,7 +93,7 @@ class ObjectLocks:
         return Response(200)
 
     async def get_retention(self, call: Call) -> Response:
-        """GetObjectRetention."""
+        """The S3 operation GetObjectRetention."""
         retention = retention_of((await self._version(call)).metadata)
         if retention is None:
             raise S3Error("NoSuchObjectLockConfiguration", fields=(("Key", call.key_text),))
@@ -102,7 +101,7 @@ class ObjectLocks:
         return Response(200, [CONTENT_TYPE], document("Retention", content))
 
     async def put_retention(self, call: Call) -> Response:
-        """PutObjectRetention."""
+        """The S3 operation PutObjectRetention."""
         check_lockable(call.settings)
         root = await call.document("Retention", XML_BODY_BYTES_MAX)
         new = read_retention(root, self._now_us())
@@ -119,14 +118,14 @@ class ObjectLocks:
         return Response(200)
 
     async def get_legal_hold(self, call: Call) -> Response:
-        """GetObjectLegalHold."""
+        """The S3 operation GetObjectLegalHold."""
         status = (await self._version(call)).metadata.get(LEGAL_HOLD)
         if status is None:
             raise S3Error("NoSuchObjectLockConfiguration", fields=(("Key", call.key_text),))
         return Response(200, [CONTENT_TYPE], document("LegalHold", element("Status", status)))
 
     async def put_legal_hold(self, call: Call) -> Response:
-        """PutObjectLegalHold."""
+        """The S3 operation PutObjectLegalHold."""
         check_lockable(call.settings)
         status = read_legal_hold(await call.document("LegalHold", XML_BODY_BYTES_MAX))
 

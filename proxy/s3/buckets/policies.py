@@ -39,7 +39,6 @@ class Policies:
         self._settle_s = settle_s
 
     def operations(self) -> dict[str, Operation]:
-        """All of them, by name."""
         return {
             "DeleteBucketPolicy": self.delete_policy,
             "GetBucketPolicy": self.get_policy,
@@ -48,11 +47,11 @@ class Policies:
         }
 
     async def get_policy(self, call: Call) -> Response:
-        """GetBucketPolicy."""
+        """The S3 operation GetBucketPolicy."""
         return Response(200, [(b"content-type", b"application/json")], (await self._text(call)).encode())
 
     async def get_status(self, call: Call) -> Response:
-        """GetBucketPolicyStatus."""
+        """The S3 operation GetBucketPolicyStatus."""
         is_public = "true" if compiled(await self._text(call)).is_public else "false"
         return Response(200, [CONTENT_TYPE], document("PolicyStatus", element("IsPublic", is_public)))
 
@@ -64,7 +63,7 @@ class Policies:
         return text
 
     async def delete_policy(self, call: Call) -> Response:
-        """DeleteBucketPolicy."""
+        """The S3 operation DeleteBucketPolicy."""
         await change_settings(self._store, call, {POLICY: ""}, self._settle_s)
         return Response(204)
 

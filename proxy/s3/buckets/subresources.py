@@ -91,7 +91,6 @@ class Subresources:
         self._settle_s = settle_s
 
     def operations(self) -> dict[str, Operation]:
-        """All of them, by name."""
         table: dict[str, Operation] = {
             "DeleteBucketTagging": self.delete_bucket_tagging,
             "DeleteObjectTagging": self.delete_object_tagging,
@@ -135,7 +134,6 @@ class Subresources:
         return Response(200)
 
     async def delete_configuration(self, configuration: Configuration, call: Call) -> Response:
-        """Forgets it."""
         await self._store.update_container(call.account, call.bucket, {configuration.item: ""})
         return Response(204)
 
@@ -169,7 +167,6 @@ class Subresources:
     # ----------------------------------------------------------------------------------------------------------- tags
 
     async def get_bucket_tagging(self, call: Call) -> Response:
-        """GetBucketTagging."""
         info = await self._store.head_container(call.account, call.bucket)
         stored = info.metadata.get(TAGGING)
         if not stored:
@@ -177,28 +174,23 @@ class Subresources:
         return _document("Tagging", tag_set(unpack_tags(stored)))
 
     async def put_bucket_tagging(self, call: Call) -> Response:
-        """PutBucketTagging."""
         tags = await _tags_of_request(call, BUCKET_TAG_COUNT_MAX)
         await change_settings(self._store, call, {TAGGING: pack_bucket_tags(tags)})
         return Response(204)
 
     async def delete_bucket_tagging(self, call: Call) -> Response:
-        """DeleteBucketTagging."""
         await self._store.update_container(call.account, call.bucket, {TAGGING: ""})
         return Response(204)
 
     async def get_object_tagging(self, call: Call) -> Response:
-        """GetObjectTagging."""
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
         return _document("Tagging", tag_set(unpack_tags(info.metadata.get(TAGGING, ""))))
 
     async def put_object_tagging(self, call: Call) -> Response:
-        """PutObjectTagging."""
         await self._set_object_tags(call, await _tags_of_request(call, TAG_COUNT_MAX))
         return Response(200)
 
     async def delete_object_tagging(self, call: Call) -> Response:
-        """DeleteObjectTagging."""
         await self._set_object_tags(call, ())
         return Response(204)
 

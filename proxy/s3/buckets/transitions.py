@@ -44,8 +44,6 @@ _ROWS_A_TURN: Final = 100
 
 
 class TransitionPage(NamedTuple):
-    """What became of a page."""
-
     marker: bytes | None
     """Where the next one begins; None: this was the last."""
     row_count: int = 0

@@ -64,7 +64,6 @@ class Versioning:
         self._settle_s = settle_s
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {
             "GetBucketVersioning": self.get,
             "PutBucketVersioning": self.put,
@@ -80,7 +79,7 @@ class Versioning:
         return Response(200, [CONTENT_TYPE], document(_ROOT, content))
 
     async def put(self, call: Call) -> Response:
-        """PutBucketVersioning."""
+        """The S3 operation PutBucketVersioning."""
         changes = read_versioning(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         status = changes[VERSIONING]
         metadata = (await self._store.containers.confirmed_container(call.account, call.bucket)).metadata
@@ -101,7 +100,7 @@ class Versioning:
         return Response(200)
 
     async def list_versions(self, call: Call) -> Response:
-        """ListObjectVersions."""
+        """The S3 operation ListObjectVersions."""
         request = parse_list_versions(call.parameters)
         owner = owner_element(*owner_of(call.user, call.account, call.settings.creator))
         if not call.settings.versioning:
@@ -148,7 +147,6 @@ def check_devices(store: ObjectStore, feature: str = "Versions can be kept") -> 
 def render_versions(
     bucket: bytes, request: ListRequest, listing: VersionListing, owner: str, details: Sequence[str] = ()
 ) -> bytes:
-    """The answer of ListObjectVersions."""
     parts = document_head(bucket, request, request.name(request.query.prefix))
     parts.append(f"<KeyMarker>{request.name(request.marker)}</KeyMarker>")
     parts.append(element("VersionIdMarker", request.version_id_marker))

@@ -47,30 +47,27 @@ _SHAPE: Final[Shape] = {
 
 
 class WebsiteSettings:
-    """The operations."""
-
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
 
     def operations(self) -> dict[str, Operation]:
-        """By their names."""
         return {"GetBucketWebsite": self.get, "PutBucketWebsite": self.put, "DeleteBucketWebsite": self.delete}
 
     async def get(self, call: Call) -> Response:
-        """GetBucketWebsite."""
+        """The S3 operation GetBucketWebsite."""
         configuration = website_of((await self._store.head_container(call.account, call.bucket)).metadata)
         if not configuration:
             raise S3Error("NoSuchWebsiteConfiguration", fields=(("BucketName", call.bucket_text),))
         return shown(_ROOT, orjson.loads(configuration))
 
     async def put(self, call: Call) -> Response:
-        """PutBucketWebsite."""
+        """The S3 operation PutBucketWebsite."""
         configuration = read_website(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         await change_settings(self._store, call, website_changes(orjson.dumps(configuration).decode()))
         return Response(200)
 
     async def delete(self, call: Call) -> Response:
-        """DeleteBucketWebsite."""
+        """The S3 operation DeleteBucketWebsite."""
         await change_settings(self._store, call, website_changes(""))
         return Response(204)
 

@@ -31,14 +31,11 @@ _ATTRIBUTES = frozenset(("ETag", "Checksum", "ObjectParts", "StorageClass", "Obj
 
 
 class Attributes:
-    """The operation GetObjectAttributes."""
-
     def __init__(self, store: ObjectStore, settings: S3Settings) -> None:
         self._store = store
         self._settings = settings
 
     async def get_attributes(self, call: Call) -> Response:
-        """GetObjectAttributes."""
         wanted = _wanted(call.headers)
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
         if SYMLINK in info.metadata:

@@ -88,8 +88,6 @@ class NamedPart:
 
 
 class Completion:
-    """The operation CompleteMultipartUpload."""
-
     def __init__(self, store: ObjectStore, uploads: UploadStore, multipart: Multipart, slow: SlowAnswers) -> None:
         self._store = store
         self._uploads = uploads
@@ -97,7 +95,7 @@ class Completion:
         self._slow = slow
 
     async def complete(self, call: Call) -> Response:
-        """CompleteMultipartUpload."""
+        """The S3 operation CompleteMultipartUpload."""
         named = parse_parts(await self._document(call))
         conditions = write_conditions(call.headers)
 

@@ -92,7 +92,7 @@ _NOT_TAKEN_OVER = _OF_THE_BYTES | {REDIRECT, "delete-at", RETENTION, LEGAL_HOLD,
 
 @dataclass(frozen=True, slots=True)
 class CopySource:
-    """What x-amz-copy-source names."""
+    """The object that x-amz-copy-source names."""
 
     bucket: bytes
     key: bytes
@@ -100,8 +100,6 @@ class CopySource:
 
 
 class Copying:
-    """The operation CopyObject."""
-
     def __init__(self, store: ObjectStore, registry: BucketNames, slow: SlowAnswers) -> None:
         self._store = store
         self._access = BucketAccess(store, registry)
@@ -139,7 +137,6 @@ class Copying:
                 raise
 
     async def copy_object(self, call: Call) -> Response:
-        """CopyObject."""
         if b"x-amz-copy-source-range" in call.headers:
             raise not_implemented(
                 "x-amz-copy-source-range", "CopyObject takes no x-amz-copy-source-range: use UploadPartCopy."

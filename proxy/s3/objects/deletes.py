@@ -69,14 +69,11 @@ class Deletion:
 
 
 class Deletes:
-    """The operation DeleteObjects."""
-
     def __init__(self, store: ObjectStore, settings: S3Settings) -> None:
         self._store = store
         self._settings = settings
 
     async def delete_objects(self, call: Call) -> Response:
-        """DeleteObjects."""
         text = await _verified_body(call)
         try:
             quiet, deletions = parse_delete(await parse_async(text, "Delete"))

@@ -81,7 +81,7 @@ class Multipart:
     # --------------------------------------------------------------------------------------------------- begin and end
 
     async def create(self, call: Call) -> Response:
-        """CreateMultipartUpload."""
+        """The S3 operation CreateMultipartUpload."""
         content_type, metadata = object_metadata(call.headers)
         metadata |= lock_metadata(call.settings, call.headers, self._store.now_us)
         metadata |= await self._acls.of_object(call.user, call.settings, call.headers)
@@ -132,7 +132,6 @@ class Multipart:
     # ----------------------------------------------------------------------------------------------------------- parts
 
     async def upload_part(self, call: Call) -> Response:
-        """UploadPart."""
         number = _part_number(call)
         check_length(call)
         md5 = call.content_md5
@@ -223,7 +222,6 @@ class Multipart:
     # -------------------------------------------------------------------------------------------------------- listings
 
     async def list_parts(self, call: Call) -> Response:
-        """ListParts."""
         max_parts = count_parameter(call.parameters, "max-parts")
         after = count_parameter(call.parameters, "part-number-marker", PART_NUMBER_MAX)
         if not call.parameters.get("part-number-marker"):
@@ -250,7 +248,7 @@ class Multipart:
         return Response(200, [CONTENT_TYPE], document("ListPartsResult", content))
 
     async def list_uploads(self, call: Call) -> Response:
-        """ListMultipartUploads."""
+        """The S3 operation ListMultipartUploads."""
         request = parse_list_uploads(call.parameters)
         await self._store.head_container(call.account, call.bucket, totals=False)
         entries: list[tuple[bytes, bytes] | bytes] = []

@@ -137,7 +137,6 @@ class Objects:
         self._acls = Acls(store)
 
     async def get_object(self, call: Call) -> Response:
-        """GetObject."""
         try:
             return await self._get_object(call)
         except Overwritten:
@@ -192,7 +191,6 @@ class Objects:
         return Response(status, answer, await opened.begin(start, stop), stop - start)
 
     async def head_object(self, call: Call) -> Response:
-        """HeadObject."""
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
         account, conditions = call.account, read_conditions(headers)
@@ -239,7 +237,6 @@ class Objects:
         return override_headers(answer, call.parameters) if call.parameters else answer
 
     async def put_object(self, call: Call) -> Response:
-        """PutObject."""
         headers = call.headers
         if b"content-range" in headers:
             raise not_implemented("Content-Range")  # a piece would replace the whole object (RFC 9110 section 14.5)

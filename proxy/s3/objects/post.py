@@ -64,8 +64,6 @@ _NO_HEADERS = frozenset(("tagging", "x-amz-algorithm", "x-amz-credential", "x-am
 
 
 class Posting:
-    """The operation PostObject."""
-
     def __init__(
         self,
         store: ObjectStore,
@@ -82,7 +80,6 @@ class Posting:
         self._acls = Acls(store)
 
     async def post_object(self, request: Request, bucket: bytes) -> Response:
-        """PostObject."""
         if wanted_encryption(request.headers) is not None:  # a bucket policy would see it, and the store would not
             raise S3Error("InvalidRequest", "A form asks for encryption in its fields, not in headers.")
         reader = FormReader(request.body, boundary_of(request.headers.get(b"content-type", b"")))
@@ -154,7 +151,6 @@ class FileBody:
 
     @property
     def length(self) -> int | None:
-        """Unknown."""
         return None
 
     async def read(self) -> bytes:
@@ -189,7 +185,7 @@ def _signature(user: User, fields: Mapping[str, str]) -> Signature:
 
 
 def _nothing() -> None:
-    """Nothing to check."""
+    """A check that always passes."""
 
 
 def _required(fields: Mapping[str, str], name: str) -> str:

@@ -37,8 +37,6 @@ class FieldCondition:
 
 @dataclass(frozen=True, slots=True)
 class PostPolicy:
-    """A policy that was read."""
-
     expires_s: float
     conditions: tuple[FieldCondition, ...]
     length_min: int = 0

@@ -26,8 +26,6 @@ _PAGE: Final = 1000
 
 
 class Swept(NamedTuple):
-    """What came of one page."""
-
     next_marker: bytes
     """Where the next page begins; empty after the last."""
     complete: bool

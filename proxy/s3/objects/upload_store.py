@@ -130,7 +130,7 @@ class Upload:
 
     @property
     def pinned_etag(self) -> str:
-        """Of the object that an earlier completion may have stored; "" if none got that far."""
+        """The etag of the object that an earlier completion may have stored; "" if none got that far."""
         return self.marker.metadata.get(_PINNED_ETAG, "")
 
     def with_pin(self, etag: str) -> Upload:
@@ -488,7 +488,7 @@ class UploadStore:
 
 
 def newest_attempts(parts: Iterable[Part]) -> list[Part]:
-    """Of each number the attempt that was stored last, by number."""
+    """The last stored attempt of each part, ordered by part number."""
     newest: dict[int, Part] = {}
     for part in parts:
         held = newest.get(part.number)

@@ -102,7 +102,7 @@ def parse_key_id(text: str) -> str:
 
 
 def parse_flag(text: str) -> bool:
-    """BucketKeyEnabled. Raises InvalidArgument."""
+    """Raises InvalidArgument."""
     if text.lower() not in ("true", "false"):
         raise _invalid(_BUCKET_KEY, "BucketKeyEnabled must be true or false.")
     return text.lower() == "true"

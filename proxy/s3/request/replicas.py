@@ -56,7 +56,6 @@ class ReplicaWrite(NamedTuple):
 
     @property
     def headers(self) -> dict[str, str]:
-        """As it is sent."""
         verb = f"{self.verb}@{id_of(self.permit)}" if self.permit else self.verb
         value = f"{verb} {pack_provenance(self.data)} {pack_provenance(self.description)} {self.extras}"
         return {REPLICA_HEADER.decode(): value.rstrip()}

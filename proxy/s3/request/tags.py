@@ -92,6 +92,5 @@ def unpack_tags(stored: str) -> Tags:
 
 
 def tag_set(tags: Tags) -> str:
-    """The TagSet element."""
     rows = "".join(f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags)
     return f"<TagSet>{rows}</TagSet>"

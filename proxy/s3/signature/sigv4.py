@@ -296,5 +296,5 @@ def does_not_match(
 
 
 def iso_time(seconds: float) -> str:
-    """YYYY-MM-DDTHH:MM:SSZ."""
+    """The time as YYYY-MM-DDTHH:MM:SSZ."""
     return strftime("%Y-%m-%dT%H:%M:%SZ", gmtime(seconds))

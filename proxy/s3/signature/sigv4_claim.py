@@ -251,7 +251,7 @@ def parse_date_header(value: bytes) -> int:
 
 
 def format_amz_date(seconds: int) -> str:
-    """YYYYMMDDTHHMMSSZ."""
+    """The time as YYYYMMDDTHHMMSSZ."""
     return strftime("%Y%m%dT%H%M%SZ", gmtime(seconds))
 
 

@@ -96,7 +96,7 @@ class GroupRepair:
         return self._cluster.changes, tuple(map(stores_fragments, self._cluster.replicas.values()))
 
     def epochs(self) -> tuple[int, ...]:
-        """Of the rings in force, newest first."""
+        """The epochs of the rings in force, newest first."""
         return tuple(ring.epoch for ring in self._cluster.rings)
 
     async def is_empty(self) -> bool:

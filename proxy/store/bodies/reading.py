@@ -77,7 +77,6 @@ class BodyStream:
         return not self._units.read_bytes
 
     async def aclose(self) -> None:
-        """Let go of the fragments."""
         self._position = self._stop
         self._pieces.clear()
         await self._units.aclose()
@@ -143,5 +142,4 @@ class StoredStream:
         self._source = self._open()
 
     async def aclose(self) -> None:
-        """Let go of the open source."""
         await self._source.aclose()

@@ -34,7 +34,7 @@ class Meter(Protocol):
     """Counts the bytes that repair moves, and slows it down."""
 
     async def after_read(self, size_bytes: int) -> None:
-        """So many bytes were read."""
+        """Called after `size_bytes` were read."""
 
     async def before_write(self, device: int, size_bytes: int) -> None:
         """Wait until so many bytes may go to that device."""

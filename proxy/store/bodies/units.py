@@ -231,7 +231,6 @@ class UnitReader:
         self._add((fragment.number, fragment.replica) for fragment in found)
 
     async def aclose(self) -> None:
-        """Let go of all fragments."""
         self._closed = True
         with trio.CancelScope(shield=True):
             for index, copies in self._copies.items():

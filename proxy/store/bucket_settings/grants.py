@@ -42,13 +42,11 @@ WITHOUT_OWNER: Final = Grant("", "-")
 
 
 def pack_grants(grants: Iterable[Grant]) -> str:
-    """As metadata have them."""
     return ",".join(f"{permission} {grantee}" for grantee, permission in dict.fromkeys(grants))
 
 
 @lru_cache(maxsize=1_000)
 def unpack_grants(text: str) -> Grants:
-    """The reverse."""
     found = (item.partition(" ") for item in text.split(",") if item)
     return tuple(Grant(grantee, permission) for permission, _, grantee in found)
 

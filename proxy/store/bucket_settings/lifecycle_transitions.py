@@ -38,7 +38,7 @@ class DueTransition(NamedTuple):
 
 
 def coldness(storage_class: str) -> int:
-    """Higher is colder."""
+    """A colder storage class has a higher number."""
     return TARGETS.index(storage_class) + 1 if storage_class in TARGETS else 0
 
 

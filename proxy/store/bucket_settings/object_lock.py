@@ -87,7 +87,6 @@ class BucketLock(NamedTuple):
 
 
 def pack_bucket_lock(lock: BucketLock) -> str:
-    """As a container's metadata have it."""
     return f"Enabled {lock.mode} {lock.days} {lock.years}" if lock.mode else "Enabled"
 
 
@@ -112,7 +111,6 @@ def moment(text: str) -> int | None:
 
 
 def pack_retention(retention: Retention) -> str:
-    """As a version's metadata have it."""
     return f"{retention.mode} {retention.until_us}"
 
 

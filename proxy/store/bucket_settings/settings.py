@@ -79,8 +79,6 @@ class Archive(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ContainerSettings:
-    """The settings of one container."""
-
     account: str
     container: bytes = b""
     """b"": the account itself, which has none of these."""

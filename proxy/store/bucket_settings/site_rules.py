@@ -86,12 +86,12 @@ class Link:
 
     @property
     def enabled(self) -> bool:
-        """Whether some rule is."""
+        """Whether any rule is enabled."""
         return any(rule.enabled for rule in self.rules)
 
     @property
     def target(self) -> str:
-        """`REMOTE/BUCKET`."""
+        """The target as `REMOTE/BUCKET`."""
         return f"{self.remote}/{self.bucket}"
 
     def covers(self, key: bytes) -> bool:

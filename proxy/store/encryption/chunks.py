@@ -138,6 +138,5 @@ class DecryptingStream:
         return piece
 
     async def aclose(self) -> None:
-        """Close the ciphertext."""
         self._wanted_bytes = 0
         await self._stored.aclose()

@@ -54,8 +54,6 @@ class Secret:
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A named key."""
-
     name: str
     secret_id: bytes
     """The version that encrypts new objects."""
@@ -104,7 +102,7 @@ class Keyring:
         return replace(self, secrets={**self.secrets, **{secret.id: secret for secret in secrets}})
 
     def with_keys(self, *keys: Key) -> Keyring:
-        """With these keys, added or changed."""
+        """The keyring with these keys, added or changed."""
         return replace(self, keys={**self.keys, **{key.name: key for key in keys}})
 
     def rotated(self, secrets: Sequence[Secret]) -> Keyring:
@@ -134,7 +132,6 @@ def master_id(master_key: bytes) -> str:
 
 
 def seal(keyring: Keyring, master_key: bytes, nonce: bytes) -> bytes:
-    """The stored form."""
     head = _MAGIC + bytes.fromhex(master_id(master_key))
     plain = msgpack.packb((list(map(astuple, keyring.keys.values())), list(map(astuple, keyring.secrets.values()))))
     return head + nonce + _cipher(master_key).encrypt(nonce, plain, head)

@@ -36,7 +36,7 @@ class Sealer:
         return nonce + self._cipher.encrypt(nonce, secret, name)
 
     def open(self, sealed: bytes, name: bytes) -> bytes:
-        """The reverse. Raises SecretUnreadable."""
+        """The reverse of `seal`. Raises SecretUnreadable."""
         try:
             return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], name)
         except (InvalidTag, ValueError):

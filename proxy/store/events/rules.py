@@ -25,8 +25,6 @@ KINDS: Final = ("Topic", "Queue")
 
 
 class Rule(NamedTuple):
-    """One rule."""
-
     id: str
     target: str
     events: frozenset[str]

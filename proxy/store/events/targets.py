@@ -32,8 +32,6 @@ _TABLE: Final = b"\x00event-targets"
 
 
 class Target(NamedTuple):
-    """One registered target."""
-
     name: str
     shown: str
     """Scheme, host and port. The rest of a URL may be secret."""
@@ -68,7 +66,6 @@ class Targets:
         return RowTable(self._containers, b"\x00events\x00" + name.encode())
 
     async def all(self) -> dict[str, Target]:
-        """By name."""
         targets = (Target.unpack(row.payload) for row in await self.rows())
         return {target.name: target for target in targets}
 
@@ -78,7 +75,6 @@ class Targets:
         await self._write(target.name, msgpack.packb(target))
 
     async def remove(self, name: str) -> None:
-        """Forget one."""
         with suppress(NoSuchContainer):
             await self._write(name, b"")
 

@@ -59,8 +59,6 @@ UNFINISHED = b"\x00unfinished"
 
 
 class Accounts:
-    """Accounts of one cluster."""
-
     def __init__(self, catalogs: Catalogs, containers: Containers) -> None:
         self._catalogs = catalogs
         self._containers = containers

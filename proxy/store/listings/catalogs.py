@@ -91,8 +91,6 @@ class _HasPending(Exception):
 
 
 class Catalogs:
-    """The catalogs of one cluster."""
-
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.pending = PendingReader(cluster)

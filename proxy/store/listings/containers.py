@@ -88,8 +88,6 @@ SETTLE_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.4)
 
 
 class Containers:
-    """Containers of one cluster."""
-
     def __init__(self, catalogs: Catalogs) -> None:
         self.catalogs = catalogs
         self.cluster = catalogs.cluster

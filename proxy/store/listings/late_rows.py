@@ -46,8 +46,6 @@ log = structlog.get_logger("proxy.store.late_rows")
 
 
 class LateRowsStatistics(NamedTuple):
-    """What waits."""
-
     backlog: int
     """Objects whose rows are to be written."""
     oldest_s: float

@@ -68,7 +68,6 @@ class RowTable:
         return [row for row in rows if isinstance(row, Row)], truncated
 
     async def get(self, name: bytes) -> Row | None:
-        """The row of that name."""
         rows = await self._containers.catalogs.list_rows(CONTAINER, self._key, ListQuery(prefix=name, limit=1))
         return rows[0] if rows and rows[0].name == name else None
 
@@ -77,14 +76,12 @@ class RowTable:
         return await self._containers.catalogs.list_rows(CONTAINER, self._key, ListQuery(marker=marker, limit=limit))
 
     async def all(self) -> list[Row]:
-        """Every row."""
         rows: list[Row] = []
         while page := await self.page(LIST_LIMIT_MAX, rows[-1].name if rows else b""):
             rows += page
         return rows
 
     async def count(self) -> int:
-        """How many rows there are."""
         catalog, _ = await self._containers.catalogs.find_catalog(CONTAINER, self._key)
         return catalog.row_count if catalog is not None else 0
 

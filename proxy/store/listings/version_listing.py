@@ -45,8 +45,6 @@ Item: TypeAlias = ListedObject | ListedPrefix
 
 @dataclass(frozen=True, slots=True)
 class ListedVersion:
-    """One version's line."""
-
     name: bytes
     version: str
     latest: bool
@@ -117,7 +115,6 @@ class _Rows:
         return self._items[self._at]
 
     def skip(self) -> None:
-        """Go on behind it."""
         self._at += 1
 
 

@@ -36,7 +36,7 @@ class Body:
 
     @property
     def group(self) -> int:
-        """Its placement group."""
+        """The body's placement group."""
         return self.id[0] << 8 | self.id[1]
 
     @property

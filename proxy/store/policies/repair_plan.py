@@ -68,7 +68,6 @@ class RepairPlan(NamedTuple):
 
     @property
     def has_work(self) -> bool:
-        """Whether it writes or removes anything."""
         return bool(self.rebuilds or self.moves or self.removals)
 
 

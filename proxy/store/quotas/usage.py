@@ -26,8 +26,6 @@ UPLOADS_LISTED_MAX: Final = 32
 
 
 class Usage(NamedTuple):
-    """What is stored."""
-
     size_bytes: int = 0
     object_count: int = 0
 

@@ -39,7 +39,7 @@ class Writer(Protocol):
     async def put_object(
         self, account: str, container: bytes, name: bytes, body: BodySource, request: PutObjectRequest
     ) -> ObjectInfo:
-        """Store an object."""
+        """Store an object under this name."""
 
     async def put_manifest(
         self,
@@ -55,7 +55,7 @@ class Writer(Protocol):
 
 
 def state_of(info: ObjectInfo) -> tuple[int, int]:
-    """What `Conditions.if_state` compares."""
+    """The values that `Conditions.if_state` compares."""
     return info.timestamp, info.meta_timestamp
 
 

@@ -226,7 +226,7 @@ class MovingPlacement(Placement):
         return not tally.lacking
 
     def informed(self, answered: Collection[Replica], filling: Collection[Replica]) -> bool:
-        """The same in each ring."""
+        """As `Placement.informed`, in each ring."""
         if filling and self._is_majority({replica for replica in filling if replica.replacement}):
             return False
         for index in range(len(self._needs)):

@@ -301,7 +301,7 @@ class _Locks:
 
     @property
     def newest(self) -> Entry | None:
-        """Of what the holders have."""
+        """The newest entry among the lock's holders."""
         return max(self.held.values(), key=version_of, default=None)
 
     @property

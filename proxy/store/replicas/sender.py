@@ -58,7 +58,7 @@ class Encrypting(Protocol):
         """The ciphertext that is ready after these pieces."""
 
     def finish(self) -> bytes:
-        """The rest of it."""
+        """The rest of the ciphertext."""
 
 
 @dataclass(slots=True, eq=False)
@@ -138,7 +138,7 @@ class Sender(ABC):
 
     @property
     def md5(self) -> bytes:
-        """Of what was sent so far."""
+        """The MD5 of what was sent so far."""
         return self._md5.digest()
 
     @property

@@ -48,5 +48,4 @@ class ShortWrite:
         return answer
 
     async def abort(self) -> None:
-        """Forget the bytes."""
         self._blocks = []

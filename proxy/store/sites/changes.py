@@ -69,7 +69,6 @@ def queue_of(containers: Containers, link_id: str) -> RowTable:
 
 
 def changes_in(payload: bytes) -> list[Change]:
-    """Those of one row."""
     return [Change(*fields) for fields in msgpack.unpackb(payload, use_list=False)]
 
 

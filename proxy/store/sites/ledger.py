@@ -111,7 +111,6 @@ def row_name(key: bytes, version: int) -> bytes:
 
 
 def copy_in(row: Row) -> Copy:
-    """What a row says."""
     return Copy(*msgpack.unpackb(row.payload, use_list=False))
 
 
@@ -132,7 +131,7 @@ class Ledger:
         self._progress = RowTable(containers, _PROGRESS)
 
     async def copy_of(self, key: bytes, version: int) -> Copy | None:
-        """By a majority."""
+        """Read the record of a version's copy from a majority."""
         name = row_name(key, version)
         rows, _ = await self.copies.confirmed_page(ListQuery(prefix=name, limit=1))
         return copy_in(rows[0]) if rows and rows[0].name == name else None
@@ -142,7 +141,6 @@ class Ledger:
         await self.copies.put(row_name(key, copy.version), msgpack.packb(copy._replace(locks=dict(copy.locks))))
 
     async def forget(self, key: bytes, version: int) -> None:
-        """Remove one."""
         await self.copies.discard(row_name(key, version))
 
     async def fail(self, key: bytes, reason: str, now_us: int, changes: Sequence[Change] = ()) -> bool:
@@ -154,16 +152,13 @@ class Ledger:
         return row is None
 
     async def progress(self) -> Progress:
-        """As it was last saved."""
         row = await self._progress.get(self._id)
         return Progress() if row is None else Progress(*msgpack.unpackb(row.payload))
 
     async def save(self, progress: Progress) -> None:
-        """Replace the progress."""
         await self._progress.put(self._id, msgpack.packb(progress))
 
     async def clear(self) -> None:
-        """Remove everything."""
         for table in (self.queue, self.failures, self.copies):
             await table.drop()
         await self._progress.discard(self._id)

@@ -18,7 +18,7 @@ SYNC_KEY: Final = "sys:sync-key"
 
 
 def key_of(metadata: Metadata) -> str:
-    """Empty if there is none."""
+    """The sync key; empty if there is none."""
     return metadata.get(SYNC_KEY, "")[1:]
 
 

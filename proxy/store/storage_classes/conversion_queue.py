@@ -31,8 +31,6 @@ log = structlog.get_logger("proxy.store.conversion_queue")
 
 
 class ConversionQueue:
-    """The queue of one cluster."""
-
     def __init__(self, containers: Containers) -> None:
         self._containers = containers
         self.shards = [RowTable(containers, b"\x00unconverted\x00%x" % shard) for shard in range(SHARD_COUNT)]

@@ -105,7 +105,7 @@ class PolicyTable:
         return PolicyTable((*self.policies, policy), self.default, classes, deleted)
 
     def with_default(self, name: str) -> PolicyTable:
-        """With another default. Raises NoSuchPolicy."""
+        """The table with another default. Raises NoSuchPolicy."""
         return replace(self, default=self.named(name))
 
     def without(self, name: str) -> PolicyTable:
@@ -128,7 +128,6 @@ def name_of(policy: StoragePolicy | None) -> str:
 
 
 def pack_table(table: PolicyTable) -> bytes:
-    """The stored form."""
     document = {
         "format": _FORMAT,
         "policies": [pack_policy(policy) for policy in table.policies],

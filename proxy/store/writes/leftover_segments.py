@@ -272,7 +272,6 @@ class LeftoverSegments:
             await self._delete(ObjectName(segment.account, segment.container, segment.name))
 
     async def forget(self, leftover: Leftover) -> None:
-        """Delete a note."""
         await self._delete(ObjectName(ACCOUNT, CONTAINER_NAME, leftover.name))
 
     async def _delete(self, target: ObjectName) -> None:

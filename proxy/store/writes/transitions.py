@@ -56,8 +56,6 @@ TakeBytes = Callable[[float], Awaitable[None]]
 
 
 class Converted(NamedTuple):
-    """What a conversion did."""
-
     changed: bool = False
     """False: the version had that storage already, is gone, or is not wanted any more."""
     copied_bytes: int = 0
@@ -77,8 +75,6 @@ async def _at_once(_: float = 0) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Order:
-    """The arguments of `Transitions.convert`."""
-
     stored: ObjectName
     storage: Storage
     applies: Callable[[ObjectInfo], bool]
@@ -87,8 +83,6 @@ class _Order:
 
 
 class Transitions:
-    """Conversions of one cluster's objects."""
-
     def __init__(self, cluster: Cluster, reads: Reads, late_rows: LateRows, changes: ChangeLog) -> None:
         self._changes = changes
         self._cluster = cluster

@@ -55,8 +55,6 @@ to 10 microseconds, so two that are closer could share an id."""
 
 
 class Versions:
-    """Versions of one cluster's objects."""
-
     def __init__(self, containers: Containers, late_rows: LateRows) -> None:
         self._containers = containers
         self._cluster = containers.cluster

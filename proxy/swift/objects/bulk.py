@@ -55,8 +55,6 @@ _LIST_TYPES = (b"text/plain", b"application/x-www-form-urlencoded")
 
 
 class Deletion(NamedTuple):
-    """One thing to delete."""
-
     path: bytes
     """As the client wrote it, for the list of errors."""
     target: ObjectName

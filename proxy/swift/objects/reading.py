@@ -221,7 +221,7 @@ def not_modified(info: ObjectInfo, headers: HeaderList | None = None) -> Respons
 
 
 def validators(headers: HeaderList) -> HeaderList:
-    """Of an object's headers those that an error about the object has, too."""
+    """The headers of an object that an error about it also carries."""
     return [header for header in headers if header[0] not in _OF_THE_BODY]
 
 
@@ -308,7 +308,6 @@ class _Document:
         return BytesStream(self.small[start:stop])
 
     async def begin(self, start: int, stop: int) -> BytesStream:
-        """The same."""
         return self.stream(start, stop)
 
 
@@ -323,7 +322,6 @@ class _ClosingStream:
         self.read = stream.read
 
     async def aclose(self) -> None:
-        """Close both."""
         try:
             await self._stream.aclose()
         finally:

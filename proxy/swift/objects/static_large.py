@@ -210,7 +210,6 @@ def checked_segment(
 
 
 def inline_segment(data: bytes) -> Segment:
-    """The segment for inline data."""
     return Segment("", b"", b"", len(data), _md5(data), data=data)
 
 

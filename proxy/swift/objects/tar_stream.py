@@ -228,14 +228,14 @@ class TarStream:
             left -= len(piece)
 
     async def _exactly(self, size_bytes: int) -> bytes:
-        """Fewer only at the end."""
+        """Returns fewer bytes only at the archive's end."""
         data = bytearray()
         while len(data) < size_bytes and (piece := await self._some(size_bytes - len(data))):
             data += piece
         return bytes(data)
 
     async def _some(self, bytes_max: int) -> memoryview:
-        """Empty at the end."""
+        """Returns no bytes at the archive's end."""
         if not self._piece:
             try:
                 self._piece = memoryview(await self._body.read())

@@ -53,7 +53,6 @@ def is_visit(call: Call) -> bool:
 
 
 async def serve(service: Service, call: Call) -> Response:
-    """Answer a visit."""
     call.settings = _NO_SETTINGS  # until the visitor is let in
     if not call.name:
         return await _container(service, call)

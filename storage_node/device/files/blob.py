@@ -81,7 +81,7 @@ class ObjectReader(Protocol):
         ...
 
     def close(self) -> None:
-        """Idempotent."""
+        """Closing twice is harmless."""
         ...
 
 

@@ -31,7 +31,6 @@ POLICY_ITEM = b"sys:storage-policy"
 
 
 def pack_items(items: Mapping[bytes, tuple[bytes, int]]) -> bytes:
-    """The stored form."""
     if not items:
         return b""
     return bytes(msgpack.packb([(name, value, timestamp) for name, (value, timestamp) in sorted(items.items())]))
@@ -76,7 +75,7 @@ class Life(NamedTuple):
 
     @property
     def live(self) -> bool:
-        """It exists for clients."""
+        """Whether the catalog exists for clients."""
         return self.created > self.deleted
 
 

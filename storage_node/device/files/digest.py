@@ -55,7 +55,6 @@ def stored_digest(space: int, hash_: bytes, timestamp: int, meta_timestamp: int,
 
 
 def row_digest(name: bytes, timestamp: int, sub_timestamp: int, deleted: int) -> int:
-    """The digest of one row."""
     digest: int = xxh3_128_intdigest(_pack_versions(timestamp, sub_timestamp, deleted) + name)
     return digest
 

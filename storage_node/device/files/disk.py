@@ -102,8 +102,6 @@ class Disk(Protocol):
 
 
 class RealDisk:
-    """The kernel's own."""
-
     close = staticmethod(os.close)
     pread = staticmethod(os.pread)
     pwritev = staticmethod(os.pwritev)

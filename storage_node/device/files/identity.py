@@ -71,7 +71,7 @@ _DRAFT = re.compile(r"\.(.+)\.\d+\.new")
 
 
 class Identity(NamedTuple):
-    """What device.json says."""
+    """The contents of device.json."""
 
     uuid: bytes
     name: str
@@ -85,17 +85,17 @@ class Layout(NamedTuple):
 
     @property
     def log(self) -> str:
-        """Segments."""
+        """The directory of the log's segments."""
         return f"{self.root}/log"
 
     @property
     def blobs(self) -> str:
-        """Large objects, in 256 directories."""
+        """The directory of large objects, in 256 directories."""
         return f"{self.root}/blobs"
 
     @property
     def incoming(self) -> str:
-        """Large objects that are not finished."""
+        """The directory of large objects that are not finished."""
         return f"{self.root}/incoming"
 
     @property
@@ -208,7 +208,7 @@ def write_identity(disk: Disk, path: str, identity: Identity) -> None:
 
 
 def read_identity(disk: Disk, path: str) -> Identity:
-    """Who this is. Raises NotADevice, DeviceDamaged."""
+    """Raises NotADevice, DeviceDamaged."""
     try:
         raw = read_file(disk, f"{path}/device.json")
     except (FileNotFoundError, NotADirectoryError):

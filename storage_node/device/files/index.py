@@ -111,12 +111,12 @@ class IndexedEntry(NamedTuple):
 
     @property
     def deleted(self) -> bool:
-        """It is a tombstone."""
+        """Whether the entry is a tombstone."""
         return self.kind == TOMBSTONE
 
     @property
     def manifest(self) -> bool:
-        """Its data is a manifest."""
+        """Whether the entry's data is a manifest."""
         return bool(self.flags & FLAG_MANIFEST)
 
     def entry(self) -> Entry:
@@ -227,7 +227,7 @@ class IndexedCatalog:
 
     @property
     def live(self) -> bool:
-        """It exists for clients."""
+        """Whether the catalog exists for clients."""
         return self.created > self.deleted
 
     def encode(self) -> bytes:
@@ -325,7 +325,7 @@ class OpenEnvironment:
         self._holders = 1
 
     def hold(self) -> OpenEnvironment:
-        """One more who uses it."""
+        """Count one more user of the environment."""
         self._holders += 1
         return self
 

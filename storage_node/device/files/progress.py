@@ -124,5 +124,4 @@ def write_history(disk: Disk, path: str, history: History) -> None:
 
 
 def new_opening_id(random_bytes: Callable[[int], bytes]) -> str:
-    """The id of a new opening."""
     return random_bytes(OPENING_ID_BYTES).hex()

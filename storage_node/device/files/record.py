@@ -63,7 +63,7 @@ _pack_prefix, _pack_body = PREFIX.pack, BODY.pack
 
 
 class Record(NamedTuple):
-    """One verified record."""
+    """A verified record of the log."""
 
     offset: int
     length: int
@@ -81,7 +81,7 @@ class Record(NamedTuple):
 
     @property
     def space(self) -> int:
-        """Of a CATALOG or ROW."""
+        """The space of a CATALOG or ROW record."""
         return self.flags >> SPACE_SHIFT & 3
 
 

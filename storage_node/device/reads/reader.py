@@ -217,7 +217,7 @@ class LocalReader:
         return self._parts is not None
 
     def close(self) -> None:
-        """Idempotent."""
+        """Closing twice is harmless."""
         parts, self._parts = self._parts, None
         if parts is not None:
             parts.segments.close()

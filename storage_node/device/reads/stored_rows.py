@@ -66,11 +66,9 @@ class StoredRows(Sequence[Row]):
         self.pairs = pairs
 
     def names(self) -> list[bytes]:
-        """Of each row the name."""
         return [key[BASE_BYTES:] for key, _ in self.pairs]
 
     def rows(self) -> tuple[Row, ...]:
-        """All of them, taken apart."""
         new = tuple.__new__
         return tuple(
             [

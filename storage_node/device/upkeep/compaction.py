@@ -63,7 +63,7 @@ class Pacer:
 
 
 class Compaction(SteppedWork):
-    """Empties one segment."""
+    """The work of emptying one segment."""
 
     name = "compaction"
 

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What an examination found."""
-
     path: str
     uuid: str
     name: str
@@ -54,11 +52,9 @@ class Report:
 
     @property
     def clean(self) -> bool:
-        """Nothing is wrong."""
         return not self.findings
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON."""
         found = asdict(self)
         found["findings"] = [finding._asdict() for finding in self.findings]
         return {"clean": self.clean, **found}

@@ -55,7 +55,7 @@ RECENT_GROWTH_MAX = 8
 
 
 def _inode_of(environment: str) -> int:
-    """Of an environment's data; 0 if there is none."""
+    """The inode of an environment's data; 0 if there is none."""
     try:
         return os.stat(f"{environment}/data.mdb").st_ino
     except OSError:
@@ -262,7 +262,6 @@ class Parts:
         self.filling = ""
 
     def close(self) -> None:
-        """Let go of everything."""
         self.let_go_of_index()
         self.segments.close()
         self.log.close()

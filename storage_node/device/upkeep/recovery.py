@@ -74,7 +74,7 @@ class NoTransaction:
     """Stands for an environment that holds nothing."""
 
     def get(self, key: bytes) -> None:
-        """Nothing."""
+        """No key has a value."""
 
 
 class Recovered(NamedTuple):

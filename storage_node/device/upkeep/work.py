@@ -39,11 +39,11 @@ class Work(Protocol):
     def name(self) -> str: ...
 
     def step(self) -> Progress:
-        """In the device's thread."""
+        """One step of the work, in the device's thread."""
         ...
 
     def block(self) -> None:
-        """In any thread."""
+        """The blocking part of the work. Any thread may run it."""
         ...
 
     def cancel(self) -> None:
@@ -68,19 +68,16 @@ class SteppedWork:
         raise NotImplementedError
 
     def step(self) -> Progress:
-        """See Work."""
         progress = next(self._steps, Progress.DONE)
         self.done = progress is Progress.DONE
         return progress
 
     def block(self) -> None:
-        """See Work."""
         blocking, self._blocking = self._blocking, None
         if blocking is not None:
             blocking()
 
     def cancel(self) -> None:
-        """See Work."""
         self._steps.close()
         self.done = True
 

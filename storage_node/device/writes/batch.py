@@ -36,7 +36,6 @@ class Counters:
     """Names of which the log holds a version that must not come back."""
 
     def add(self, other: Counters) -> None:
-        """Add each figure."""
         self.objects += other.objects
         self.tombstones += other.tombstones
         self.containers += other.containers

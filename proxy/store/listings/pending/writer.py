@@ -128,8 +128,6 @@ class _Round:
 
 
 class _Writer:
-    """One pending row."""
-
     def __init__(
         self,
         cluster: Cluster,
