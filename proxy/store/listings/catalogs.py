@@ -4,7 +4,7 @@ Problem: an account and a container are the same thing to a device (see storage_
 and rows. Their state must be what was acknowledged, whichever devices answer.
 
 Idea: state is read from a majority and merged: of two creation times the later, of each item the newer. A page of rows comes
-from one replica where the digests of a majority agree, and is merged of all where they do not (proxy.store.listings.listing).
+from one replica where the digests of a majority agree, and is merged of all where they do not (listing.py).
 Pages and totals of a container also include its pending entries (proxy.store.listings.pending).
 
 Deleting is one step here and two for whoever calls: "empty" must hold on a majority and not just on one replica. Where a row

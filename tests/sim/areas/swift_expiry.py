@@ -84,9 +84,7 @@ class Expiries(SwiftClients):
     async def _expire(self, proxy: Proxy, one: Expiring) -> None:
         """What an expirer does with the object's row."""
         key = ObjectName(ACCOUNT, *one.path[1:].encode().split(b"/")).key
-        row = QueuedExpiry(
-            proxy.store.listings.expiry_queue.shard_of(key), one.due_s, key, row_name(one.due_s, key), 1, 0
-        )
+        row = QueuedExpiry(proxy.store.expiry_queue.shard_of(key), one.due_s, key, row_name(one.due_s, key), 1, 0)
         delay_us = int(self._cluster.shape.expired_s * 10**6)
 
         async def settle(store: ObjectStore) -> None:
