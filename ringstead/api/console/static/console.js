@@ -237,7 +237,10 @@ export async function finish(done) {
 
 /** Post an action. Long work comes in rounds, whose messages go to `onProgress`. */
 async function perform(address, values, onProgress) {
-  if (values.has?.("file")) return (await import("./send-file.js")).sendFile(address, values, tokenOf(document));
+  if (values.has?.("file")) {
+    const { sendFile } = await import("./send-file.js");
+    return sendFile(address, values, { csrfToken: tokenOf(document), element, refresh });
+  }
   actionsBegun++;
   let done = await post(address, values).finally(() => actionsEnded++);
   while (done.again) {

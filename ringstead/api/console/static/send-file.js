@@ -1,7 +1,5 @@
 // Posts the open form's file as the body of its action, with progress. Closing the dialog ends the upload.
 
-import { element, refresh } from "./console.js";
-
 const KEEP_SESSION_MS = 300000;
 
 /** The address with a form's values as its query. A file is given by its name. */
@@ -11,7 +9,8 @@ export function withValues(address, values) {
   return target;
 }
 
-export function sendFile(address, values, csrfToken) {
+/** console.js loads this module, so it passes its `element` and `refresh` in. */
+export function sendFile(address, values, { csrfToken, element, refresh }) {
   const dialog = document.querySelector("dialog");
   const file = values.get("file");
   const bar = element("progress", { value: 0, ariaLabel: "Progress" });
