@@ -2,7 +2,7 @@
 
 Problem: a body is read from the store piece by piece, and thousands of small requests a second must cost little.
 
-Idea: trio's streams and llhttp, as in the server. A streamed body waits for "100 Continue", so a refusal costs no transfer.
+Idea: `storage_node.http_client` on trio's streams. A streamed body waits for "100 Continue", so a refusal costs no transfer.
 
 Rejected: urllib3 in threads, as for read-through. Each piece would cross between threads twice.
 
@@ -15,8 +15,8 @@ import math
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol, TypeAlias
 from urllib.parse import urlsplit
 
@@ -28,7 +28,6 @@ from proxy.sites.errors import RemoteError
 
 CONNECT_TIMEOUT_S: Final = 10.0
 TIMEOUT_S: Final = 60.0
-CONTINUE_TIMEOUT_S: Final = 2.0
 IDLE_S_MAX: Final = 4.0
 """Below the time after which common servers close an unused connection."""
 
@@ -69,7 +68,10 @@ class HttpTransport:
         self._idle: list[tuple[float, trio.abc.Stream]] = []
 
     async def send(self, method: str, target: str, headers: Mapping[str, str], body: Body) -> Reply:
-        import httptools  # daemons load it only once a bucket is replicated
+        # Daemons load these only once a bucket is replicated.
+        from http.client import BadStatusLine, IncompleteRead, RemoteDisconnected
+
+        from storage_node.http_client import Exchange, TooLong
 
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         head = f"{method} {target} HTTP/1.1\r\n{lines}".encode("utf-8", "surrogateescape")
@@ -77,20 +79,36 @@ class HttpTransport:
         try:
             with trio.CancelScope(relative_deadline=CONNECT_TIMEOUT_S) as scope:
                 stream = await self._connection()
-                exchange = _Exchange(stream, scope, has_body=method != "HEAD")
-                reusable = await exchange.run(head, body)
+                exchange = Exchange(
+                    _TimedStream(stream, scope),
+                    DOCUMENT_BYTES_MAX,
+                    head_bytes_max=DOCUMENT_BYTES_MAX,
+                    expects_body=method != "HEAD",
+                )
+                if isinstance(body, bytes):
+                    await exchange.run(b"".join((head, b"\r\n", body)))
+                else:
+                    await exchange.run(head + b"expect: 100-continue\r\n\r\n", partial(_read_untimed, body, scope))
+                reusable = exchange.keeps_connection
             if scope.cancelled_caught:
                 raise TimeoutError
+        except TooLong as error:
+            raise RemoteError(f"the remote sends {error}") from error
+        except (RemoteDisconnected, IncompleteRead) as error:
+            raise RemoteError("the remote has closed the connection") from error
         except (OSError, trio.BrokenResourceError) as error:
             raise RemoteError(_reason(error)) from error
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+        except BadStatusLine as error:
             raise RemoteError("the remote does not answer in HTTP; check its port, and http or https") from error
         finally:
             if stream is not None and reusable:
                 self._idle.append((trio.current_time(), stream))
             elif stream is not None:
                 await trio.aclose_forcefully(stream)
-        return exchange.reply
+        fields = {
+            name.decode("latin-1"): value.decode("utf-8", "surrogateescape") for name, value in exchange.headers.items()
+        }
+        return Reply(exchange.status, fields, b"".join(exchange.pieces))
 
     async def aclose(self) -> None:
         with trio.CancelScope(shield=True):
@@ -108,77 +126,27 @@ class HttpTransport:
         return await trio.open_ssl_over_tcp_stream(*self._address, ssl_context=self._tls, https_compatible=True)
 
 
-class _Exchange:
-    """One request and its response. The parser calls the methods `on_…`."""
+@dataclass(slots=True)
+class _TimedStream:
+    """A stream that gives each operation `TIMEOUT_S`."""
 
-    def __init__(self, stream: trio.abc.Stream, scope: trio.CancelScope, *, has_body: bool) -> None:
-        import httptools
+    stream: trio.abc.Stream
+    scope: trio.CancelScope
 
-        self.reply = Reply()
-        self._stream = stream
-        self._scope = scope
-        self._has_body = has_body
-        self._parser = httptools.HttpResponseParser(self)
-        self._pieces: list[bytes] = []
-        self._received_bytes = 0
-        self._complete = self._keep_alive = False
+    async def send_all(self, data: bytes | memoryview) -> None:
+        self.scope.deadline = trio.current_time() + TIMEOUT_S
+        await self.stream.send_all(data)
 
-    async def run(self, head: bytes, body: Body) -> bool:
-        """Whether the connection can be used again."""
-        sent = True
-        if isinstance(body, bytes):
-            await self._send(b"".join((head, b"\r\n", body)))
-        else:
-            await self._send(head + b"expect: 100-continue\r\n\r\n")
-            with trio.move_on_after(CONTINUE_TIMEOUT_S):
-                while not self.reply.status:
-                    await self._receive()
-            sent = self.reply.status < 200 and await self._send_pieces(body)
-        while not self._complete:
-            await self._receive()
-        self.reply.body = b"".join(self._pieces)
-        del self._parser  # it refers to this object
-        return sent and self._keep_alive
+    async def receive_some(self) -> bytes | bytearray:
+        self.scope.deadline = trio.current_time() + TIMEOUT_S
+        return await self.stream.receive_some()
 
-    async def _send_pieces(self, read: Callable[[], Awaitable[bytes | memoryview]]) -> bool:
-        with suppress(trio.BrokenResourceError):  # the server may have said why
-            while True:
-                self._scope.deadline = math.inf  # reading waits for the bandwidth limit
-                if not (piece := await read()):
-                    return True
-                await self._send(piece)
-        return False
 
-    async def _send(self, data: bytes | memoryview) -> None:
-        self._scope.deadline = trio.current_time() + TIMEOUT_S
-        await self._stream.send_all(data)
-
-    async def _receive(self) -> None:
-        self._scope.deadline = trio.current_time() + TIMEOUT_S
-        data = await self._stream.receive_some()
-        self._received_bytes += len(data)
-        if self._received_bytes > DOCUMENT_BYTES_MAX:
-            raise RemoteError(f"the remote sends an answer of more than {DOCUMENT_BYTES_MAX} bytes")
-        if data:
-            self._parser.feed_data(data)
-        elif self.reply.status >= 200 and not self.reply.headers.keys() & {"content-length", "transfer-encoding"}:
-            self._complete, self._keep_alive = True, False
-        else:
-            raise trio.BrokenResourceError
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self.reply.headers[name.decode("latin-1").lower()] = value.decode("utf-8", "surrogateescape")
-
-    def on_headers_complete(self) -> None:
-        self.reply.status = self._parser.get_status_code()
-        self._keep_alive = self._parser.should_keep_alive()
-        self._complete = self.reply.status >= 200 and not self._has_body
-
-    def on_body(self, piece: bytes) -> None:
-        self._pieces.append(piece)
-
-    def on_message_complete(self) -> None:
-        self._complete = self.reply.status >= 200
+async def _read_untimed(
+    read: Callable[[], Awaitable[bytes | memoryview]], scope: trio.CancelScope
+) -> bytes | memoryview:
+    scope.deadline = math.inf  # reading waits for the bandwidth limit
+    return await read()
 
 
 def _reason(error: Exception) -> str:

@@ -32,9 +32,10 @@ from defusedxml.xmlrpc import DefusedExpatParser
 from scheduler.xen.api import json_rpc
 from scheduler.xen.api.answers import usual_answer
 from scheduler.xen.api.errors import CertificateRefused, NoAnswer, PoolUnreachable
-from scheduler.xen.api.exchange import TooLong, exchange
+from scheduler.xen.api.exchange import exchange
 from scheduler.xen.api.settings import Address, PoolSettings
 from scheduler.xen.api.trust import Trust, unchecked_context
+from storage_node.http_client import TooLong
 
 ANSWER_BYTES_MAX = 256 << 20
 """A pool of 5,000 VMs answers its first `event.from` with some 60 MB; beyond this it is no answer but a fault."""

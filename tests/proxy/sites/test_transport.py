@@ -58,6 +58,13 @@ async def test_a_refusal_costs_no_transfer(nursery):
     assert reply.status == 412
 
 
+async def test_an_answer_has_a_limit(nursery, monkeypatch):
+    """A remote can't fill the daemon's memory."""
+    monkeypatch.setattr("proxy.sites.transport.DOCUMENT_BYTES_MAX", 100)
+    with pytest.raises(RemoteError, match="the remote sends an answer of more than 100 bytes"):
+        await ask(nursery, b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n" + b"x" * 99)
+
+
 async def test_certificates_are_verified(nursery):
     """A private CA must be given."""
     authority, tls = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)

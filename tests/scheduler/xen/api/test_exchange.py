@@ -7,12 +7,13 @@ import socket
 
 import pytest
 
-from scheduler.xen.api.exchange import Answer, TooLong, exchange
+from scheduler.xen.api.exchange import exchange
+from storage_node.http_client import Exchange, TooLong
 
 OK = b"HTTP/1.1 200 OK\r\n"
 
 
-async def answered(data: bytes) -> Answer:
+async def answered(data: bytes) -> Exchange:
     """The exchange with a host that sends this and hangs up."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
