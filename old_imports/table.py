@@ -439,6 +439,21 @@ RENAMED = {
         "withdraw_adoption": "scheduler.lifecycle.takeover_operations.withdraw_adoption",
     },
     "scheduler.lifecycle.pools": {"HOST_WEIGHT_MAX": "old_imports.members.constants.HOST_WEIGHT_MAX"},
+    "scheduler.records.aggregates": {"AGGREGATES": "old_imports.members.tables.AGGREGATES"},
+    "scheduler.records.backups": {
+        "BACKUPS": "scheduler.records.tables.BACKUPS",
+        "SCHEDULES": "old_imports.members.tables.SCHEDULES",
+    },
+    "scheduler.records.console_tokens": {"CONSOLE_TOKENS": "scheduler.records.tables.CONSOLE_TOKENS"},
+    "scheduler.records.first_boot": {
+        "FIRST_BOOTS": "scheduler.records.tables.FIRST_BOOTS",
+        "KEY_PAIRS": "old_imports.members.tables.KEY_PAIRS",
+    },
+    "scheduler.records.networks": {
+        "NOUNS": "old_imports.members.tables.NOUNS",
+        "TABLES": "old_imports.members.tables.TABLES",
+    },
+    "scheduler.records.volume_types": {"VOLUME_TYPES": "old_imports.members.tables.VOLUME_TYPES"},
     "scheduler.xen.pool.tags": {"PASSPORT": "scheduler.xen.pool.tags.MIGRATION_STATE"},
     "scheduler.xen.verbs.snapshots": {"SET_ASIDE": "scheduler.xen.pool.tags.SET_ASIDE"},
     "scheduler.xensim.model.database": {

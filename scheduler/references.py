@@ -31,11 +31,11 @@ from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.errors import RequestError
 from scheduler.metadata import METADATA
 from scheduler.records import store
-from scheduler.records.backups import BACKUPS, BackupState
+from scheduler.records.backups import BackupState
 from scheduler.records.networks import NetworkRecord, SecurityGroupRecord, SubnetPoolRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
-from scheduler.records.tables import SERVERS, TASKS
+from scheduler.records.tables import BACKUPS, SERVERS, TASKS
 from scheduler.records.templates import data_images
 from scheduler.records.types import (
     FlavorRecord,

@@ -14,7 +14,7 @@ from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import Hardware, Hypervisor, Refused
 from scheduler.drivers.table import XENAPI
 from scheduler.records.hardware import VirtualHardware
-from scheduler.records.json_fields import CONVERTER
+from scheduler.records.json_fields import converter
 from scheduler.records.types import Firmware
 
 KIND: Final = "kind"
@@ -48,7 +48,7 @@ def firmware_of(boot: Mapping[str, Any]) -> Firmware:
 
 def hardware_of(boot: Mapping[str, Any]) -> VirtualHardware:
     """The virtual hardware in them."""
-    return CONVERTER.structure(boot.get(HARDWARE, {}), VirtualHardware)
+    return converter().structure(boot.get(HARDWARE, {}), VirtualHardware)
 
 
 def require_whole(boot: Mapping[str, Any]) -> None:

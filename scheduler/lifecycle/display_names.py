@@ -11,32 +11,28 @@ Rejected: dropping uniqueness. Scripts rely on a second `server create web` bein
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Protocol, runtime_checkable
 
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord, CertificateRecord
-from scheduler.records.networks import NetworkRecord, RouterRecord, SecurityGroupRecord, SubnetRecord
-from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, VolumeRecord
 
 DISPLAY_CHARACTERS_MAX: Final = 255
 STEM_CHARACTERS_MAX: Final = 54
 """Leaves room in a name for a dash and eight characters of the id."""
 
-Displayed = (
-    ServerRecord
-    | VolumeRecord
-    | SnapshotRecord
-    | ImageRecord
-    | NetworkRecord
-    | SubnetRecord
-    | RouterRecord
-    | SecurityGroupRecord
-    | BalancerRecord
-    | CertificateRecord
-)
+
+@runtime_checkable
+class Displayed(Protocol):
+    """Any record with these fields."""
+
+    @property
+    def id(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def display_name(self) -> str | None: ...
 
 
 def displayed(record: Displayed) -> str:

@@ -16,17 +16,26 @@ from sqlalchemy import Connection, Select, bindparam, func, select
 
 from scheduler import statements
 from scheduler.records import networks
-from scheduler.records.first_boot import FIRST_BOOTS
-from scheduler.records.tables import FLAVORS, HOSTS, POOLS, SERVERS, TASK_ACTION, TASKS, VOLUMES
+from scheduler.records.tables import (
+    FIRST_BOOTS,
+    FLAVORS,
+    HOSTS,
+    POOLS,
+    REPORTED_ZONES,
+    SERVERS,
+    TABLES,
+    TASK_ACTION,
+    TASKS,
+    VOLUMES,
+)
 from scheduler.records.types import ServerRecord, TaskState
-from scheduler.records.zones import REPORTED_ZONES
 
 Row = tuple[Any, ...]
 ByKey = Mapping[str, Row | None]
 """Has every key that was asked for."""
 
 _PORTS, _NETWORKS, _FIXED, _FLOATING, _ROUTERS, _GROUPS = (
-    networks.TABLES[kind]
+    TABLES[kind]
     for kind in (
         networks.PortRecord,
         networks.NetworkRecord,

@@ -17,11 +17,11 @@ from scheduler.drivers.checks import Finding
 from scheduler.drivers.hypervisor import PowerAction, PowerState
 from scheduler.exercise.scratch import Disowned
 from scheduler.records.hardware import PLAIN, VirtualHardware
-from scheduler.records.json_fields import CONVERTER, OMIT_DEFAULT, JsonFields
+from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields, converter
 from scheduler.records.types import Firmware, ServerOptions, TaskData, TaskRecord
 
-CONVERTER.register_structure_hook(PowerAction, lambda name, _: PowerAction[name])
-CONVERTER.register_unstructure_hook(PowerAction, lambda action: action.name)
+converter().register_structure_hook(PowerAction, lambda name, _: PowerAction[name])
+converter().register_unstructure_hook(PowerAction, lambda action: action.name)
 UNSHELVE: Final = "unshelve"
 
 # ----------------------------------------------------------------------------------------------- shared by several kinds

@@ -18,8 +18,8 @@ from scheduler.lifecycle.machine import MACHINES, verb_of
 from scheduler.lifecycle.task_data import UNSHELVE, BuildData, HostsData, PowerData
 from scheduler.public_names import zone_label
 from scheduler.records import store
-from scheduler.records.backups import BACKUPS
 from scheduler.records.networks import NetworkRecord
+from scheduler.records.tables import BACKUPS
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
 
 _ZONE: Final = "zone:"

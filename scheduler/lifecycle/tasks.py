@@ -26,8 +26,7 @@ from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.task_data import FAILOVER, RestartData, Uses
 from scheduler.lifecycle.task_names import subject_names
 from scheduler.records import store
-from scheduler.records.backups import BACKUPS
-from scheduler.records.tables import SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
+from scheduler.records.tables import BACKUPS, SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
 from scheduler.records.types import TaskData, TaskRecord, TaskState
 
 # Every stage of every task runs these, so they are built once.

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from sqlalchemy import JSON, Column, Float, Integer, String, Table
-
-from scheduler.metadata import METADATA
+from old_imports import renamed_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,14 +26,4 @@ def aggregate_tags(host_id: str, aggregates: Iterable[AggregateRecord]) -> set[s
     return {f"{key}={value}" for each in aggregates if host_id in each.host_ids for key, value in each.metadata.items()}
 
 
-AGGREGATES = Table(
-    "aggregates",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("name", String(255), nullable=False, unique=True),
-    Column("number", Integer, nullable=False, unique=True),
-    Column("created_s", Float, nullable=False),
-    Column("zone", String(32), nullable=False),
-    Column("host_ids", JSON, nullable=False),
-    Column("metadata", JSON, nullable=False),
-)
+__getattr__ = renamed_in(__name__)

@@ -9,10 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from sqlalchemy import JSON, BigInteger, Boolean, Column, Float, String, Table
-
-from scheduler.metadata import METADATA
-
 
 @dataclass(frozen=True, slots=True)
 class BackupNotesRecord:
@@ -36,21 +32,3 @@ class BackupNotesRecord:
     incremental: bool = False
     bootable: bool = False
     image_metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
-
-
-BACKUP_NOTES = Table(
-    "backup_notes",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("display_name", String(255), nullable=False),
-    Column("asked_s", Float, nullable=False),
-    Column("size_bytes", BigInteger, nullable=False),
-    Column("description", String(255), nullable=False),
-    Column("metadata", JSON, nullable=False),
-    Column("updated_s", Float, nullable=False),
-    Column("snapshot_id", String(64), nullable=False),
-    Column("zone", String(32), nullable=False),
-    Column("incremental", Boolean, nullable=False),
-    Column("bootable", Boolean, nullable=False),
-    Column("image_metadata", JSON, nullable=False),
-)

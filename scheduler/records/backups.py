@@ -11,9 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
-from sqlalchemy import JSON, BigInteger, Boolean, Column, Float, Integer, String, Table, Text, UniqueConstraint
-
-from scheduler.metadata import METADATA
+from old_imports import renamed_in
 
 ROOT: Final = "root"
 """What a server's first disk is called in its backups."""
@@ -119,49 +117,4 @@ class ScheduleRecord:
     paused: bool = False
 
 
-BACKUPS = Table(
-    "backups",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("name", String(255), nullable=False),
-    Column("project", String(255), nullable=False),
-    Column("source_kind", String(16), nullable=False),
-    Column("source_id", String(64), nullable=False, index=True),
-    Column("source_name", String(255), nullable=False),
-    Column("state", String(16), nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("schedule_id", String(64), nullable=False),
-    Column("contents", JSON, nullable=False),
-    Column("read_bytes", BigInteger, nullable=False),
-    Column("stored_bytes", BigInteger, nullable=False),
-    Column("increments", Integer, nullable=False),
-    Column("verified_s", Float, nullable=False),
-    Column("tested_s", Float, nullable=False),
-    Column("test_fault", Text, nullable=False),
-    Column("locked_until_s", Float, nullable=False),
-    Column("blocks_locked_until_s", Float, nullable=False),
-    Column("fault", Text, nullable=False),
-    Column("note", Text, nullable=False),
-    UniqueConstraint("project", "name"),
-)
-
-SCHEDULES = Table(
-    "backup_schedules",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("name", String(255), nullable=False),
-    Column("project", String(255), nullable=False),
-    Column("servers", JSON, nullable=False),
-    Column("volumes", JSON, nullable=False),
-    Column("tags", JSON, nullable=False),
-    Column("every_s", Integer, nullable=False),
-    Column("at_s", Integer, nullable=False),
-    Column("keep_last", Integer, nullable=False),
-    Column("keep_daily", Integer, nullable=False),
-    Column("keep_weekly", Integer, nullable=False),
-    Column("keep_monthly", Integer, nullable=False),
-    Column("lock_s", Integer, nullable=False),
-    Column("test_every_s", Integer, nullable=False),
-    Column("paused", Boolean, nullable=False),
-    UniqueConstraint("project", "name"),
-)
+__getattr__ = renamed_in(__name__)

@@ -6,13 +6,8 @@ A certificate's private key is in `scheduler.records.secrets`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
-
-from sqlalchemy import JSON, Boolean, Column, Float, Integer, String, Table, Text, UniqueConstraint
-
-from scheduler.metadata import METADATA
+from typing import Final, TypeAlias
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,92 +119,3 @@ class CertificateRecord:
 
 Part: TypeAlias = ListenerRecord | MemberPoolRecord | MemberRecord | MonitorRecord
 PART_KINDS: Final[tuple[type[Part], ...]] = (ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord)
-
-_ID = String(64)
-_NAME = String(255)
-_WORD = String(64)
-
-
-def _table(name: str, *more: Column[Any] | UniqueConstraint, **columns: Any) -> Table:
-    required = (
-        Column(key, kind, nullable=False) for key, kind in {"name": _NAME, "created_s": Float, **columns}.items()
-    )
-    return Table(name, METADATA, Column("id", _ID, primary_key=True), *required, *more)
-
-
-def _part(name: str, **columns: Any) -> Table:
-    return _table(name, Column("balancer_id", _ID, nullable=False, index=True), **_COMMON, **columns)
-
-
-_COMMON: Final[dict[str, Any]] = {"enabled": Boolean, "description": _NAME, "tags": JSON, "updated_s": Float}
-TABLES: Final[Mapping[type[Any], Table]] = {
-    BalancerRecord: _table(
-        "balancers",
-        Column("display_name", _NAME),
-        UniqueConstraint("project", "name"),
-        **_COMMON,
-        project=_NAME,
-        network_id=_ID,
-        subnet_id=_ID,
-        port_id=_ID,
-        address=_WORD,
-        provider=_WORD,
-    ),
-    ListenerRecord: _part(
-        "balancer_listeners",
-        protocol=_WORD,
-        port=Integer,
-        pool_id=_ID,
-        allowed_cidrs=JSON,
-        connections_max=Integer,
-        headers=JSON,
-        client_timeout_ms=Integer,
-        connect_timeout_ms=Integer,
-        member_timeout_ms=Integer,
-        certificates=JSON,
-    ),
-    MemberPoolRecord: _part("balancer_pools", protocol=_WORD, algorithm=_WORD, persistence=_WORD, cookie=_NAME),
-    MemberRecord: _part(
-        "balancer_members",
-        pool_id=_ID,
-        address=_WORD,
-        port=Integer,
-        subnet_id=_ID,
-        weight=Integer,
-        backup=Boolean,
-        monitor_address=_WORD,
-        monitor_port=Integer,
-    ),
-    MonitorRecord: _part(
-        "balancer_monitors",
-        pool_id=_ID,
-        kind=_WORD,
-        delay_s=Integer,
-        timeout_s=Integer,
-        rise=Integer,
-        fall=Integer,
-        method=_WORD,
-        path=Text,
-        codes=_NAME,
-        http_version=_WORD,
-        domain=_NAME,
-    ),
-    CertificateRecord: _table(
-        "certificates",
-        Column("display_name", _NAME),
-        UniqueConstraint("project", "name"),
-        project=_NAME,
-        domains=JSON,
-        issuer=_NAME,
-        fingerprint=_WORD,
-        expires_s=Float,
-    ),
-}
-NOUNS: Final[Mapping[type[Any], str]] = {
-    BalancerRecord: "load balancer",
-    ListenerRecord: "listener",
-    MemberPoolRecord: "member pool",
-    MemberRecord: "member",
-    MonitorRecord: "health monitor",
-    CertificateRecord: "certificate",
-}

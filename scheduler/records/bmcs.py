@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import Column, Float, String, Table, Text
-
-from scheduler.metadata import METADATA
-
 
 @dataclass(frozen=True, slots=True)
 class BmcRecord:
@@ -18,14 +14,3 @@ class BmcRecord:
     user: str
     verify: str
     fence_after_s: float = 0.0
-
-
-HOST_BMCS = Table(
-    "host_bmcs",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("url", Text, nullable=False),
-    Column("user", String(255), nullable=False),
-    Column("verify", Text, nullable=False),
-    Column("fence_after_s", Float, nullable=False),
-)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import Column, Float, String, Table
-
-from scheduler.metadata import METADATA
+from old_imports import renamed_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,11 +17,4 @@ class ConsoleTokenRecord:
     expires_s: float
 
 
-CONSOLE_TOKENS = Table(
-    "console_tokens",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("server_id", String(64), nullable=False),
-    Column("user", String(255), nullable=False),
-    Column("expires_s", Float, nullable=False),
-)
+__getattr__ = renamed_in(__name__)

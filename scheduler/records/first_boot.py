@@ -1,4 +1,4 @@
-"""Key pairs, and what each server is told at its first boot: records and their tables.
+"""Key pairs, and what each server is told at its first boot.
 
 User data often holds secrets, so it is not in the server's record, which every listing returns.
 """
@@ -7,9 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from sqlalchemy import JSON, Column, Float, LargeBinary, String, Table, Text, UniqueConstraint
-
-from scheduler.metadata import METADATA
+from old_imports import renamed_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,28 +39,4 @@ class FirstBootRecord:
     sealed_password: str = field(default="", repr=False)
 
 
-KEY_PAIRS = Table(
-    "key_pairs",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("name", String(255), nullable=False),
-    Column("project", String(255), nullable=False),
-    Column("public_key", Text, nullable=False),
-    Column("fingerprint", String(64), nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("certificate", Text, nullable=False, server_default=""),
-    Column("creator", String(255), nullable=False, server_default=""),
-    UniqueConstraint("project", "name"),
-)
-FIRST_BOOTS = Table(
-    "first_boots",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("instance_id", String(64), nullable=False),
-    Column("hostname", String(255), nullable=False),
-    Column("key_pairs", JSON, nullable=False),
-    Column("public_keys", JSON, nullable=False),
-    Column("user_data", LargeBinary, nullable=False),
-    Column("certificates", JSON, nullable=False, server_default="[]"),
-    Column("sealed_password", Text, nullable=False, server_default=""),
-)
+__getattr__ = renamed_in(__name__)

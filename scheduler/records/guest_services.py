@@ -8,10 +8,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import JSON, Column, String, Table
-
-from scheduler.metadata import METADATA
-
 
 @dataclass(frozen=True, slots=True)
 class GuestServicesRecord:
@@ -26,13 +22,3 @@ class GuestServicesRecord:
     domain: str = "cloud.internal"
     metadata_address: str = ""
     dns_forwarders: tuple[str, ...] = ()
-
-
-GUEST_SERVICES = Table(
-    "guest_services",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("domain", String(255), nullable=False),
-    Column("metadata_address", String(64), nullable=False),
-    Column("dns_forwarders", JSON, nullable=False),
-)

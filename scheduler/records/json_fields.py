@@ -16,14 +16,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import MISSING, dataclass, field, fields
 from functools import cache
-from typing import Any, ClassVar, Final, Self, get_type_hints
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_type_hints
 
-from cattrs import Converter
+if TYPE_CHECKING:
+    from cattrs import Converter
 
 OMIT_DEFAULT: Final = {"omit_default": True}
 """Metadata of a field whose key is absent while it has its default. The metadata `key` gives a field another key."""
-
-CONVERTER: Final = Converter(unstruct_collection_overrides={tuple: list}, detailed_validation=False)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -98,8 +97,8 @@ def _specs(kind: type[JsonFields]) -> dict[str, _Spec]:
             hints[each.name],
             each.default if each.default_factory is MISSING else each.default_factory(),
             "omit_default" in each.metadata,
-            CONVERTER.get_structure_hook(hints[each.name]),
-            CONVERTER.get_unstructure_hook(hints[each.name]),
+            converter().get_structure_hook(hints[each.name]),
+            converter().get_unstructure_hook(hints[each.name]),
         )
         for each in fields(kind)
         if each.name != "stored"
@@ -121,5 +120,12 @@ def _is_nested(hint: Any) -> bool:
     return isinstance(hint, type) and issubclass(hint, JsonFields)
 
 
-CONVERTER.register_structure_hook_func(_is_nested, lambda stored, kind: kind.of(stored))
-CONVERTER.register_unstructure_hook_func(_is_nested, dict)
+@cache
+def converter() -> Converter:
+    """The converter of fields. It is made at its first use, because cattrs is slow to import and commands import records."""
+    from cattrs import Converter
+
+    made = Converter(unstruct_collection_overrides={tuple: list}, detailed_validation=False)
+    made.register_structure_hook_func(_is_nested, lambda stored, kind: kind.of(stored))
+    made.register_unstructure_hook_func(_is_nested, dict)
+    return made

@@ -1,4 +1,4 @@
-"""The records of networking and their tables; `scheduler.records.store` reads and writes them.
+"""The records of networking; `scheduler.records.store` reads and writes them.
 
 An address in use is a row whose key is network and address, so the database itself refuses a duplicate. Free addresses have
 no rows: an IPv6 subnet would not fit.
@@ -9,12 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final
 
-from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueConstraint, false, true
-
-from scheduler.metadata import METADATA
-from scheduler.records.stamps import Stamped, stamp_columns
+from old_imports import renamed_in
+from scheduler.records.stamps import Stamped
 
 
 class Protection(Enum):
@@ -288,171 +285,4 @@ class NetworkQuotaRecord:
     limits: Mapping[str, int]
 
 
-_ID = String(64)
-_NAME = String(255)
-_ADDRESS = String(64)
-
-
-def _notes() -> list[Column[Any]]:
-    return [
-        Column("description", _NAME, nullable=False, server_default=""),
-        Column("tags", JSON, nullable=False, server_default="[]"),
-        *stamp_columns(),
-    ]
-
-
-def _named(table: str, *columns: Column[Any] | UniqueConstraint) -> Table:
-    return Table(
-        table,
-        METADATA,
-        Column("id", _ID, primary_key=True),
-        Column("name", _NAME, nullable=False),
-        Column("project", _NAME, nullable=False),
-        *columns,
-        *_notes(),
-    )
-
-
-TABLES: Final[Mapping[type[Any], Table]] = {
-    NetworkRecord: _named(
-        "networks",
-        Column("state", String(16), nullable=False),
-        Column("pool_network", _NAME, nullable=False),
-        Column("protection", String(16), nullable=False),
-        Column("shared", Boolean, nullable=False),
-        Column("external", Boolean, nullable=False),
-        Column("vlan", Integer, nullable=False),
-        Column("device", String(16), nullable=False),
-        Column("vni", Integer, nullable=False, server_default="0"),
-        Column("mtu", Integer, nullable=False, server_default="0"),
-        Column("up", Boolean, nullable=False, server_default=true()),
-        Column("qos_policy_id", _ID, nullable=False, server_default=""),
-        Column("display_name", _NAME),
-        UniqueConstraint("project", "name"),
-    ),
-    SubnetRecord: _named(
-        "subnets",
-        Column("network_id", _ID, nullable=False),
-        Column("cidr", _ADDRESS, nullable=False),
-        Column("gateway", _ADDRESS, nullable=False),
-        Column("range_start", _ADDRESS, nullable=False),
-        Column("range_end", _ADDRESS, nullable=False),
-        Column("dns", JSON, nullable=False),
-        Column("routes", JSON, nullable=False, server_default="[]"),
-        Column("ipv6_address_mode", String(16), nullable=False, server_default=""),
-        Column("ipv6_ra_mode", String(16), nullable=False, server_default=""),
-        Column("dhcp_asked", Boolean, nullable=False, server_default=false()),
-        Column("more_ranges", JSON, nullable=False, server_default="[]"),
-        Column("subnet_pool_id", _ID, nullable=False, server_default=""),
-        Column("display_name", _NAME),
-        UniqueConstraint("project", "name"),
-    ),
-    SubnetPoolRecord: _named(
-        "subnet_pools",
-        Column("prefixes", JSON, nullable=False),
-        Column("min_prefixlen", Integer, nullable=False),
-        Column("default_prefixlen", Integer, nullable=False),
-        Column("max_prefixlen", Integer, nullable=False),
-        Column("shared", Boolean, nullable=False),
-        Column("is_default", Boolean, nullable=False),
-        Column("default_quota", Integer),
-    ),
-    PortRecord: Table(
-        "ports",
-        METADATA,
-        Column("id", _ID, primary_key=True),
-        Column("project", _NAME, nullable=False),
-        Column("network_id", _ID, nullable=False),
-        Column("server_id", _ID, nullable=False, index=True),
-        Column("position", Integer, nullable=False),
-        Column("mac", String(17), nullable=False, unique=True),
-        Column("group_ids", JSON, nullable=False),
-        Column("standalone", Boolean, nullable=False, server_default=false()),
-        Column("name", _NAME, nullable=False, server_default=""),
-        Column("port_security", Boolean, nullable=False, server_default=true()),
-        Column("address_pairs", JSON, nullable=False, server_default="[]"),
-        Column("up", Boolean, nullable=False, server_default=true()),
-        Column("device_id", _NAME, nullable=False, server_default=""),
-        Column("device_owner", _NAME, nullable=False, server_default=""),
-        Column("member_mac", Boolean, nullable=False, server_default=false()),
-        Column("qos_policy_id", _ID, nullable=False, server_default=""),
-        *_notes(),
-    ),
-    AddressRecord: Table(
-        "addresses",
-        METADATA,
-        Column("id", String(128), primary_key=True),
-        Column("subnet_id", _ID, nullable=False, index=True),
-        Column("address", _ADDRESS, nullable=False),
-        Column("owner_id", _ID, nullable=False, index=True),
-    ),
-    SecurityGroupRecord: _named("security_groups", Column("display_name", _NAME), UniqueConstraint("project", "name")),
-    RuleRecord: Table(
-        "security_group_rules",
-        METADATA,
-        Column("id", _ID, primary_key=True),
-        Column("group_id", _ID, nullable=False, index=True),
-        Column("direction", String(8), nullable=False),
-        Column("protocol", String(8), nullable=False),
-        Column("port_min", Integer, nullable=False),
-        Column("port_max", Integer, nullable=False),
-        Column("remote_cidr", _ADDRESS, nullable=False),
-        Column("remote_group_id", _ID, nullable=False),
-        Column("ip_version", Integer, nullable=False, server_default="4"),
-        Column("icmp_type", Integer, nullable=False, server_default="-1"),
-        Column("icmp_code", Integer, nullable=False, server_default="-1"),
-        Column("any_network", Boolean, nullable=False, server_default=false()),
-        Column("given_protocol", String(16)),
-        Column("given_cidr", _ADDRESS),
-        *stamp_columns(),
-        Column("description", _NAME, nullable=False, server_default=""),
-    ),
-    RouterRecord: _named(
-        "routers",
-        Column("network_id", _ID, nullable=False),
-        Column("on_hosts", Boolean, nullable=False, server_default=false()),
-        Column("snat", Boolean, nullable=False, server_default=true()),
-        Column("up", Boolean, nullable=False, server_default=true()),
-        Column("routes", JSON, nullable=False, server_default="[]"),
-        Column("display_name", _NAME),
-        UniqueConstraint("project", "name"),
-    ),
-    FloatingIpRecord: _named(
-        "floating_ips",
-        Column("network_id", _ID, nullable=False),
-        Column("port_id", _ID, nullable=False, index=True),
-        Column("router_id", _ID, nullable=False),
-        Column("fixed_address", _ADDRESS, nullable=False, server_default=""),
-    ),
-    PortForwardingRecord: Table(
-        "port_forwardings",
-        METADATA,
-        Column("id", _ID, primary_key=True),
-        Column("project", _NAME, nullable=False),
-        Column("floating_id", _ID, nullable=False, index=True),
-        Column("port_id", _ID, nullable=False, index=True),
-        Column("protocol", String(8), nullable=False),
-        Column("external_min", Integer, nullable=False),
-        Column("external_max", Integer, nullable=False),
-        Column("internal_min", Integer, nullable=False),
-        Column("internal_max", Integer, nullable=False),
-        Column("fixed_address", _ADDRESS, nullable=False, server_default=""),
-        Column("description", _NAME, nullable=False, server_default=""),
-    ),
-    NetworkQuotaRecord: Table(
-        "network_quotas", METADATA, Column("id", _NAME, primary_key=True), Column("limits", JSON, nullable=False)
-    ),
-}
-NOUNS: Final[Mapping[type[Any], str]] = {
-    NetworkRecord: "network",
-    SubnetRecord: "subnet",
-    SubnetPoolRecord: "subnet pool",
-    PortRecord: "port",
-    NetworkQuotaRecord: "network quota",
-    AddressRecord: "address",
-    SecurityGroupRecord: "security group",
-    RuleRecord: "rule",
-    RouterRecord: "router",
-    FloatingIpRecord: "floating address",
-    PortForwardingRecord: "port forwarding",
-}
+__getattr__ = renamed_in(__name__)

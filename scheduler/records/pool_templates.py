@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import JSON, Column, String, Table
-
-from scheduler.metadata import METADATA
 from scheduler.records.types import Visibility
 
 
@@ -21,12 +18,3 @@ class PoolTemplateRecord:
     def is_offered_to(self, project: str) -> bool:
         """Whether the project's members may use it."""
         return self.visibility is Visibility.PUBLIC or project in self.projects
-
-
-POOL_TEMPLATES = Table(
-    "pool_templates",
-    METADATA,
-    Column("id", String(255), primary_key=True),
-    Column("visibility", String(16), nullable=False),
-    Column("projects", JSON, nullable=False),
-)

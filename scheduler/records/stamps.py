@@ -9,8 +9,6 @@ import time
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-from sqlalchemy import BigInteger, Column, Float, text
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stamped:
@@ -30,12 +28,3 @@ def without_stamps(values: list[tuple[str, Any]]) -> dict[str, Any]:
     stamps = [each.name for each in fields(Stamped)]
     is_stamped = [name for name, _ in values[: len(stamps)]] == stamps
     return dict(values[len(stamps) :] if is_stamped else values)
-
-
-def stamp_columns() -> list[Column[Any]]:
-    """For the table of a `Stamped` record."""
-    return [
-        Column("created_s", Float, nullable=False, server_default="0"),
-        Column("updated_s", Float, nullable=False, server_default="0", onupdate=time.time),
-        Column("revision", BigInteger, nullable=False, server_default="0", onupdate=text("revision + 1")),
-    ]

@@ -39,99 +39,19 @@ from sqlalchemy.exc import IntegrityError
 from ring.messages import short
 from scheduler import statements
 from scheduler.errors import SchedulerError
-from scheduler.records import balancers, first_boot, networks, qos, tables
-from scheduler.records.aggregates import AGGREGATES, AggregateRecord
-from scheduler.records.backup_notes import BACKUP_NOTES, BackupNotesRecord
-from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
-from scheduler.records.bmcs import HOST_BMCS, BmcRecord
-from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
+from scheduler.records import tables
 from scheduler.records.decoding import from_values as from_values
 from scheduler.records.decoding import row_reader, stored_row_reader
-from scheduler.records.deleted_images import DELETED_IMAGES, DeletedImageRecord
-from scheduler.records.guest_services import GUEST_SERVICES, GuestServicesRecord
-from scheduler.records.host_failures import HOST_FAILURES, HostFailuresRecord
-from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
+from scheduler.records.kinds import KINDS
 from scheduler.records.types import (
-    FlavorRecord,
-    GroupRecord,
-    HostRecord,
-    ImageRecord,
-    PoolRecord,
-    ServerRecord,
-    SnapshotRecord,
-    SrRecord,
     TaskRecord,
-    VolumeRecord,
 )
-from scheduler.records.volume_limits import QOS_SPECS, TYPE_LIMITS, QosSpecRecord, TypeLimitsRecord
-from scheduler.records.volume_types import VOLUME_TYPES, VolumeTypeRecord
-from scheduler.records.zones import REPORTED_ZONES, ReportedZonesRecord
 
 R = TypeVar("R")
-"""One of the classes of `scheduler.records.types`."""
+"""The record of a kind in `scheduler.records.kinds`."""
 
-TABLES: Final[Mapping[type[Any], Table]] = {
-    AggregateRecord: AGGREGATES,
-    BmcRecord: HOST_BMCS,
-    HostFailuresRecord: HOST_FAILURES,
-    FlavorRecord: tables.FLAVORS,
-    GroupRecord: tables.GROUPS,
-    GuestServicesRecord: GUEST_SERVICES,
-    HostRecord: tables.HOSTS,
-    ImageRecord: tables.IMAGES,
-    DeletedImageRecord: DELETED_IMAGES,
-    PoolRecord: tables.POOLS,
-    PoolTemplateRecord: POOL_TEMPLATES,
-    ServerRecord: tables.SERVERS,
-    SnapshotRecord: tables.SNAPSHOTS,
-    ReportedZonesRecord: REPORTED_ZONES,
-    SrRecord: tables.SRS,
-    TaskRecord: tables.TASKS,
-    VolumeRecord: tables.VOLUMES,
-    VolumeTypeRecord: VOLUME_TYPES,
-    TypeLimitsRecord: TYPE_LIMITS,
-    QosSpecRecord: QOS_SPECS,
-    BackupRecord: BACKUPS,
-    BackupNotesRecord: BACKUP_NOTES,
-    ScheduleRecord: SCHEDULES,
-    ConsoleTokenRecord: CONSOLE_TOKENS,
-    first_boot.KeyPairRecord: first_boot.KEY_PAIRS,
-    first_boot.FirstBootRecord: first_boot.FIRST_BOOTS,
-    **balancers.TABLES,
-    **networks.TABLES,
-    **qos.TABLES,
-}
-NOUNS: Final[Mapping[type[Any], str]] = {
-    AggregateRecord: "host aggregate",
-    BmcRecord: "BMC",
-    HostFailuresRecord: "list of failures",
-    FlavorRecord: "flavor",
-    GroupRecord: "server group",
-    GuestServicesRecord: "record of guest services",
-    HostRecord: "host",
-    ImageRecord: "image",
-    DeletedImageRecord: "deleted image",
-    PoolRecord: "pool",
-    PoolTemplateRecord: "template",
-    ServerRecord: "server",
-    SnapshotRecord: "snapshot",
-    ReportedZonesRecord: "zone record",
-    SrRecord: "SR",
-    TaskRecord: "task",
-    VolumeRecord: "volume",
-    VolumeTypeRecord: "volume type",
-    TypeLimitsRecord: "limit",
-    QosSpecRecord: "QoS spec",
-    BackupRecord: "backup",
-    BackupNotesRecord: "description of a backup",
-    ScheduleRecord: "backup schedule",
-    ConsoleTokenRecord: "console token",
-    first_boot.KeyPairRecord: "key pair",
-    first_boot.FirstBootRecord: "first boot",
-    **balancers.NOUNS,
-    **networks.NOUNS,
-    **qos.NOUNS,
-}
+TABLES: Final = tables.TABLES
+NOUNS: Final[Mapping[type[Any], str]] = {kind.record: kind.noun for kind in KINDS if kind.stored}
 PREFIX_CHARACTERS_MIN: Final = 8
 _UUID_CHARACTERS: Final = 36
 

@@ -7,258 +7,45 @@ lifecycle decides, and the reconciler, not a constraint, says what no longer fit
 
 from __future__ import annotations
 
-from sqlalchemy import (
-    JSON,
-    BigInteger,
-    Boolean,
-    Column,
-    Float,
-    Index,
-    Integer,
-    LargeBinary,
-    String,
-    Table,
-    Text,
-    UniqueConstraint,
-    false,
-    text,
-)
+from collections.abc import Mapping
+from typing import Any, Final
+
+from sqlalchemy import Column, Index, LargeBinary, String, Table
 
 from scheduler.metadata import METADATA
+from scheduler.records.columns import derive_table
+from scheduler.records.kinds import KINDS
 
-_ID = String(64)
-_NAME = String(255)
-
-FLAVORS = Table(
-    "flavors",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("name", _NAME, nullable=False, unique=True),
-    Column("memory_mib", BigInteger, nullable=False),
-    Column("vcpus", Integer, nullable=False),
-    Column("disk_bytes", BigInteger, nullable=False),
-    Column("required_traits", JSON, nullable=False),
-    Column("forbidden_traits", JSON, nullable=False),
-    Column("required_tags", JSON, nullable=False),
-    Column("private", Boolean, nullable=False, server_default=false()),
-    Column("projects", JSON, nullable=False, server_default="[]"),
-    Column("description", _NAME, nullable=False, server_default=""),
-)
-IMAGES = Table(
-    "images",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("name", _NAME, nullable=False),
-    Column("state", String(16), nullable=False),
-    Column("format", String(8), nullable=False),
-    Column("size_bytes", BigInteger, nullable=False),
-    Column("disk_bytes", BigInteger, nullable=False),
-    Column("object_name", String(255), nullable=False),
-    Column("checksum", String(64), nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("fault", Text, nullable=False),
-    Column("firmware", String(16), nullable=False, server_default=""),
-    Column("template", JSON, nullable=False, server_default="{}"),
-    Column("project", _NAME, nullable=False, server_default=""),
-    Column("visibility", String(16), nullable=False, server_default="public"),
-    Column("protected", Boolean, nullable=False, server_default=false()),
-    Column("hidden", Boolean, nullable=False, server_default=false()),
-    Column("min_disk_bytes", BigInteger, nullable=False, server_default="0"),
-    Column("min_ram_mib", BigInteger, nullable=False, server_default="0"),
-    Column("tags", JSON, nullable=False, server_default="[]"),
-    Column("properties", JSON, nullable=False, server_default="{}"),
-    Column("updated_s", Float, nullable=False, server_default="0"),
-    Column("display_name", _NAME),
-    Column("upload_format", String(8), nullable=False, server_default=""),
-    Column("upload_object", String(255), nullable=False, server_default=""),
-    Column("upload_bytes", BigInteger, nullable=False, server_default="0"),
-    Column("upload_md5", String(64), nullable=False, server_default=""),
-    Column("upload_sha512", String(128), nullable=False, server_default=""),
-    Column("sharing", String(16), nullable=False, server_default=""),
-    Column("members", JSON, nullable=False, server_default="{}"),
-    Column("transfer", String(16), nullable=False, server_default=""),
-    Column("transfer_id", String(64), nullable=False, server_default=""),
-    Column("transfer_heartbeat", BigInteger, nullable=False, server_default="0"),
-    UniqueConstraint("project", "name"),
-)
-POOLS = Table(
-    "pools",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("name", _NAME, nullable=False, unique=True),
-    Column("url", String(1024), nullable=False),
-    Column("user", _NAME, nullable=False),
-    Column("verify", Text, nullable=False),
-    Column("region", Integer, nullable=False),
-    Column("zone", Integer, nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("networks", JSON, nullable=False, server_default="{}"),
-)
+TABLES: Final[Mapping[type[Any], Table]] = {
+    kind.record: derive_table(kind.record, kind.stored, METADATA) for kind in KINDS if kind.stored
+}
 POOL_SECRETS = Table(
     "pool_secrets",
     METADATA,
-    Column("pool_id", _ID, primary_key=True),
+    Column("pool_id", String(64), primary_key=True),
     Column("sealed", LargeBinary, nullable=False),
 )
-HOSTS = Table(
-    "hosts",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("pool_id", _ID, nullable=False, index=True),
-    Column("device_id", Integer, nullable=False),
-    Column("name", _NAME, nullable=False),
-    Column("node", _NAME, nullable=False),
-    Column("enabled", Boolean, nullable=False),
-    Column("maintenance", Boolean, nullable=False),
-    Column("vcpu_ratio", Float, nullable=False),
-    Column("booted_s", Float, nullable=False, server_default="0"),
-    Column("keeps_copies", Boolean, nullable=False, server_default=false()),
-)
-SRS = Table(
-    "srs",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("pool_id", _ID, nullable=False, index=True),
-    Column("device_id", Integer, nullable=False),
-    Column("name", _NAME, nullable=False),
-    Column("node", _NAME, nullable=False),
-    Column("enabled", Boolean, nullable=False),
-)
-GROUPS = Table(
-    "server_groups",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("name", _NAME, nullable=False),
-    Column("project", _NAME, nullable=False),
-    Column("policy", String(32), nullable=False),
-    UniqueConstraint("project", "name"),
-)
-SERVERS = Table(
-    "servers",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("name", _NAME, nullable=False),
-    Column("project", _NAME, nullable=False),
-    Column("state", String(16), nullable=False),
-    Column("memory_mib", BigInteger, nullable=False),
-    Column("vcpus", Integer, nullable=False),
-    Column("disk_bytes", BigInteger, nullable=False),
-    Column("disk_id", _ID, nullable=False),
-    Column("flavor", _NAME, nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("image_id", _ID, nullable=False),
-    Column("template", _NAME, nullable=False),
-    Column("zone", String(32), nullable=False),
-    Column("group_id", _ID, nullable=False, index=True),
-    Column("member_index", Integer, nullable=False),
-    Column("pool_id", _ID, nullable=False),
-    Column("host_id", _ID, nullable=False, index=True),
-    Column("network", _NAME, nullable=False),
-    Column("fault", Text, nullable=False),
-    Column("options", JSON, nullable=False),
-    Column("vm_uuid", _ID, nullable=False, server_default=""),
-    Column("restart", String(16), nullable=False, server_default="after-failure"),
-    Column("start_order", Integer, nullable=False, server_default="0"),
-    Column("tags", JSON, nullable=False, server_default="[]"),
-    Column("metadata", JSON, nullable=False, server_default="{}"),
-    Column("firmware", String(16), nullable=False, server_default=""),
-    Column("iso", _NAME, nullable=False, server_default=""),
-    Column("rescue_image", _NAME, nullable=False, server_default=""),
-    Column("display_name", _NAME),
-    Column("description", _NAME, nullable=False, server_default=""),
-    Column("creator", _NAME, nullable=False, server_default=""),
-    Column("locked_by", _NAME, nullable=False, server_default=""),
-    Column("locked_reason", _NAME, nullable=False, server_default=""),
-    Column("access_ipv4", _ID, nullable=False, server_default=""),
-    Column("access_ipv6", _ID, nullable=False, server_default=""),
-    Column("auto_disk_config", Boolean, nullable=False, server_default=false()),
-    Column("reservation_id", _ID, nullable=False, server_default=""),
-    Column("launch_index", Integer, nullable=False, server_default="0"),
-    Column("home_host", _ID, nullable=False, server_default=""),
-    Column("left_zone", Boolean, nullable=False, server_default=false()),
-    Column("shelved", Boolean, nullable=False, server_default=false()),
-    Column("offloaded", Boolean, nullable=False, server_default=false()),
-    Column("device_tags", JSON, nullable=False, server_default="{}"),
-    Column("device_places", JSON, nullable=False, server_default="{}"),
-    Column("resized_from", JSON, nullable=False, server_default="{}"),
-    Column("updated_s", Float, nullable=False, server_default="0"),
-    Column("revision", BigInteger, nullable=False, server_default="0", onupdate=text("revision + 1")),
-    UniqueConstraint("project", "name"),
-)
-SNAPSHOTS = Table(
-    "snapshots",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("name", _NAME, nullable=False),
-    Column("server_id", _ID, nullable=False, index=True),
-    Column("volume_id", _ID, nullable=False, index=True),
-    Column("size_bytes", BigInteger, nullable=False),
-    Column("pool_id", _ID, nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("disk_uuid", _ID, nullable=False, server_default=""),
-    Column("display_name", _NAME),
-    Column("description", _NAME, nullable=False, server_default=""),
-    Column("metadata", JSON, nullable=False, server_default="{}"),
-    Column("creator", _NAME, nullable=False, server_default=""),
-)
-VOLUMES = Table(
-    "volumes",
-    METADATA,
-    Column("id", _ID, primary_key=True),
-    Column("name", _NAME, nullable=False),
-    Column("project", _NAME, nullable=False),
-    Column("state", String(16), nullable=False),
-    Column("size_bytes", BigInteger, nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("type", _NAME, nullable=False),
-    Column("zone", String(32), nullable=False),
-    Column("sr_id", _ID, nullable=False),
-    Column("pool_id", _ID, nullable=False),
-    Column("server_id", _ID, nullable=False, index=True),
-    Column("device", String(16), nullable=False),
-    Column("image_id", _ID, nullable=False),
-    Column("fault", Text, nullable=False),
-    Column("disk_uuid", _ID, nullable=False, server_default=""),
-    Column("type_id", _ID, nullable=False, server_default=""),
-    Column("display_name", _NAME),
-    Column("description", _NAME, nullable=False, server_default=""),
-    Column("creator", _NAME, nullable=False, server_default=""),
-    Column("metadata", JSON, nullable=False, server_default="{}"),
-    Column("bootable", Boolean, nullable=False, server_default=false()),
-    Column("delete_with_server", Boolean, nullable=False, server_default=false()),
-    Column("source_volume_id", _NAME, nullable=False, server_default=""),
-    Column("source_snapshot_id", _NAME, nullable=False, server_default=""),
-    Column("read_only", Boolean),
-    Column("image_metadata", JSON, nullable=False, server_default="{}"),
-    Column("reserved", Boolean, nullable=False, server_default=false()),
-    Column("reserved_for", _ID, nullable=False, server_default=""),
-    UniqueConstraint("project", "name"),
-)
-TASKS = Table(
-    "tasks",
-    METADATA,
-    Column("id", Integer, primary_key=True, autoincrement=True),
-    Column("kind", String(32), nullable=False),
-    Column("stage", String(32), nullable=False),
-    Column("subject", _ID, nullable=False),
-    Column("project", _NAME, nullable=False),
-    Column("state", String(8), nullable=False),
-    Column("data", JSON, nullable=False),
-    Column("created_s", Float, nullable=False),
-    Column("attempt", Integer, nullable=False),
-    Column("round", Integer, nullable=False),
-    Column("not_before_s", Float, nullable=False),
-    Column("lease_owner", _ID, nullable=False),
-    Column("lease_until_s", Float, nullable=False),
-    Column("fence", Integer, nullable=False),
-    Column("cancelled", Boolean, nullable=False),
-    Column("progress", Float, nullable=False),
-    Column("error", Text, nullable=False),
-    Column("finished_s", Float, nullable=False),
-    Index("ix_tasks_state_not_before", "state", "not_before_s"),
-    Index("ix_tasks_subject_state", "subject", "state"),
-    sqlite_autoincrement=True,
-)
+"""It has no record, so that no secret is in one."""
+
+# Short names for handwritten queries.
+BACKUPS = METADATA.tables["backups"]
+CONSOLE_TOKENS = METADATA.tables["console_tokens"]
+FIRST_BOOTS = METADATA.tables["first_boots"]
+FLAVORS = METADATA.tables["flavors"]
+GROUPS = METADATA.tables["server_groups"]
+HOSTS = METADATA.tables["hosts"]
+IMAGES = METADATA.tables["images"]
+POOLS = METADATA.tables["pools"]
+REPORTED_ZONES = METADATA.tables["reported_zones"]
+SERVERS = METADATA.tables["servers"]
+SNAPSHOTS = METADATA.tables["snapshots"]
+SRS = METADATA.tables["srs"]
+TASKS = METADATA.tables["tasks"]
+VOLUMES = METADATA.tables["volumes"]
+
+Index("ix_tasks_state_not_before", TASKS.c.state, TASKS.c.not_before_s)
+Index("ix_tasks_subject_state", TASKS.c.subject, TASKS.c.state)
+
 TASK_ACTION = TASKS.c.data["action"].as_string()
 """The name of a `power` task's action, for queries that do not read whole tasks."""
 TASK_CLONE_OF = TASKS.c.data["clone_of"].as_string()

@@ -4,8 +4,7 @@ Problem: a row handed around as a dict is checked nowhere, and an object that a 
 changes under its reader's hands.
 
 Idea: one frozen class a table, made from a row and never written back; a change is an UPDATE that names its columns (see
-`scheduler.records.store`). The columns have the fields' names, so there is one place where a field is declared twice: here
-and in `scheduler.records.tables`, and a test compares them.
+`scheduler.records.store`). `scheduler.records.columns` derives the table from the class.
 
 Units: times are seconds since 1970 (UTC), sizes bytes, except memory of flavors and servers: MiB, as placement has it.
 """

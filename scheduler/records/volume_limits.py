@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import BigInteger, Column, String, Table
-
-from scheduler.metadata import METADATA
-
 
 @dataclass(frozen=True, slots=True)
 class TypeLimitsRecord:
@@ -33,22 +29,3 @@ class QosSpecRecord:
     iops: int = 0
     bytes_per_s: int = 0
     consumer: str = "front-end"
-
-
-TYPE_LIMITS = Table(
-    "volume_type_limits",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("iops", BigInteger, nullable=False),
-    Column("bytes_per_s", BigInteger, nullable=False),
-    Column("qos_spec_id", String(64), nullable=False),
-)
-QOS_SPECS = Table(
-    "qos_specs",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("name", String(255), nullable=False, unique=True),
-    Column("iops", BigInteger, nullable=False),
-    Column("bytes_per_s", BigInteger, nullable=False),
-    Column("consumer", String(16), nullable=False),
-)

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from sqlalchemy import JSON, Column, String, Table
-
-from scheduler.metadata import METADATA
+from old_imports import renamed_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +25,4 @@ def offered_types(sr_id: str, tags: frozenset[str], types: Iterable[VolumeTypeRe
     return frozenset(name for name in (*tags, *matches) if matches.get(name, True))
 
 
-VOLUME_TYPES = Table(
-    "volume_types",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("name", String(255), nullable=False, unique=True),
-    Column("sr_ids", JSON, nullable=False),
-    Column("tags", JSON, nullable=False),
-    Column("description", String(255), nullable=False, server_default=""),
-)
+__getattr__ = renamed_in(__name__)

@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import Column, String, Table, Text
-
-from scheduler.metadata import METADATA
-
 
 @dataclass(frozen=True, slots=True)
 class ReportedZonesRecord:
@@ -16,12 +12,3 @@ class ReportedZonesRecord:
     id: str
     pool_id: str
     zones: str
-
-
-REPORTED_ZONES = Table(
-    "reported_zones",
-    METADATA,
-    Column("id", String(64), primary_key=True),
-    Column("pool_id", String(64), nullable=False),
-    Column("zones", Text, nullable=False),
-)

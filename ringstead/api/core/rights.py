@@ -18,19 +18,14 @@ from proxy.access import authorization
 from proxy.access.actions import Action
 from proxy.identity.users import User
 from proxy.store.bucket_settings.settings import ContainerSettings
+from scheduler.records.declaration import Owner
+from scheduler.records.kinds import BY_NAME
 from scheduler.service.service import Caller, Resource
 
 _READS: Final = (".list", "-list", ".show", "-show", ".status", ".download", ".trace")
 _FOR_ADMINS: Final = frozenset(("quota.set", "zone.show"))
-_SHARED: Final = frozenset(("flavor", "image", "template", "volume-type", "zone"))
-"""Every project may read those of these that belong to none."""
-_ALWAYS_OWNED: Final = frozenset(
-    (
-        "backup", "backup-schedule", "floating-ip", "group", "keypair", "network", "port", "router", "security-group",
-        "certificate", "load-balancer", "qos-policy", "server", "subnet", "subnet-pool", "volume",
-    )
-)  # fmt: skip
-"""A search for these may leave the project out: the service asks again about each one that it finds."""
+_SEARCHABLE: Final = frozenset(name for name, kind in BY_NAME.items() if kind.owner in (Owner.CLOUD, Owner.PROJECT))
+"""The kinds that users may read without naming a project."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,4 +75,4 @@ def may(caller: Caller, action: str, resource: Resource) -> bool:
         return False
     if resource.project:
         return resource.project == caller.project and (not isinstance(caller, Reader) or action.endswith(_READS))
-    return action.endswith(_READS) and (resource.kind in _SHARED or resource.kind in _ALWAYS_OWNED)
+    return action.endswith(_READS) and resource.kind in _SEARCHABLE

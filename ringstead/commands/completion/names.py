@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import click
 from click.shell_completion import CompletionItem
@@ -20,6 +20,7 @@ from ringstead.commands.options import DATA_VARIABLE, default_data
 from ringstead.commands.running import PROXY, ask_running
 from ringstead.errors import RingsteadError
 from scheduler.public_names import zone_label
+from scheduler.records import kinds
 
 TIMEOUT_S: Final = 1.0
 """The shell is frozen while it waits."""
@@ -27,43 +28,7 @@ FILE: Final = "file"
 FOLDER: Final = "dir"
 """Click's words for what the shell completes itself."""
 _PLAIN: Final = re.compile(r"[\w@][\w@.:+/-]*")
-
-
-class Listing(NamedTuple):
-    """How the controller lists one kind."""
-
-    request: str
-    key: str = "answer"
-    """Where the answer has the list."""
-    by_project: bool = True
-    field: str = "name"
-
-
-OF_CONTROLLER: Final = {
-    "server": Listing("ListServers", "servers"),
-    "server group": Listing("ListGroups", "groups"),
-    "volume": Listing("ListVolumes", "volumes"),
-    "volume type": Listing("ListVolumeTypes", "types", by_project=False),
-    "volume storage": Listing("ListStorage", "srs", by_project=False),
-    "image": Listing("ListImages", "images"),
-    "template": Listing("ListTemplates"),
-    "flavor": Listing("ListFlavors", "flavors", by_project=False),
-    "keypair": Listing("ListKeyPairs", "keypairs"),
-    "backup": Listing("ListBackups", "backups"),
-    "backup schedule": Listing("ListSchedules", "schedules"),
-    "network": Listing("ListNetworks", "networks"),
-    "subnet": Listing("ListSubnets", "subnets"),
-    "port": Listing("ListPorts"),
-    "qos": Listing("ListQosPolicies"),
-    "security-group": Listing("ListSecurityGroups", "security_groups"),
-    "router": Listing("ListRouters", "routers"),
-    "floating-ip": Listing("ListFloatingIps", "floating_ips", field="address"),
-    "load-balancer": Listing("ListBalancers"),
-    "certificate": Listing("ListCertificates"),
-    "pool": Listing("ListPools", "pools", by_project=False),
-    "host": Listing("ListHosts", "hosts", by_project=False),
-    "zone": Listing("ListZones", "zones", by_project=False, field="zone"),
-}
+OF_CONTROLLER: Final = {kind.command.words: kind.listing for kind in kinds.KINDS if kind.command and kind.listing}
 OF_PROXY: Final = ("user", "access-key", "project", "bucket", "storage-policy", "key", "remote", "notify")
 KINDS: Final = frozenset(
     {*OF_CONTROLLER, *OF_PROXY, "server snapshot", "volume snapshot", "node", "daemon", "device", FILE, FOLDER}

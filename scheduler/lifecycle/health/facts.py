@@ -25,12 +25,12 @@ from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.tools import Tools
 from scheduler.networks import nodes
 from scheduler.records import store
-from scheduler.records.backups import BACKUPS, BackupRecord, BackupState, ScheduleRecord
+from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.networks import PortRecord, RouterRecord
 from scheduler.records.server_cache import ServerCache
-from scheduler.records.tables import TASKS
+from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ServerRecord, ServerState, TaskState, VolumeRecord
 
 FAILOVER_SHOWN_S: Final = 3600.0

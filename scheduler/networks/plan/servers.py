@@ -20,10 +20,8 @@ from scheduler.first_boot.metadata import Instance
 from scheduler.first_boot.servers import PENDING_SUFFIX
 from scheduler.networks.guest_services import GuestServices
 from scheduler.records import store
-from scheduler.records.first_boot import FIRST_BOOTS
 from scheduler.records.networks import AddressRecord, PortRecord, SubnetRecord
-from scheduler.records.tables import SERVERS
-from scheduler.records.zones import REPORTED_ZONES
+from scheduler.records.tables import FIRST_BOOTS, REPORTED_ZONES, SERVERS
 
 _USER_DATA: Final[WeakKeyDictionary[Engine, dict[tuple[str, str, int], bytes]]] = WeakKeyDictionary()
 """Of the last read of each database, by the first boot's id, its instance id and the size."""

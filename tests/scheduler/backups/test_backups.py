@@ -14,8 +14,8 @@ from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.lifecycle.tasks import forget_closed
-from scheduler.records.backups import BACKUPS, BackupRecord, BackupState
-from scheduler.records.tables import TASKS
+from scheduler.records.backups import BackupRecord, BackupState
+from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.service import backups, quotas, servers, volumes
 from tests.scheduler.site import MIB, Site
