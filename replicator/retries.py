@@ -47,7 +47,7 @@ class Retries(Generic[K]):
         return len(self._failed)
 
     def __iter__(self) -> Iterator[K]:
-        """Those that failed and were not forgotten; a copy, which `forget` may follow."""
+        """The keys that failed and were not forgotten; a copy, which `forget` may follow."""
         return iter(list(self._failed))
 
     @property

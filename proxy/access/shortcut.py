@@ -58,7 +58,7 @@ class Shortcut:
             self.fixed = self._choose(Context(action, user, NO_FACTS, 0.0, None, user.account))
 
     def tests(self, connection: tuple[str, str], context: Context) -> Tests:
-        """Those for one request, kept for its connection if they hold for the next one."""
+        """The tests for one request, kept for its connection if they hold for the next one."""
         tests = self._choose(context)
         if self._repeats:
             if len(self.by_connection) >= _CONNECTIONS_MAX:

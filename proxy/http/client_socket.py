@@ -98,7 +98,7 @@ class ClientSocket:
         self.timeout = ClientTimeout()
 
     async def wait_request(self, crowded: bool = False) -> None:
-        """Until the next request begins, or the end. `crowded`: a cohort is likely. Raises `TooSlow`."""
+        """Wait until the next request begins, or the end. `crowded`: a cohort is likely. Raises `TooSlow`."""
         waits = self.waits
         waits.expected = waits.count != self._waits_before
         if waits.expected and not crowded:
@@ -125,7 +125,7 @@ class ClientSocket:
             raise TooSlow
 
     async def wait_readable(self, wait: Wait) -> None:
-        """Until there is something to read, or the end. Raises `TooSlow`."""
+        """Wait until there is something to read, or the end. Raises `TooSlow`."""
         if self.expired:
             raise TooSlow
         self.waits_for = wait
@@ -138,7 +138,7 @@ class ClientSocket:
         self.budget = BUDGET_BYTES
 
     async def wait_writable(self, wait: Wait) -> None:
-        """Until there is room to send, or the end. Raises `ReadsTooSlowly`."""
+        """Wait until there is room to send, or the end. Raises `ReadsTooSlowly`."""
         if self.expired:
             raise ReadsTooSlowly
         self.waits_for = wait

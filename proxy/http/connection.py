@@ -77,7 +77,7 @@ class Connection:
         self.wire = wire
 
     async def run(self) -> None:
-        """Until the connection is closed. Raises nothing but cancellation."""
+        """Run until the connection is closed. Raises nothing but cancellation."""
         reset = True
         try:
             try:

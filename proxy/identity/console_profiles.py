@@ -69,7 +69,7 @@ class ConsoleProfile:
 
 
 class ConsoleProfiles:
-    """Those of one cluster. Methods raise StoreError and CorruptRecord."""
+    """The console profiles of one cluster. Methods raise StoreError and CorruptRecord."""
 
     def __init__(self, store: ObjectStore, cluster_key: bytes, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._records = store.records

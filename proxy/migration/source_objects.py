@@ -139,11 +139,9 @@ class OpenSourceObject(OpenObject):
         self.small = None if found.info.size_bytes else b""
 
     async def begin(self, start: int, stop: int) -> ObjectStream:
-        """See `OpenObject`."""
         return await self._found.get(span=(start, stop))
 
     def stream(self, start: int, stop: int) -> _LazyStream:  # type: ignore[override]
-        """See `OpenObject`."""
         return _LazyStream(self._found, (start, stop))
 
 

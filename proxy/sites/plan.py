@@ -121,7 +121,7 @@ def already_there(send: Sequence[Item], unknown: Sequence[SourceRow]) -> list[So
 
 
 def deleted_copies(history: History, target: TargetState) -> list[Copy]:
-    """Those whose versions are known to be deleted. Ringstead needs no row of the ledger to find a copy."""
+    """The copies whose versions are known to be deleted. Ringstead needs no row of the ledger to find a copy."""
     found = []
     for version in sorted((history.copies.keys() | history.deleted.keys()) - history.versions.keys()):
         copy, written = history.copies.get(version), history.deleted.get(version, 0)

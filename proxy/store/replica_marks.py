@@ -50,7 +50,7 @@ def pack_provenance(provenance: Provenance) -> str:
 
 
 def unpack_provenance(text: str) -> Provenance | None:
-    """The reverse; None if the text is not one."""
+    """The reverse of `pack_provenance`; None for other text."""
     first, *path = text.split(".", PATH_LENGTH_MAX)
     return Provenance(parse_id(first), tuple(path)) if path and all(map(parse_id, (first, *path))) else None
 

@@ -82,7 +82,7 @@ def only_old(held: Mapping[int, T | None], old: Collection[int], version_of: Cal
 
 
 class OldCopies:
-    """Those among the devices of `peers`. `age_s`: how long a write may be under way."""
+    """The old copies among the devices of `peers`. `age_s`: how long a write may be under way."""
 
     def __init__(self, peers: Peers, memory: Memory, age_s: float = AGE_S) -> None:
         self._peers = peers

@@ -56,7 +56,7 @@ class Held(Protocol):
 
     @property
     def aborted(self) -> int:
-        """Those that were removed in this look."""
+        """The number of uploads that were removed in this look."""
 
 
 class Uploads(Protocol):

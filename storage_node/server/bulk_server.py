@@ -85,7 +85,7 @@ class BulkSession:
         self._scope.cancel()
 
     async def run(self) -> None:
-        """Until the peer goes or stalls, or breaks the protocol (ProtocolError), or the connection breaks (OSError)."""
+        """Run until the peer goes or stalls, or breaks the protocol (ProtocolError), or the connection breaks (OSError)."""
         with self._scope:
             while True:
                 self.busy = False

@@ -79,7 +79,7 @@ class Doorbell:
             trio.lowlevel.reschedule(task)
 
     async def wait(self) -> None:
-        """Until the next ring; a checkpoint in any case."""
+        """Wait until the next ring; a checkpoint in any case."""
         if self._rung:
             self._rung = False
             await trio.lowlevel.checkpoint()

@@ -309,7 +309,7 @@ class StorageServer:
             session.close()
 
     async def _until_answered(self, sessions: Collection[ControlSession], transfers: Collection[BulkSession]) -> None:
-        """Until what sessions have accepted is answered and transfers have ended, or drain_s_max is over."""
+        """Wait until what sessions have accepted is answered and transfers have ended, or drain_s_max is over."""
         with trio.move_on_after(self._settings.drain_s_max) as scope:
             scope.shield = True
             while any(session.unanswered for session in sessions) or any(bulk.busy for bulk in transfers):

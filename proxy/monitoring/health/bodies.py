@@ -107,7 +107,7 @@ class Census:
 
     @property
     def layouts(self) -> list[Layout]:
-        """Those that hold data, and those of the policies."""
+        """The layouts that hold data, and those of the policies."""
         return sorted({*(one.layout for one in self.spreads), *(one.layout for one in self.policies)}, key=str)
 
     def held_by(self, device: int) -> Held:

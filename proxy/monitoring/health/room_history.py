@@ -64,7 +64,7 @@ class RoomHistory:
         await self._table.put(b"%03d" % (sample.time_s // HOUR_S % HOURS_KEPT), value)
 
     async def samples(self) -> list[Sample]:
-        """Those of the last 30 days, oldest first. Raises StoreError."""
+        """The samples of the last 30 days, oldest first. Raises StoreError."""
         found = []
         for row in await self._table.page(HOURS_KEPT):
             if row.payload[0] == _FORMAT:

@@ -231,7 +231,7 @@ class HashLane:
         job()
 
     async def wait(self) -> None:
-        """Until all jobs are done. Raises what the last one raised."""
+        """Wait until all jobs are done. Raises what the last one raised."""
         running = self._running
         if running is None:
             return

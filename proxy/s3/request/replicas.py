@@ -101,7 +101,7 @@ def pack_state(state: TargetState) -> bytes:
 
 
 def unpack_state(text: str) -> TargetState | None:
-    """The reverse; None if the text is not one. Later releases may add words."""
+    """The reverse of `pack_state`; None for other text. Later releases may add words."""
     words = text.split()
     if len(words) < 5 or not parse_id(words[0]):
         return None

@@ -213,7 +213,7 @@ class UnitReader:
                 await reader.aclose()
 
     async def _wait(self, chosen: Sequence[int]) -> bool:
-        """Until a read ends, or those that are waited for count as slow. False: they all have stalled."""
+        """Wait until a read ends, or those that are waited for count as slow. False: they all have stalled."""
         all_slow = self._slow.issuperset(chosen)
         self._changed = trio.Event()
         with trio.move_on_after(STALL_S if all_slow else SLOW_S):

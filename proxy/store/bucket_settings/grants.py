@@ -59,7 +59,7 @@ def grants_of(metadata: Metadata) -> Grants:
 
 
 def without_groups(grants: Grants) -> Grants:
-    """Those that are left where public ACLs are ignored."""
+    """The grants that are left where public ACLs are ignored."""
     return tuple(grant for grant in grants if grant.grantee not in (EVERYBODY, USERS))
 
 

@@ -66,7 +66,7 @@ class _Late:
 
 
 class LateRows:
-    """Those of one process. Work is done while the cluster is connected."""
+    """The late rows of one process. Work is done while the cluster is connected."""
 
     def __init__(self, store: Containers) -> None:
         self._store = store

@@ -83,7 +83,7 @@ class Waiter:
                 trio.lowlevel.reschedule(task)
 
     async def wait(self) -> None:
-        """Until decided. Not a checkpoint when it is already (the caller has just read from local disks)."""
+        """Wait until decided. Not a checkpoint when it is already (the caller has just read from local disks)."""
         if self._decided:
             return
         self._task = trio.lowlevel.current_task()
@@ -377,7 +377,7 @@ class Gather(Waiter):
         return True
 
     async def wait(self) -> None:
-        """Until enough good answers are there, or all that were asked have answered."""
+        """Wait until enough good answers are there, or all that were asked have answered."""
         self._sealed = True
         if self._pending:
             await super().wait()

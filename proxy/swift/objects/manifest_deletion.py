@@ -107,7 +107,7 @@ async def _read_manifest(service: Service, call: Call, manifest: Deletion) -> Ob
 
 
 def _segments(call: Call, info: ObjectInfo) -> list[Segment]:
-    """Those in the request's account. The parts of an S3 upload go with their object by themselves."""
+    """The segments in the request's account. The parts of an S3 upload go with their object by themselves."""
     if info.manifest is None or info.manifest.owned:
         return []
     return [segment for segment in info.manifest.stored_segments if segment.account == call.account]

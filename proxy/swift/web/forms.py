@@ -250,7 +250,7 @@ def _file_headers(fields: Mapping[str, str], part_headers: Mapping[str, str]) ->
 
 
 def _part_headers(head: bytes) -> dict[str, str]:
-    """By names in lower case. Old browsers send file names in Latin-1."""
+    """The headers by names in lower case. Old browsers send file names in Latin-1."""
     headers = {}
     for line in head.replace(b"\r\n ", b" ").replace(b"\r\n\t", b" ").split(b"\r\n"):
         try:

@@ -46,7 +46,7 @@ def is_dead(value: bytes) -> bool:
 
 
 def live_pairs(pairs: list[Pair]) -> list[Pair]:
-    """Those that are neither tombstones nor hidden."""
+    """The rows that are neither tombstones nor hidden."""
     return [pair for pair in pairs if (value := pair[1]) and not value[FLAGS_AT] & FLAG_DELETED]
 
 
