@@ -69,9 +69,9 @@ class HttpTransport:
 
     async def send(self, method: str, target: str, headers: Mapping[str, str], body: Body) -> Reply:
         # Daemons load these only once a bucket is replicated.
-        from http.client import BadStatusLine, IncompleteRead, RemoteDisconnected
+        import http.client
 
-        from storage_node.http_client import Exchange, TooLong
+        import storage_node.http_client as client
 
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         head = f"{method} {target} HTTP/1.1\r\n{lines}".encode("utf-8", "surrogateescape")
@@ -79,7 +79,7 @@ class HttpTransport:
         try:
             with trio.CancelScope(relative_deadline=CONNECT_TIMEOUT_S) as scope:
                 stream = await self._connection()
-                exchange = Exchange(
+                exchange = client.Exchange(
                     _TimedStream(stream, scope),
                     DOCUMENT_BYTES_MAX,
                     head_bytes_max=DOCUMENT_BYTES_MAX,
@@ -92,13 +92,13 @@ class HttpTransport:
                 reusable = exchange.keeps_connection
             if scope.cancelled_caught:
                 raise TimeoutError
-        except TooLong as error:
+        except client.TooLong as error:
             raise RemoteError(f"the remote sends {error}") from error
-        except (RemoteDisconnected, IncompleteRead) as error:
+        except (http.client.RemoteDisconnected, http.client.IncompleteRead) as error:
             raise RemoteError("the remote has closed the connection") from error
         except (OSError, trio.BrokenResourceError) as error:
             raise RemoteError(_reason(error)) from error
-        except BadStatusLine as error:
+        except http.client.BadStatusLine as error:
             raise RemoteError("the remote does not answer in HTTP; check its port, and http or https") from error
         finally:
             if stream is not None and reusable:
@@ -133,13 +133,13 @@ class _TimedStream:
     stream: trio.abc.Stream
     scope: trio.CancelScope
 
-    async def send_all(self, data: bytes | memoryview) -> None:
+    def send_all(self, data: bytes | memoryview) -> Awaitable[None]:
         self.scope.deadline = trio.current_time() + TIMEOUT_S
-        await self.stream.send_all(data)
+        return self.stream.send_all(data)
 
-    async def receive_some(self) -> bytes | bytearray:
+    def receive_some(self) -> Awaitable[bytes | bytearray]:
         self.scope.deadline = trio.current_time() + TIMEOUT_S
-        return await self.stream.receive_some()
+        return self.stream.receive_some()
 
 
 async def _read_untimed(
