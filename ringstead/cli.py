@@ -25,34 +25,17 @@ from ringstead.commands.audit.context import audit_commands
 from ringstead.commands.groups import Group
 from ringstead.commands.options import COMPLETE_VARIABLE, ImportedChoice, config_option, data_option, json_option
 from ringstead.errors import RingsteadError
+from scheduler.records.kinds import KINDS
 
+_DECLARED = [kind.command for kind in KINDS if kind.command and kind.command.module]
 _ELSEWHERE: Mapping[str, tuple[str, str]] = {
+    **{command.words: (command.module, command.summary) for command in _DECLARED},
     "az": ("ringstead.commands.cloud.hosts", "Availability zones."),
-    "backup": ("ringstead.commands.cloud.backups", "Backups of servers, volumes and the cluster's control data."),
     "restore": ("ringstead.commands.control_backup", "Restore settings, keys, users and the scheduler's records."),
     "controller": ("ringstead.commands.cloud.failover", "The active controller and its standbys."),
-    "flavor": ("ringstead.commands.cloud.volumes", "Server sizes: vCPUs, memory and disk."),
-    "host": ("ringstead.commands.cloud.hosts", "Hosts of the pools."),
-    "image": ("ringstead.commands.cloud.volumes", "Disk images and ISOs that servers boot from."),
-    "template": ("ringstead.commands.cloud.templates", "Templates of the pools, and who may use them."),
-    "keypair": ("ringstead.commands.cloud.first_boot", "SSH keys for logging in to servers."),
-    "network": ("ringstead.commands.cloud.networks", "Networks that span pools."),
-    "subnet": ("ringstead.commands.cloud.networks", "Blocks of addresses on networks."),
-    "security-group": ("ringstead.commands.cloud.security_groups", "Packet filters that hosts enforce."),
-    "port": ("ringstead.commands.cloud.ports", "Network ports, their filters and allowed addresses."),
-    "qos": ("ringstead.commands.cloud.qos", "Bandwidth limits for ports and networks."),
-    "router": ("ringstead.commands.cloud.routers", "Routers between subnets and an external network."),
-    "floating-ip": ("ringstead.commands.cloud.routers", "External addresses that routers forward to servers."),
-    "load-balancer": ("ringstead.commands.cloud.balancers", "Load balancers for TCP, UDP, HTTP and TLS."),
-    "certificate": ("ringstead.commands.cloud.certificates", "TLS certificates of load balancers."),
-    "pool": ("ringstead.commands.cloud.pools", "Pools of hosts."),
     "quota": ("ringstead.commands.cloud.quotas", "Show and set a project's quotas."),
     "reconcile": ("ringstead.commands.cloud.pools", "Compare the database with the pools."),
-    "server": ("ringstead.commands.cloud.servers", "Virtual machines."),
-    "task": ("ringstead.commands.cloud.tasks", "Background tasks on servers and volumes."),
     "usage": ("ringstead.commands.cloud.usage", "Server hours, storage, requests and traffic by project."),
-    "volume": ("ringstead.commands.cloud.volumes", "Disks that outlive servers."),
-    "zone": ("ringstead.commands.cloud.zones", "Inspect and drain a zone, or preview and rehearse its loss."),
     "bucket": ("ringstead.commands.cluster.buckets", "Buckets, their quotas and replication."),
     "storage-policy": ("ringstead.commands.cluster.storage_policies", "Erasure coding, replicas and device classes."),
     "remote": ("ringstead.commands.cluster.remotes", "Other S3 servers, to replicate buckets and backups to."),
@@ -78,12 +61,13 @@ _SECTIONS: Mapping[str, str] = {
     "Users and projects": "user project role quota usage",
     "Object storage": "bucket storage-policy key remote import",
     "Servers and volumes": "server volume image flavor keypair template task",
-    "Networks": "network subnet port security-group router floating-ip load-balancer certificate qos",
+    "Networks": "network subnet port security-group router floating-ip",
     "Backups": "backup restore promote-copy",
     "Hosts and zones": "host pool az zone controller reconcile",
     "Disks and data placement": "device rebalance ring daemon fsck",
     "Tools": "config serve completion bench xensim version",
 }
+"""The order of the help. A kind's command that is not named here follows at the end of its section."""
 _LOGGING = frozenset(
     {
         "bucket",
@@ -130,6 +114,14 @@ class LazyGroup(Group):
         return super().summaries() | {name: summary for name, (_, summary) in _ELSEWHERE.items()}
 
 
+def _help_sections() -> dict[str, str]:
+    sections = dict(_SECTIONS)
+    for command in _DECLARED:
+        if command.words not in sections.setdefault(command.section, "").split():
+            sections[command.section] += f" {command.words}"
+    return sections
+
+
 def _print_version() -> None:
     from importlib.metadata import version as version_of
 
@@ -142,7 +134,7 @@ def _version_asked(ctx: click.Context, _: click.Parameter, asked: bool) -> None:
         ctx.exit()
 
 
-@click.group(cls=LazyGroup, sections=_SECTIONS, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=LazyGroup, sections=_help_sections(), context_settings={"help_option_names": ["-h", "--help"]})
 @click.option(
     "-V",
     "--version",

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ringstead.api.balancer import resources
+from ringstead.api.balancer import key_manager, resources
 from ringstead.api.core.call import Call, Json
+from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Api, Routes, Rule
@@ -129,4 +130,6 @@ async def reset_quota(call: Call) -> None:
     await call.ask(SetNetworkQuota(call.path("project"), {_QUOTA: -1}))
 
 
-API: Final = Api("balancer", [root, routes, resources.routes], octavia_body)
+API: Final = Api(
+    "balancer", [root, routes, *routes_beside(__name__, Routes, skip=[key_manager.__name__])], octavia_body
+)

@@ -2,19 +2,8 @@
 
 from __future__ import annotations
 
-from ringstead.api.core.routes import Api
-from ringstead.api.identity import (
-    assignments,
-    catalog,
-    catalog_changes,
-    credentials,
-    projects,
-    roles,
-    tokens,
-    trusts,
-    users,
-    versions,
-)
+from ringstead.api.core.discovery import routes_beside
+from ringstead.api.core.routes import Api, Routes
 
-_MODULES = (assignments, catalog, catalog_changes, credentials, projects, roles, tokens, trusts, users, versions)
-API = Api("identity", [assignments.held, *(module.routes for module in _MODULES)])
+# The LDAP client is loaded only where a directory is configured.
+API = Api("identity", routes_beside(__name__, Routes, skip=["ringstead.api.identity.ldap"]))

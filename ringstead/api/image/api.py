@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from ringstead.api.core.call import Call, Json
+from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.routes import Api, Routes, Rule
-from ringstead.api.image import images, imports, members, schemas
+from ringstead.api.image import schemas
 from scheduler.service.image_imports import ListImportMethods
 
 VERSION: Final = "v2.7"
@@ -62,4 +63,4 @@ async def namespaces(call: Call) -> Json:
     return {"namespaces": [], "first": "/v2/metadefs/namespaces", "schema": "/v2/schemas/metadefs/namespaces"}
 
 
-API: Final = Api("image", [routes, images.routes, imports.routes, members.routes], quota_status=413)
+API: Final = Api("image", [routes, *routes_beside(__name__, Routes)], quota_status=413)

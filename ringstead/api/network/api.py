@@ -5,19 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from ringstead.api.core.call import Call, Json
+from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError, neutron_body
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network import (
-    floating_ips,
-    networks,
-    port_forwardings,
-    ports,
     qos,
-    quotas,
     routers,
-    security_groups,
-    subnet_pools,
-    subnets,
 )
 from ringstead.api.network.errors import with_neutron_errors
 from scheduler.service.qos_policies import CanLimitBandwidth
@@ -116,17 +109,5 @@ async def list_zones(call: Call) -> Json:
     return {"availability_zones": []}
 
 
-_MODULES: Final = (
-    networks,
-    subnets,
-    subnet_pools,
-    ports,
-    security_groups,
-    routers,
-    floating_ips,
-    port_forwardings,
-    qos,
-    quotas,
-)
-_TABLES: Final = (routes, security_groups.rule_routes, qos.limit_routes, qos.type_routes, *(m.routes for m in _MODULES))
+_TABLES: Final = (routes, *routes_beside(__name__, Routes))
 API: Final = Api("network", [with_neutron_errors(each) for each in _TABLES], neutron_body, quota_status=409)

@@ -14,20 +14,9 @@ from typing import Final
 from starlette.responses import Response
 
 from ringstead.api.core.call import Call, Json
+from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError, fault_body
 from ringstead.api.core.routes import Api, Route, Routes, Rule, dotted
-from ringstead.api.volume import (
-    actions,
-    attachments,
-    backups,
-    messages,
-    qos,
-    quotas,
-    snapshots,
-    storage,
-    volume_types,
-    volumes,
-)
 
 VERSION: Final = (3, 0)
 HIGHEST: Final = (3, 51)
@@ -56,8 +45,7 @@ def _with_project(route: Route) -> Route:
     return replace(route, path="/v3/{scope}" + route.path, handler=handle)
 
 
-_MODULES: Final = (actions, attachments, backups, messages, qos, quotas, snapshots, storage, volume_types, volumes)
-for _route in (route for module in _MODULES for route in module.routes.all):
+for _route in (route for table in routes_beside(__name__, Routes) for route in table.all):
     routes.all += [replace(_route, path=f"/v3{_route.path}"), _with_project(_route)]
 
 API: Final = Api("volume", [routes], fault_body, (VERSION, HIGHEST), quota_status=413)

@@ -1,14 +1,6 @@
 """All routes of buckets and objects."""
 
-from ringstead.api.console.buckets import access, browser, objects, replication, rules, settings, uploads, website
+from ringstead.api.console.frame.routes import Routes
+from ringstead.api.core.discovery import routes_beside
 
-routes = (
-    *browser.routes,
-    *objects.routes,
-    *uploads.routes,
-    *access.routes,
-    *rules.routes,
-    *replication.routes,
-    *settings.routes,
-    *website.routes,
-)
+routes = tuple(route for table in routes_beside(__name__, Routes) for route in table)

@@ -1,45 +1,6 @@
 """All routes of the cloud."""
 
-from ringstead.api.console.cloud import (
-    backups,
-    balancer_actions,
-    balancers,
-    certificates,
-    diagram,
-    flavors,
-    images,
-    key_pairs,
-    networks,
-    new_server,
-    routers,
-    schedules,
-    screens,
-    security_groups,
-    server_actions,
-    server_import,
-    servers,
-    trace,
-    volumes,
-)
+from ringstead.api.console.frame.routes import Routes
+from ringstead.api.core.discovery import routes_beside
 
-routes = (
-    *servers.routes,
-    *new_server.routes,
-    *server_actions.routes,
-    *server_import.routes,
-    *screens.routes,
-    *flavors.routes,
-    *volumes.routes,
-    *images.routes,
-    *key_pairs.routes,
-    *networks.routes,
-    *routers.routes,
-    *security_groups.routes,
-    *balancers.routes,
-    *balancer_actions.routes,
-    *certificates.routes,
-    *diagram.routes,
-    *trace.routes,
-    *backups.routes,
-    *schedules.routes,
-)
+routes = tuple(route for table in routes_beside(__name__, Routes) for route in table)

@@ -16,8 +16,8 @@ from tests.ringstead.api.answers.tour import Tour
 from tests.ringstead.api.test_host_failure import SERVICES, failure  # noqa: F401 (a fixture)
 
 _NAMES = [each.name for each in pkgutil.iter_modules([str(Path(__file__).parent)]) if not each.name.startswith("test")]
-_MODULES = [import_module(f"{__package__}.{name}") for name in _NAMES]
-REFERENCES = {each.REFERENCE.api.name: each.REFERENCE for each in _MODULES if hasattr(each, "REFERENCE")}
+_MODULES = {name: import_module(f"{__package__}.{name}") for name in _NAMES}
+REFERENCES = {name: each.REFERENCE for name, each in _MODULES.items() if hasattr(each, "REFERENCE")}
 RUNS = [(name, minor) for name, each in REFERENCES.items() for minor in (["all"] if each.one_cloud else each.minors)]
 EVACUATION = replace(REFERENCES["compute"], answers={f"POST {SERVER_PATH}/action evacuate": EVACUATE})
 SHAPE = {
@@ -32,9 +32,11 @@ SHAPE = {
 @pytest.mark.parametrize("name", REFERENCES)
 def test_the_table_has_every_route(name):
     """A new route can't be added without saying what it answers."""
-    reference = REFERENCES[name]
-    routes = {f"{route.method} {reference.same_as(route.path) or '/'}" for route in reference.api.routes}
-    assert {" ".join(entry.split()[:2]) for entry in reference.answers} == routes
+    api = REFERENCES[name].api
+    parts = [each for each in REFERENCES.values() if each.api is api]
+    same_as = next((each.same_as for each in parts if each.same_as is not str), str)
+    routes = {f"{route.method} {same_as(route.path) or '/'}" for route in api.routes}
+    assert {" ".join(entry.split()[:2]) for each in parts for entry in each.answers} == routes
 
 
 @pytest.mark.slow
