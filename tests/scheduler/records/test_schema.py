@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from sqlalchemy import Engine, text
+from sqlalchemy import Connection, Engine, inspect, text
 
 import scheduler.claims.tables
 import scheduler.records.store  # noqa: F401 (tables register themselves)
 from scheduler.metadata import METADATA
 from scheduler.records.schema import DatabaseUnusable, open_database, sqlite_url
+from scheduler.records.tables import TABLES
 
 
 def test_migrations_make_what_the_code_says(engine: Engine) -> None:
@@ -24,6 +25,21 @@ def test_migrations_make_what_the_code_says(engine: Engine) -> None:
     with engine.begin() as connection:
         context = MigrationContext.configure(connection, opts={"compare_type": True})
         assert compare_metadata(context, METADATA) == []
+
+
+def test_derived_tables_have_the_defaults_of_the_migrations(engine: Engine) -> None:
+    """Alembic's comparison leaves defaults out, and the previous release inserts its rows by them."""
+
+    def defaults(connection: Connection) -> dict[tuple[str, str], str | None]:
+        tables = inspect(connection).get_multi_columns()
+        return {(name, each["name"]): each["default"] for (_, name), columns in tables.items() for each in columns}
+
+    with engine.connect() as connection:
+        migrated = defaults(connection)
+        for table in TABLES.values():
+            table.drop(connection)
+            table.create(connection)
+        assert defaults(connection) == migrated
 
 
 def test_opening_again_changes_nothing(engine: Engine) -> None:
