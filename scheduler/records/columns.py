@@ -7,7 +7,8 @@
     X | None          may be NULL
 
 A field's default is its column's default. So a new field with a default needs no migration: the previous release can
-still insert rows. Every UPDATE raises a `revision`.
+still insert rows. Add bytes as `bytes | None`, because the two databases have no common literal for them.
+Every UPDATE raises a `revision`.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ def _column_type(name: str, hint: Any, *, is_wide: bool) -> TypeEngine[Any]:
 def _default(field: Field[Any]) -> str | sql.ColumnElement[bool] | None:
     value = field.default if field.default_factory is MISSING else field.default_factory()
     match value:
-        case _ if value is MISSING or value is None:
+        case _ if value is MISSING or isinstance(value, bytes | None):
             return None
         case bool():
             return sql.true() if value else sql.false()
@@ -98,8 +99,6 @@ def _default(field: Field[Any]) -> str | sql.ColumnElement[bool] | None:
             return str(value.value)
         case float():
             return str(value).removesuffix(".0")
-        case bytes():
-            return value.decode()
         case tuple() | Mapping():
             return json.dumps(value, default=dict)
     return str(value)

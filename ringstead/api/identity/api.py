@@ -5,5 +5,4 @@ from __future__ import annotations
 from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.routes import Api, Routes
 
-# The LDAP client is loaded only where a directory is configured.
-API = Api("identity", routes_beside(__name__, Routes, skip=["ringstead.api.identity.ldap"]))
+API = Api("identity", routes_beside(__name__, Routes))

@@ -26,7 +26,7 @@ class Everything:
     size_bytes: int = 1 << 40
     ratio: float = 0.5
     is_on: bool = True
-    content: bytes = b""
+    content: bytes | None = None
     visibility: Visibility = Visibility.PRIVATE
     tags: tuple[str, ...] = ("a",)
     labels: Mapping[str, str] = field(default_factory=dict)
