@@ -410,6 +410,7 @@ RENAMED = {
     },
     "ringstead.services.storage.control": {"DeviceDesk": "ringstead.services.storage.control.DeviceControl"},
     "ringstead.settings.config": {"T": "old_imports.members.constants.T"},
+    "scheduler.lifecycle.networking.keeper": {"log": "scheduler.lifecycle.periodic.log"},
     "scheduler.lifecycle.networking.security_groups": {
         "PORTS_MAX": "old_imports.members.constants.PORTS_MAX",
         "PROTOCOLS": "old_imports.members.constants.PROTOCOLS",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from proxy.monitoring.health.clocks import clock_problem
 from proxy.monitoring.health.forecast import Forecast
@@ -99,6 +99,20 @@ def of_concern(concern: Concern) -> Finding:
     """What the controller has found."""
     level = Level.WELL if concern.is_advice else Level.ATTENTION
     return Finding(level, printable(concern.text), printable(concern.remedy), concern.kind, concern.subject)
+
+
+def job_findings(jobs: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+    """One for each of the controller's periodic jobs that fails or is stuck."""
+    for job in jobs:
+        if job["state"] == "failing":
+            text, remedy = f"fails ({job['error']})", "see the controller's log"
+        elif job["state"] == "stuck":
+            text = f"has been stuck for {job['running_s'] // 60:,.0f} minutes"
+            remedy = "see the controller's log, and restart it"
+        else:
+            continue
+        text = printable(f"the controller's job {job['name']} {text}")
+        yield Finding(Level.ATTENTION, text, remedy, "controller-job", job["name"])
 
 
 def of_unknown_servers() -> Finding:

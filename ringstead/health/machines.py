@@ -81,6 +81,11 @@ class Machines:
         told = (self.cloud, *(report.cloud or {} for report in self.reports.values()))
         return max(told, key=lambda news: (bool(news.get("active")), "answer" in news))
 
+    @property
+    def jobs(self) -> list[dict[str, Any]] | None:
+        """The active controller's periodic jobs; None if it does not report them."""
+        return self.judgement.get("jobs")
+
     def ask_process(self, name: str, operation: str) -> dict[str, Any]:
         """What a process of this machine says; nothing if it does not answer. Blocks."""
         if all(service.name != name for service in self.silent):

@@ -258,6 +258,7 @@ def _cloud_findings(ring: Ring, machines: Machines, cloud: CloudHealth | None) -
         yield from map(found.of_concern, cloud.concerns)
     elif news.get("active") and "answer" not in news and not figures:
         yield found.of_unknown_servers()
+    yield from found.job_findings(machines.jobs or ())
 
 
 def _unknown(store: StoreFacts, machines: Machines, cloud: CloudHealth | None) -> Iterator[str]:
@@ -269,6 +270,11 @@ def _unknown(store: StoreFacts, machines: Machines, cloud: CloudHealth | None) -
             yield from (f"{kind}:{member.place.address}" for kind in ("service", "controller-down"))
     if not any(one.active for one in machines.controllers):
         yield from ("controller-down", "servers-unknown")
+    if machines.jobs is None:
+        yield "controller-job"
+    for job in machines.jobs or ():
+        if job["success_age_s"] is None:  # a restart of the controller does not show that the job works again
+            yield f"controller-job:{job['name']}"
     if store.links is None or not store.links.complete:
         yield "replication"
     if store.verdict.level >= Level.FEWER_COPIES:

@@ -22,7 +22,8 @@ def cloud_news(socket_dir: Path, without: Sequence[str] = ()) -> dict[str, Any]:
     """Empty if no controller answers. Blocks.
 
     An active one adds `answer`, unless it fails to: a `CloudHealth`, or the `CloudLoss` of the machines at the addresses
-    `without`. That is None in a cluster without pools.
+    `without`. That is None in a cluster without pools. `jobs` has the `JobStatus` of each periodic job, or is None for an
+    earlier release.
     """
     call = partial(ask, control_path(socket_dir, "controller"))
     news: dict[str, Any] = {}
@@ -32,6 +33,7 @@ def cloud_news(socket_dir: Path, without: Sequence[str] = ()) -> dict[str, Any]:
         news = {"active": role.get("active", True), "failover": role.get("failover", "off")}
         news |= {"problem": role.get("problem", ""), "holder_alive": role.get("holder_alive", True)}
         if news["active"]:
+            news["jobs"] = call("controller.jobs", ROLE_S_MAX).get("jobs")
             kind, fields = ("ShowCloudLoss", {"addresses": list(without)}) if without else ("ShowCloudHealth", {})
             said = call("request", JUDGE_S_MAX, type=kind, fields=fields)
             if "answer" in said:

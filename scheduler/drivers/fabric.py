@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from scheduler.drivers.hypervisor import Hypervisor, NetworkFacts
 from scheduler.drivers.network_plan import Group, Peer, Plan
+
+Repeat = Callable[[Callable[[], Awaitable[float]], float], Awaitable[None]]
+"""Runs a periodic job of the controller, given one round and the interval. A round returns the pause after it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,7 @@ class Fabric(Protocol):
         """Stands for all networks of the plan in `Networking.set_cards`. No inventory lists it."""
         ...
 
-    async def run(self, source: PlanSource, every_s: float) -> None:
+    async def run(self, source: PlanSource, every_s: float, repeat: Repeat) -> None:
         """Keep each host's plan equal to the records, and its status current, until cancelled."""
         ...
 

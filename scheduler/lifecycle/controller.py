@@ -15,6 +15,7 @@ finds its pool "not seen yet" would only wait.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar, cast
 
@@ -72,6 +73,7 @@ FIRST_LOOK_S: Final = 8.0
 KEEP_TASKS_S: Final = 30 * 86400.0
 """How long ended tasks, and idempotency keys, are kept."""
 HOUSEKEEPING_S: Final = 3600.0
+HOUSEKEEPING_RETRY_S: Final = 30.0
 
 
 @dataclass(frozen=True)
@@ -153,11 +155,11 @@ class Controller:
             await self._until_answered(self.sync_pools)
             await self._until_answered(lambda: record_nodes(self.tools, self._nodes()))
             task_status.started()
-            with trio.move_on_after(FIRST_LOOK_S):
+            with trio.move_on_after(FIRST_LOOK_S), suppress(Exception):  # the job `pools` repeats and reports it
                 await self._until_answered(self.refresher.look)
                 await self._until_answered(self.watcher.look)
             await nursery.start(self.executor.run)
-            nursery.start_soon(self._keep_looking)
+            nursery.start_soon(self.tools.jobs.repeat, "pools", self._poll_pools, self._settings.look_s)
             nursery.start_soon(self.failover.run)
             nursery.start_soon(self._keep_house)
             nursery.start_soon(self.image_transfers.run)
@@ -183,28 +185,19 @@ class Controller:
                 log.warning("the database cannot be used now", reason=str(error.orig))
             await trio.sleep(self._settings.look_s)
 
-    async def _keep_looking(self) -> None:
-        while True:
-            try:
-                await self.sync_pools()
-                await self.refresher.look()
-                await self.watcher.look()
-                await record_nodes(self.tools, self._nodes())
-            except (DBAPIError, SchedulerError) as error:
-                log.warning("the pools could not be looked at", reason=str(error))
-            except Exception:  # a defect that one pool's words bring out must not end the work on all others
-                log.exception("looking at the pools failed unforeseen")
-            await trio.sleep(self._settings.look_s)
+    async def _poll_pools(self) -> None:
+        await self.sync_pools()
+        await self.refresher.look()
+        await self.watcher.look()
+        await record_nodes(self.tools, self._nodes())
 
     async def _keep_house(self) -> None:
-        while True:
+        async def run_once() -> None:
             before_s = self.tools.now_s() - KEEP_TASKS_S
-            try:
-                await self.tools.database.transact(lambda c: tasks.forget_closed(c, before_s))  # noqa: B023
-                await self.tools.database.block(lambda: self.tools.claims.forget_keys(before_s))  # noqa: B023
-            except (DBAPIError, SchedulerError) as error:
-                log.warning("old tasks could not be removed", reason=str(error))
-            await trio.sleep(HOUSEKEEPING_S)
+            await self.tools.database.transact(lambda c: tasks.forget_closed(c, before_s))
+            await self.tools.database.block(lambda: self.tools.claims.forget_keys(before_s))
+
+        await self.tools.jobs.repeat("housekeeping", run_once, HOUSEKEEPING_S, retry_s=HOUSEKEEPING_RETRY_S)
 
     # --------------------------------------------------------------------------------------------------------------- pools
 

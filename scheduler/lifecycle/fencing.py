@@ -13,7 +13,7 @@ is off and silent, which is fenced again.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -21,7 +21,6 @@ from typing import Final
 import structlog
 import trio
 from sqlalchemy import Connection
-from sqlalchemy.exc import DBAPIError
 
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.drivers.fencing import FencingVerbs, Signs, fencing_verbs
@@ -100,35 +99,37 @@ class Fencer:
     def __init__(self, tools: Tools, secrets: PoolSecrets) -> None:
         self._tools = tools
         self._secrets = secrets
+        self._polled_s = 0.0
         self.silences: dict[str, Silence] = {}
         """By host id, for the silent hosts that have a `fence_after_s`."""
 
     async def run(self) -> None:
         """Until cancelled."""
-        looked_at = trio.current_time()
-        while True:
-            await trio.sleep(LOOK_S)
-            elapsed_s, looked_at = trio.current_time() - looked_at, trio.current_time()
-            before, now = self.silences, dict[str, Silence]()
-            async with trio.open_nursery() as nursery:
-                for link in self._tools.pools.links.values():
-                    for facts in link.inventory.hosts if link.inventory and not link.problem else ():
-                        if not facts.live and (verbs := fencing_verbs(link.hypervisor)):
-                            look = partial(self._look, link, verbs, facts, before.get(facts.uuid, Silence()), elapsed_s)
-                            nursery.start_soon(self._keep, now, facts, look)
-            self.silences = now
+        self._polled_s = trio.current_time()
+        await self._tools.jobs.repeat("fencing", self._run_once, LOOK_S, pause_first=True)
 
-    async def _keep(
-        self, now: dict[str, Silence], facts: HostFacts, look: Callable[[], Awaitable[Silence | None]]
-    ) -> None:
-        """Store the result of `look` in `now`. If it fails, nothing is stored, so the count starts again."""
-        try:
-            if (silence := await look()) is not None:
-                now[facts.uuid] = silence
-        except (DBAPIError, SchedulerError, HypervisorError) as error:
-            log.warning("a silent host cannot be judged", host=facts.name, reason=str(error))
-        except Exception:  # a defect here must not end the work on servers
-            log.exception("judging a silent host failed unforeseen", host=facts.name)
+    async def _run_once(self) -> None:
+        elapsed_s, self._polled_s = trio.current_time() - self._polled_s, trio.current_time()
+        silences: dict[str, Silence] = {}
+        errors: list[Exception] = []
+
+        async def judge(link: PoolLink, verbs: FencingVerbs, facts: HostFacts) -> None:
+            try:
+                before = self.silences.get(facts.uuid, Silence())
+                if (silence := await self._look(link, verbs, facts, before, elapsed_s)) is not None:
+                    silences[facts.uuid] = silence
+            except Exception as error:  # this host's count starts again, and the others are still judged
+                error.add_note(f"host {facts.name}")
+                errors.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for link in self._tools.pools.links.values():
+                for facts in link.inventory.hosts if link.inventory and not link.problem else ():
+                    if not facts.live and (verbs := fencing_verbs(link.hypervisor)):
+                        nursery.start_soon(judge, link, verbs, facts)
+        self.silences = silences
+        if errors:
+            raise ExceptionGroup("silent hosts cannot be judged", errors)
 
     async def _look(
         self, link: PoolLink, verbs: FencingVerbs, facts: HostFacts, before: Silence, elapsed_s: float

@@ -18,7 +18,6 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
-import structlog
 import trio
 from sqlalchemy import Connection, select
 
@@ -26,8 +25,6 @@ from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.tables import IMAGES
 from scheduler.records.types import ImageRecord, ImageState, Transfer
-
-log = structlog.get_logger("scheduler.images")
 
 ROUND_S: Final = 15.0
 SILENT_ROUNDS_MAX: Final = 4
@@ -64,12 +61,7 @@ class ImageTransfers:
 
     async def run(self) -> None:
         """Until cancelled."""
-        while True:
-            await trio.sleep(ROUND_S)
-            try:
-                await self.poll()
-            except Exception:  # the controller's other work must go on
-                log.exception("transfers of images could not be checked")
+        await self._tools.jobs.repeat("image-transfers", self.poll, ROUND_S, pause_first=True)
 
     async def poll(self) -> None:
         """One round."""

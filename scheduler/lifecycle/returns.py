@@ -13,13 +13,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-import structlog
-import trio
 from sqlalchemy import Connection, select
-from sqlalchemy.exc import DBAPIError
 
-from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.errors import SchedulerError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import return_requests
 from scheduler.lifecycle.chooser import RingChooser
@@ -34,8 +29,6 @@ from scheduler.records.types import HostRecord
 LOOK_S: Final = 10.0
 HEALTHY_S: Final = 300.0
 WAIT_S_MAX: Final = 86400.0
-
-log = structlog.get_logger("scheduler.returns")
 
 
 async def submit_return(tools: Tools, host_id: str) -> tuple[int | None, Mapping[str, str]]:
@@ -59,22 +52,20 @@ async def keep_returning(tools: Tools, chooser: RingChooser) -> None:
     """Until cancelled."""
     healthy_s: dict[str, float] = {}
     wait_s: dict[str, float] = {}
-    while True:
-        await trio.sleep(LOOK_S)
+
+    async def run_once() -> None:
+        nonlocal healthy_s, wait_s
         zones = {host.host_id: zone_name(host.zone) for host in chooser.hosts() if host.is_open}
         healthy_s = {host: healthy_s.get(host, -LOOK_S) + LOOK_S for host in zones}
-        try:
-            homes = await tools.database.read_cached(_homes)
-            wait_s = {host: wait_s.get(host, HEALTHY_S) for host, zone in zones.items() if homes & {host, zone}}
-            for host, waited_s in wait_s.items():
-                if healthy_s[host] >= waited_s:
-                    healthy_s[host] = 0.0
-                    task_id, _ = await submit_return(tools, host)
-                    wait_s[host] = waited_s if task_id is None else min(2 * waited_s, WAIT_S_MAX)
-        except (DBAPIError, SchedulerError, HypervisorError) as error:
-            log.warning("servers cannot return now", reason=str(error))
-        except Exception:  # a defect here must not end the work on servers
-            log.exception("returning servers failed unforeseen")
+        homes = await tools.database.read_cached(_homes)
+        wait_s = {host: wait_s.get(host, HEALTHY_S) for host, zone in zones.items() if homes & {host, zone}}
+        for host, waited_s in wait_s.items():
+            if healthy_s[host] >= waited_s:
+                healthy_s[host] = 0.0
+                task_id, _ = await submit_return(tools, host)
+                wait_s[host] = waited_s if task_id is None else min(2 * waited_s, WAIT_S_MAX)
+
+    await tools.jobs.repeat("server-returns", run_once, LOOK_S, pause_first=True)
 
 
 def _homes(connection: Connection) -> frozenset[str]:

@@ -32,6 +32,7 @@ from scheduler.images.library import ImageLibrary as ImageLibrary
 from scheduler.images.library import ImageUnreadable as ImageUnreadable
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.periodic import PeriodicJobs
 from scheduler.lifecycle.pools import Pools
 from scheduler.placement.claim import Change as ClaimsChange
 from scheduler.placement.claim import Claim, Role
@@ -147,6 +148,7 @@ class Tools:
     replica_buckets: OpenBucket | None = None
     has_format_4: Callable[[], bool] = field(default=lambda: True)
     """Whether no node can go back to release 0.3, which must not see the ring."""
+    jobs: PeriodicJobs = field(default_factory=PeriodicJobs)
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,6 @@ from typing import Final
 import structlog
 import trio
 from sqlalchemy import Connection
-from sqlalchemy.exc import SQLAlchemyError
 
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.hypervisor import HypervisorError, Refused
@@ -64,18 +63,17 @@ async def apply_limits(tools: Tools, pool_id: str, volume_ids: Iterable[str]) ->
 async def keep_limits(tools: Tools, every_s: float) -> None:
     """Until cancelled."""
     reported: dict[str, str] = {}
-    while True:
-        await trio.sleep(every_s)
-        try:
-            problems: dict[str, str] = {}
-            for link in list(tools.pools.links.values()):
-                problems |= await correct_limits(tools, link)
-        except SQLAlchemyError as error:
-            log.warning("the limits of volumes could not be read", reason=str(error))
-            continue
+
+    async def run_once() -> None:
+        nonlocal reported
+        problems: dict[str, str] = {}
+        for link in list(tools.pools.links.values()):
+            problems |= await correct_limits(tools, link)
         for volume_id, problem in problems.items() - reported.items():
             log.warning("a volume does not have its type's limits yet", volume=volume_id, reason=problem)
         reported = problems
+
+    await tools.jobs.repeat("volume-limits", run_once, every_s, pause_first=True)
 
 
 async def correct_limits(tools: Tools, link: PoolLink) -> dict[str, str]:

@@ -8,6 +8,7 @@ down, not waited for.
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -102,6 +103,8 @@ class ClusterStatus:
     """All findings, also those that the verdict speaks of."""
     alerts: AlertReport | None = None
     """None in a copy, and while that can't be read."""
+    jobs: list[dict[str, Any]] | None = None
+    """The active controller's periodic jobs; None if it does not report them."""
 
     @property
     def has_outage(self) -> bool:
@@ -110,8 +113,9 @@ class ClusterStatus:
 
     @property
     def healthy(self) -> bool:
-        """Every device is up and takes writes, no service hangs, no ring disk is in trouble, and nothing is down."""
-        troubles = self.ring_disks and self.ring_disks.troubles
+        """Every device is up and takes writes, no service, job or ring disk is in trouble, and nothing is down."""
+        job_fails = any(finding.kind == "controller-job" for finding in self.problems)
+        troubles = job_fails or (self.ring_disks and self.ring_disks.troubles)
         return all(device.well for device in self.devices) and not self.silent and not troubles and not self.has_outage
 
 
@@ -134,7 +138,9 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     else:
         _print(found)
     require_one_up(found.devices, "node start" if _is_node(settings) else "up")
-    cloud_waits = found.has_outage or any(finding.kind == "tasks-held" for finding in found.problems)
+    cloud_waits = found.has_outage or any(
+        finding.kind in ("tasks-held", "controller-job") for finding in found.problems
+    )
     needs_operator = found.silent or wrong_clocks(found.clocks) or cloud_waits
     code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
@@ -193,6 +199,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         health.controllers,
         [*health.findings, *undelivered],
         alerts,
+        machines.jobs,
     )
 
 
@@ -266,6 +273,10 @@ def _print(found: ClusterStatus) -> None:
         console.print(_controller_line(found.controller))
     if found.controllers[bool(found.controller) :]:
         say(f"{'' if found.controller else 'controller':11}{', '.join(map(str, found.controllers))}")
+    if found.jobs:
+        states = Counter(job["state"] for job in found.jobs)
+        counts = ", ".join(f"{count} {state}" for state, count in states.most_common())
+        say(f"jobs       {counts}", "yellow" * (states.keys() != {"ok"}))
     if found.cloud and found.cloud.text:
         say(f"servers    {found.cloud.text}")
     if found.ring_disks:

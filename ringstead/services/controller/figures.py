@@ -14,13 +14,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-import structlog
 import trio
-from sqlalchemy.exc import DBAPIError
 
 from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family, leave, take_away, take_away_restricted
 from ringstead.services.controller.control_api import OPERATOR
 from scheduler.drivers.metrics import Load
+from scheduler.errors import SchedulerError
 from scheduler.lifecycle.health.report import CloudHealth
 from scheduler.lifecycle.metrics.history import Totals
 from scheduler.lifecycle.safety.ring import RingHealth
@@ -36,8 +35,6 @@ from scheduler.service.stats import (
     ServerStats,
     StorageUsage,
 )
-
-log = structlog.get_logger("ringstead.figures")
 
 WRITE_S: Final = 10.0
 SERVERS_PER_FILE: Final = 500
@@ -61,22 +58,21 @@ _COUNTERS: Final = (
 
 async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str) -> None:
     """Renew the files until cancelled; then take them away."""
-    files, failing = _Files(folder, controller), False
+    files = _Files(folder, controller)
+
+    async def run_once() -> None:
+        try:
+            hosts = await cloud.ask(OPERATOR, ListHostStats())
+            storage = await cloud.ask(OPERATOR, ListStorageUsage())
+            servers = await cloud.ask(OPERATOR, ListServerStats())
+            ring = await cloud.ask(OPERATOR, ShowRingHealth())
+            health = await cloud.ask(OPERATOR, ShowCloudHealth())
+        except ServiceError as error:
+            raise SchedulerError(str(error)) from error  # the runner would take it for a defect
+        await trio.to_thread.run_sync(files.write, hosts, storage, servers, ring, health)
+
     try:
-        while True:
-            try:
-                hosts = await cloud.ask(OPERATOR, ListHostStats())
-                storage = await cloud.ask(OPERATOR, ListStorageUsage())
-                servers = await cloud.ask(OPERATOR, ListServerStats())
-                ring = await cloud.ask(OPERATOR, ShowRingHealth())
-                health = await cloud.ask(OPERATOR, ShowCloudHealth())
-                await trio.to_thread.run_sync(files.write, hosts, storage, servers, ring, health)
-                failing = False
-            except (OSError, DBAPIError, ServiceError) as error:
-                if not failing:
-                    log.warning("the metrics file of hosts and servers can't be written", reason=str(error))
-                failing = True
-            await trio.sleep(WRITE_S)
+        await cloud.tools.jobs.repeat("metrics", run_once, WRITE_S)
     finally:
         with suppress(OSError):
             files.remove()

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-import trio
 
 from ringstead.errors import ConfigError
 from ringstead.services.controller.control_api import OPERATOR
@@ -73,18 +72,21 @@ class HostList:
 
 async def add_pool(cloud: CloudService, hosts: HostList) -> None:
     """Once a first host answers, add the pool. Returns when the pool is there."""
-    problem = ""
-    while True:
+    problem, is_added = "", False
+
+    async def run_once() -> None:
+        nonlocal problem, is_added
         try:
             with suppress(Unreachable):
                 if hosts():
                     await _add_pool(cloud)
-                    return
+                    is_added = True
         except ServiceError as error:
             if str(error) != problem:
                 log.info("the hosts are not a pool yet", reason=str(error))
             problem = str(error)
-        await trio.sleep(RETRY_S)
+
+    await cloud.tools.jobs.repeat("first-host", run_once, RETRY_S, is_wanted=lambda: not is_added)
 
 
 async def _add_pool(cloud: CloudService) -> None:

@@ -12,6 +12,7 @@ import os
 import time
 import uuid
 from collections.abc import Callable
+from dataclasses import asdict
 from functools import cache, partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -36,7 +37,7 @@ from ringstead.control_data.sqlite_file import sqlite_path
 from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.audit_collector import AuditCollector
-from ringstead.processes.control import control_path, serve_control
+from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
@@ -234,10 +235,11 @@ async def _control(
         await nursery.start(controller.run)
         if config.hosts_file is not None:
             await controller.add_default_flavors()
-        nursery.start_soon(controller.monitor.run)
+        nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
         url = await nursery.start(ConsoleProxy(cloud.tools).run, config.console_address, config.console_port)
         operations = console_operations(cloud, url, config.console_url or url)
+        operations["controller.jobs"] = partial(_job_statuses, cloud.tools)
         operations |= failover.operations() if failover else {}
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
         relay = None
@@ -261,6 +263,11 @@ async def _control(
             await relay.drain()
         nursery.cancel_scope.cancel()
     engine.dispose()
+
+
+async def _job_statuses(tools: Tools, _message: object) -> Answer:
+    """Needs no database, so it also answers while that hangs."""
+    return {"jobs": [asdict(job) for job in tools.jobs.statuses()]}
 
 
 def _open_database(config: ControllerConfig) -> Engine:

@@ -24,7 +24,7 @@ from typing import Final
 import structlog
 import trio
 
-from scheduler.drivers.fabric import BalancerStatus, Fabric, FabricStatus, PlanSource
+from scheduler.drivers.fabric import BalancerStatus, Fabric, FabricStatus, PlanSource, Repeat
 from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerState, TryAgain, Unreachable
 from scheduler.drivers.network_plan import Peer, Plan, difference
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
@@ -196,11 +196,11 @@ class HostFabric(Fabric):
 
     # --------------------------------------------------------------------------------------------------------- sending
 
-    async def run(self, source: PlanSource, every_s: float) -> None:
+    async def run(self, source: PlanSource, every_s: float, repeat: Repeat) -> None:
         try:
             async with trio.open_nursery() as nursery:
                 self._running = source, nursery, every_s
-                await self._keep_comparing(every_s)
+                await repeat(lambda: self._compare(every_s), every_s)
         finally:
             self._running = None
             for each in self._recipients.values():
@@ -208,21 +208,11 @@ class HostFabric(Fabric):
             self._recipients = {}
             self._attempt_ended.set()
 
-    async def _keep_comparing(self, every_s: float) -> None:
-        last = ""
-        while True:
-            began_s, problem = trio.current_time(), ""
-            try:
-                if self._follow_members():
-                    await self._read(self._wanted.moment())
-            except HypervisorError as error:
-                problem = str(error)
-                if problem != last:
-                    log.warning("the network plan is not up to date", reason=problem)
-            except Exception:  # a defect that one record brings out must not end the controller
-                log.exception("building the network plan failed unforeseen")
-            spent_s, last = min(trio.current_time() - began_s, 1.0), problem
-            await trio.sleep(max(every_s, spent_s / BUSY_SHARE_MAX))
+    async def _compare(self, every_s: float) -> float:
+        began_s = trio.current_time()
+        if self._follow_members():
+            await self._read(self._wanted.moment())
+        return max(every_s, min(trio.current_time() - began_s, 1.0) / BUSY_SHARE_MAX)
 
     def _follow_members(self) -> bool:
         """Have a task for each host with a network agent. False if there is none, or nobody gives this driver a plan."""

@@ -48,14 +48,12 @@ async def run_planner(tools: Tools, may_expire: Callable[[], bool] = lambda: Tru
             TransactionContext(connection, tools.now_s(), tools.new_id), expire=may_expire() and tools.is_time_agreed()
         )
 
-    while True:
-        try:
-            await tools.database.transact(one_round)
-            with trio.move_on_after(SWEEP_S_MAX):
-                await sweep(tools)
-        except Exception:  # the next round may work, and the controller's other work must go on
-            log.exception("backups could not be planned")
-        await trio.sleep(ROUND_S)
+    async def run_once() -> None:
+        await tools.database.transact(one_round)
+        with trio.move_on_after(SWEEP_S_MAX):
+            await sweep(tools)
+
+    await tools.jobs.repeat("backup-schedules", run_once, ROUND_S)
 
 
 def plan(desk: TransactionContext, *, expire: bool = True) -> None:

@@ -12,11 +12,8 @@ from typing import Final
 import structlog
 import trio
 from sqlalchemy import Connection
-from sqlalchemy.exc import DBAPIError
 
 from scheduler.drivers.fencing import HostLoss, failover_verbs
-from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.errors import SchedulerError
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.failover import open_tasks
 from scheduler.lifecycle.executor import Executor
@@ -48,6 +45,8 @@ class FailoverKeeper:
         self.stranded: Mapping[str, str] = {}
         """By server id: why a server of a lost host is not restarted now."""
         self._live_since_s: dict[str, float] = {}
+        self._lost: dict[str, HostLoss] = {}
+        self._due_s = 0.0
 
     def losses(self) -> dict[str, HostLoss]:
         """By host id, for the silent hosts of the ring."""
@@ -56,23 +55,22 @@ class FailoverKeeper:
 
     async def run(self) -> None:
         """Until cancelled."""
-        due_s, before = 0.0, dict[str, HostLoss]()
-        while True:
-            lost = {host: loss for host, loss in self.losses().items() if not loss.obstacle}
-            if lost != before or trio.current_time() >= due_s:
-                due_s = trio.current_time() + CALM_POLL_S
-                try:
-                    if lost.keys() - before.keys():
-                        await self._refresher.look()
-                    await self._follow_hosts(lost)
-                    if await self._restart_servers(lost):
-                        due_s = 0.0
-                except (DBAPIError, SchedulerError, HypervisorError) as error:
-                    log.warning("failover has to wait", reason=str(error))
-                except Exception:  # a defect here must not end the work on servers
-                    log.exception("planning failover failed unforeseen")
-            before = lost
-            await trio.sleep(POLL_S)
+        await self._tools.jobs.repeat("failover", self._run_once, POLL_S, is_due=self._is_due)
+
+    def _confirmed_losses(self) -> dict[str, HostLoss]:
+        return {host: loss for host, loss in self.losses().items() if not loss.obstacle}
+
+    def _is_due(self) -> bool:
+        return self._confirmed_losses() != self._lost or trio.current_time() >= self._due_s
+
+    async def _run_once(self) -> None:
+        before, lost = self._lost, self._confirmed_losses()
+        self._lost, self._due_s = lost, trio.current_time() + CALM_POLL_S
+        if lost.keys() - before.keys():
+            await self._refresher.look()
+        await self._follow_hosts(lost)
+        if await self._restart_servers(lost):
+            self._due_s = 0.0
 
     async def _follow_hosts(self, lost: Mapping[str, HostLoss]) -> None:
         tools, now_s = self._tools, trio.current_time()

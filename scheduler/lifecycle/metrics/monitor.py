@@ -22,6 +22,7 @@ import trio
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError
 from scheduler.drivers.metrics import Load, MetricVerbs, Sample, metric_verbs
 from scheduler.lifecycle.metrics.history import RETENTION_S, History, Period, Series, Totals
+from scheduler.lifecycle.periodic import PeriodicJobs
 from scheduler.lifecycle.pools import Pools
 from scheduler.records.types import ServerRecord, ServerState
 
@@ -84,13 +85,15 @@ class Monitor:
         self.problems: dict[str, str] = {}
         """By host id: why its last sample failed."""
 
-    async def run(self) -> None:
+    async def run(self, jobs: PeriodicJobs) -> None:
         """Sample until cancelled."""
-        while True:
-            next_s = trio.current_time() + INTERVAL_S
-            asked = await self.sample_all()
-            # The first round comes before any pool has answered.
-            await trio.sleep_until(next_s if asked else trio.current_time() + INTERVAL_S / 5)
+        await jobs.repeat("load-samples", self._run_once, INTERVAL_S)
+
+    async def _run_once(self) -> float:
+        next_s = trio.current_time() + INTERVAL_S
+        asked = await self.sample_all()
+        # The first round comes before any pool has answered.
+        return max(0.0, next_s - trio.current_time()) if asked else INTERVAL_S / 5
 
     async def sample_all(self) -> int:
         """One round. Each answer counts as soon as it arrives. Returns how many hosts were asked."""

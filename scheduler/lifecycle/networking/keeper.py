@@ -16,16 +16,15 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
 
-import structlog
 import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
+from old_imports import renamed_in
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, Unreachable
 from scheduler.drivers.network_plan import Cluster
 from scheduler.drivers.networking import Networking, networking_of
-from scheduler.errors import SchedulerError
 from scheduler.lifecycle.networking.fabric import is_libvirt_only
 from scheduler.lifecycle.networking.plan_source import RecordedPlan
 from scheduler.lifecycle.tools import Tools
@@ -35,7 +34,7 @@ from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerRecord
 
-log = structlog.get_logger("scheduler.networks")
+__getattr__ = renamed_in(__name__)
 
 ANSWER_S_MAX: Final = 60.0
 """How long a request waits for the pools. The command line waits for 90 seconds."""
@@ -101,24 +100,24 @@ async def keep(
     tools: Tools, pool_id: str, every_s: float, settings: Cluster | None = None, secrets: PoolSecrets | None = None
 ) -> None:
     """Apply again and again, for as long as this connection to the pool is in use."""
-    link, last = tools.pools.links.get(pool_id), ""
-    if link is not None and (fabric := fabric_of(link.hypervisor)):
+    if (link := tools.pools.links.get(pool_id)) is None:
+        return
+
+    def is_linked() -> bool:
+        return tools.pools.links.get(pool_id) is link
+
+    repeat = partial(tools.jobs.repeat, f"networks/{link.record.name}", is_wanted=is_linked)
+    if fabric := fabric_of(link.hypervisor):
+        source = RecordedPlan(tools.database, link, settings or Cluster(), secrets)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(fabric.run, RecordedPlan(tools.database, link, settings or Cluster(), secrets), every_s)
-            while tools.pools.links.get(pool_id) is link:  # noqa: ASYNC110
+            nursery.start_soon(fabric.run, source, every_s, repeat)
+            while is_linked():  # noqa: ASYNC110
                 await trio.sleep(every_s)
             nursery.cancel_scope.cancel()
-        return
-    backend = None if link is None else networking_of(link.hypervisor)
-    while link is not None and backend is not None and tools.pools.links.get(pool_id) is link:
-        try:
+    elif backend := networking_of(link.hypervisor):
+
+        async def run_once() -> None:
             if not link.problem:
                 await apply(tools, backend)
-                last = ""
-        except (HypervisorError, SchedulerError, DBAPIError) as error:
-            if str(error) != last:
-                log.warning("networking is not up to date", pool=link.record.name, reason=str(error))
-            last = str(error)
-        except Exception:  # a defect that one pool brings out must not end the controller
-            log.exception("updating networking failed unforeseen", pool=link.record.name)
-        await trio.sleep(every_s)
+
+        await repeat(run_once, every_s)

@@ -10,9 +10,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 import structlog
-import trio
 from sqlalchemy import Connection
-from sqlalchemy.exc import SQLAlchemyError
 
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError
@@ -41,12 +39,7 @@ def needless(disks: Iterable[DiskFacts], image_ids: Collection[str], *, idle: bo
 
 async def keep_sweeping(tools: Tools) -> None:
     """Until cancelled."""
-    while True:
-        await trio.sleep(SWEEP_S)
-        try:
-            await sweep(tools)
-        except SQLAlchemyError as error:
-            log.warning("cached images could not be compared with the records", reason=str(error))
+    await tools.jobs.repeat("image-cache", lambda: sweep(tools), SWEEP_S, pause_first=True)
 
 
 async def sweep(tools: Tools) -> None:

@@ -15,12 +15,9 @@ from functools import partial
 from typing import Final, Protocol, runtime_checkable
 
 import structlog
-import trio
 from sqlalchemy import Connection
 
 from scheduler.backups.repository import Repository, stored_backups
-from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.images.library import ImageUnreadable
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState
@@ -53,18 +50,11 @@ class StoreAudit:
 
     async def run(self) -> None:
         """Until cancelled."""
-        while True:
-            wait_s = RETRY_S
-            try:
-                await self.check_backups()
-                await self.check_images()
-                wait_s = AUDIT_S
-            except (HypervisorError, ImageUnreadable) as error:
-                log.debug("backups and images could not be looked for", reason=str(error))
-            except Exception:  # the controller's other work must go on
-                log.exception("backups and images could not be looked for")
-                wait_s = AUDIT_S
-            await trio.sleep(wait_s)
+        await self._tools.jobs.repeat("store-audit", self._run_once, AUDIT_S, retry_s=RETRY_S)
+
+    async def _run_once(self) -> None:
+        await self.check_backups()
+        await self.check_images()
 
     async def check_backups(self) -> None:
         """An available backup without a manifest becomes damaged. Raises HypervisorError."""

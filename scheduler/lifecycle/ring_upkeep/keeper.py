@@ -10,10 +10,10 @@ from typing import Final
 
 import structlog
 import trio
-from sqlalchemy.exc import SQLAlchemyError
 
 from scheduler.drivers.hypervisor import HypervisorError, PoolInventory
 from scheduler.drivers.replication import RING_SR, CopyState, RingVerbs, ring_verbs
+from scheduler.lifecycle.periodic import describe
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.ring_upkeep.replacements import (
     Absences,
@@ -43,18 +43,20 @@ async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
     if (verbs := ring_verbs(link.hypervisor)) is None:
         return
     keeper = _Keeper(tools, link, verbs)
-    while tools.pools.links.get(link.record.id) is link:
+
+    async def run_once() -> None:
         try:
             problems = await keeper.run_once()
-        except (HypervisorError, SQLAlchemyError) as error:
-            problems = [f"the controller cannot look after the ring: {error}".splitlines()[0]]
-        except Exception as error:  # a defect here must not end the work on servers
-            log.exception("looking after the ring failed unforeseen")
-            problems = [f"the controller cannot look after the ring: {error!r}"]
+        except Exception as error:
+            link.ring_problems = (f"the controller cannot look after the ring: {describe(error)}",)
+            raise
         for problem in sorted(set(problems) - set(link.ring_problems)):
             log.warning("the ring's upkeep has failed", reason=problem)
         link.ring_problems = tuple(problems)
-        await trio.sleep(every_s)
+
+    await tools.jobs.repeat(
+        "ring-disks", run_once, every_s, is_wanted=lambda: tools.pools.links.get(link.record.id) is link
+    )
 
 
 def choose_store(

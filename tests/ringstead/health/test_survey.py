@@ -33,6 +33,8 @@ def test_a_single_copy_is_named_and_is_unknown_without_a_controller(tmp_path: Pa
         said = cluster.ringstead("status", "--strict").stdout
         assert said.startswith("every object has 3 copies\nserver db has a disk with a single copy, and no backup")
         assert survey().knows("single-copy:")
+        assert "\njobs       " in said
+        assert {"pools", "failover", "metrics"} < {job["name"] for job in survey().machines.jobs}
 
         cluster.kill("controller", hold=True)
         assert cluster.ringstead("status", "--strict", check=False).returncode == 3
@@ -40,6 +42,7 @@ def test_a_single_copy_is_named_and_is_unknown_without_a_controller(tmp_path: Pa
         cluster.kill("storage", 0, hold=True)
         health = survey()
         assert [each.key for each in health.findings] == ["objects:", "no-controller:", "device-down:127.0.0.1/z1d1"]
+        assert not health.knows("controller-job:pools")
         keys = ("single-copy:", "device-full:127.0.0.1/z1d1", "device-full:127.0.0.1/z2d1")
         assert list(map(health.knows, keys)) == [False, False, True]
     finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from scheduler.drivers.networking import Card
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
 from scheduler.libvirt.verbs.fabric import GRACE_S, QUIET_POLL_S
+from scheduler.lifecycle.periodic import PeriodicJobs
 from tests.support.model_hosts import model_hosts
 
 EVERY_S = 2.0
@@ -74,7 +76,7 @@ async def controller(hosts, source, notes=None):
     pool = hosts.pool(notes)
     async with trio.open_nursery() as nursery:
         await nursery.start(pool.run)
-        nursery.start_soon(pool.fabric.run, source, EVERY_S)
+        nursery.start_soon(pool.fabric.run, source, EVERY_S, partial(PeriodicJobs().repeat, "networks"))
         await trio.sleep(0.1)
         yield pool
         nursery.cancel_scope.cancel()

@@ -112,7 +112,7 @@ def health_facts(health: Health, objects: Verdict) -> Facts:
     facts["Servers"] = state("servers-down", "servers-paused", "servers-left-off", "single-copy"), ", ".join(counts)
     facts["Routers"] = state("routers-down", "balancers-down")
     roles = ", ".join(map(str, health.controllers))
-    control = state("controller-down", "no-controller", "one-controller")
+    control = state("controller-down", "no-controller", "one-controller", "controller-job")
     is_degraded = control is _UNKNOWN and not all(one.answers for one in health.controllers)
     facts["Controllers"] = Badge("degraded", "warn") if is_degraded else control, roles
     if cloud and cloud.room:

@@ -11,6 +11,7 @@ from scheduler.drivers.hypervisor import HostFacts, PoolInventory, PowerState, R
 from scheduler.drivers.metrics import Load, Sample
 from scheduler.lifecycle.metrics.history import RETENTION_S
 from scheduler.lifecycle.metrics.monitor import FRESH_S, INTERVAL_S, Monitor
+from scheduler.lifecycle.periodic import PeriodicJobs
 from scheduler.lifecycle.pools import PoolLink, Pools
 
 
@@ -42,7 +43,7 @@ async def test_hosts_that_hang_or_fail_hold_up_no_other(autojump_clock: MockCloc
     """The healthy host is measured at once and in every interval, and each failure has its reason."""
     monitor, _ = watched("hangs", "refuses", "breaks", "dead", "source")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(monitor.run)
+        nursery.start_soon(monitor.run, PeriodicJobs())
         await trio.sleep(0.1)
         assert monitor.hosts.current("source", "source")[0] == Load(cpus=1)
         await trio.sleep(3 * INTERVAL_S)

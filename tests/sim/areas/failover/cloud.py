@@ -18,7 +18,7 @@ from scheduler.libvirt.agent import building, takeover
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.hosts import Member
 from scheduler.libvirt.wire import Access, Agent
-from scheduler.lifecycle import controller, executor
+from scheduler.lifecycle import controller, executor, periodic
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.failover import keeper
 from scheduler.lifecycle.operations import NewServer
@@ -125,7 +125,7 @@ async def model_cloud(world: World, zones: tuple[int, ...], server_count: int) -
             (Agent, "call", call),
             (building, "_cut_unrecorded", lambda *_: trio.lowlevel.checkpoint()),
             *((module, "cut", Host.cut) for module in (building, takeover)),
-            *((module, "log", log) for module in (controller, executor, keeper)),
+            *((module, "log", log) for module in (controller, executor, keeper, periodic)),
         ):
             stack.enter_context(patch.object(owner, name, value))
         async with trio.open_nursery() as nursery:
