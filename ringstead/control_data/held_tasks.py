@@ -16,7 +16,8 @@ from contextlib import closing
 from typing import Final
 
 from ringstead.errors import RingsteadError
-from scheduler.lifecycle.holds import DESTRUCTIVE, NEVER_S, hold_text
+from scheduler.lifecycle.holds import NEVER_S, hold_text
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records.types import TaskData
 
 RESTORED: Final = "the controller's database was restored from a backup"
@@ -63,7 +64,7 @@ def _hold(database: sqlite3.Connection, cause: str) -> bool:
     changes = [
         (json.dumps({**json.loads(data), **TaskData(held=cause)}), NEVER_S, hold_text(number, cause), number)
         for number, kind, data in found
-        if kind in DESTRUCTIVE
+        if kind_of(kind).destructive
     ]
     statement = (
         "UPDATE tasks SET data = ?, not_before_s = ?, error = ?, lease_owner = '', lease_until_s = 0 WHERE id = ?"

@@ -39,7 +39,6 @@ from scheduler.lifecycle.fencing import Fencer
 from scheduler.lifecycle.hardware_choice import is_upgraded
 from scheduler.lifecycle.health.room import RoomCheck
 from scheduler.lifecycle.image_transfers import ImageTransfers
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.metrics.monitor import Monitor
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.node_addresses import record_nodes
@@ -54,6 +53,7 @@ from scheduler.lifecycle.ring_upkeep.keeper import keep_ring
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.storage_choice import ring_problem
 from scheduler.lifecycle.summaries import Summaries
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.lifecycle.tools import Tools
 from scheduler.lifecycle.volume_limits import keep_limits
 from scheduler.networks.guest_services import store_settings
@@ -302,7 +302,7 @@ class Controller:
 
     async def await_place(self, task_id: int, within_s: float) -> TaskRecord:
         """The task, once it has left its first stage, in which it finds a place and claims it, or the time is over."""
-        return await self._await(task_id, within_s, lambda task: task.stage != MACHINES[task.kind].first)
+        return await self._await(task_id, within_s, lambda task: task.stage != kind_of(task.kind).first)
 
     async def _await(self, task_id: int, within_s: float, far_enough: Callable[[TaskRecord], bool]) -> TaskRecord:
         with trio.move_on_after(within_s):

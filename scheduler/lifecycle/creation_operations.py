@@ -19,7 +19,6 @@ from scheduler.first_boot.servers import forget_first_boot, record_first_boot
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_minimums, firmware_named, inherited_metadata
 from scheduler.lifecycle.labels import check_description, labelled
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.new_server import BlockDevice, NewServer
 from scheduler.lifecycle.operations import (
     TransactionContext,
@@ -29,6 +28,7 @@ from scheduler.lifecycle.operations import (
     ready_image,
 )
 from scheduler.lifecycle.task_data import BuildData
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX
 from scheduler.records import store
@@ -267,7 +267,7 @@ def first_task(desk: TransactionContext, subject: str) -> TaskRecord | None:
 def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
     """Forget a server or volume for which no place was found, as if it had not been asked for: nobody wants to clean up
     what never was. Whatever had a place once stays, with what went wrong."""
-    unplaced = task.state is TaskState.FAILED and task.stage == MACHINES[task.kind].first and task.round == 0
+    unplaced = task.state is TaskState.FAILED and task.stage == kind_of(task.kind).first and task.round == 0
     if not unplaced:
         return
     server = store.find(desk.connection, ServerRecord, task.subject)

@@ -2,13 +2,13 @@
 
 Problem: a controller can stop at any instruction, and continue after another one has taken over its tasks.
 
-Idea: between two stages nothing is kept in memory. A stage is: perform the action, ask `advance` what comes after,
-store that and the changes of records in one transaction under the task's fence. While an action runs its lease is
-renewed; when that does not work in time the action is cancelled before the lease runs out, so that two controllers are
-never at it at once, short of one that the kernel stops for longer than a lease; for that case pools refuse a build that
-a later one has overtaken (`Superseded`), and the reconciler finds the rest.
+Idea: nothing is kept in memory between two stages. The executor performs the action, asks the task's kind for the next
+stage, and stores that with the changes of records in one transaction under the task's fence. The lease is renewed while
+the action runs. If that fails, the action is cancelled before the lease expires. So two controllers work on one task only
+if the kernel stops one for longer than a lease. Pools then refuse the overtaken build (`Superseded`), and the reconciler
+finds the rest.
 
-Invariants: an action starts only with a lease of at least `MARGIN` of its length ahead; nothing is stored without the fence.
+Invariants: an action starts only with at least `MARGIN` of its lease ahead. Nothing is stored without the fence.
 A destructive task that may have run already is held instead (`scheduler.lifecycle.holds`).
 """
 
@@ -25,10 +25,11 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from scheduler.lifecycle import holds, tasks
-from scheduler.lifecycle.actions.table import ACTIONS, note
-from scheduler.lifecycle.machine import MACHINES, Event, advance, cancel
+from scheduler.lifecycle import holds, task_fence, tasks
+from scheduler.lifecycle.machine import Event, cancel, postpone
 from scheduler.lifecycle.task_guard import MayHaveRun, TaskGuard, write_end_marks
+from scheduler.lifecycle.task_kinds import all_kinds
+from scheduler.lifecycle.task_results import note
 from scheduler.lifecycle.tools import Job, LostLease, Outcome, Tools, outcome_of
 from scheduler.records.types import TaskRecord, TaskState
 
@@ -37,15 +38,17 @@ log = structlog.get_logger("scheduler.lifecycle")
 MARGIN: Final = 0.25
 """An action is cancelled when this share of its lease is left."""
 END_MARKS_S: Final = 5.0
-"""How often missing end marks are looked for."""
+"""How often missing end marks are written."""
+KINDS: Final = all_kinds()
+"""Loaded now, so that a controller imports no action in the middle of a transaction."""
 
 
 @dataclass(frozen=True)
 class ExecutorSettings:
-    """How a controller works.
+    """The executor's intervals and limits.
 
-    lease_s        how long a task is held without news; what a dead controller's work waits for
-    poll_s         how often the table is looked at when nothing calls
+    lease_s        how long a lease lasts without renewal, and so how long a dead controller's tasks wait
+    poll_s         how often the table is polled when nothing wakes the executor
     tasks_max      how many tasks are worked on at a time
     """
 
@@ -61,7 +64,7 @@ class ExecutorStatistics:
     working     tasks at this moment
     performed   actions since it started
     lost        tasks that another controller took over
-    defects     actions that failed in a way nobody foresaw
+    defects     actions that failed with an unexpected error
     """
 
     working: int
@@ -85,11 +88,11 @@ class Executor:
         self._defects = 0
 
     def statistics(self) -> ExecutorStatistics:
-        """As of now."""
+        """The executor's counters at this moment."""
         return ExecutorStatistics(self._working, self._performed, self._lost, self._defects)
 
     def wake(self) -> None:
-        """There is something new to do."""
+        """Poll for tasks at once."""
         self._wake.set()
 
     def next_step(self, task_id: int) -> trio.Event:
@@ -97,7 +100,7 @@ class Executor:
         return self._steps.setdefault(task_id, trio.Event())
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled."""
+        """Perform tasks until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_writing_end_marks)
             task_status.started()
@@ -122,7 +125,7 @@ class Executor:
                 await write_end_marks(self._tools)
             except DBAPIError as error:
                 log.warning("the database cannot be used now", reason=str(error.orig))
-            except Exception:  # a defect that one pool's answer brings out must not end the work on all tasks
+            except Exception:  # an unexpected error from one pool must not stop all tasks
                 log.exception("writing end marks failed unforeseen")
             await trio.sleep(END_MARKS_S)
 
@@ -139,7 +142,7 @@ class Executor:
             return None
 
     async def _work(self, task: TaskRecord) -> None:
-        """Stage after stage, until the task is closed, waits, or is somebody else's."""
+        """Perform stages until the task is closed, must wait, or is taken over."""
         try:
             current: TaskRecord | None = task
             while current is not None and current.state is TaskState.OPEN:
@@ -154,10 +157,14 @@ class Executor:
             self._wake.set()
 
     async def _stage(self, task: TaskRecord) -> TaskRecord | None:
-        """Perform one stage; the task as it is to be carried on at once, or None."""
+        """Perform one stage. Returns the task if its next stage is due at once."""
         if task.cancelled:
             await self._store(task, cancel(task, self._tools.now_s()), Outcome())
             return None
+        kind = KINDS.get(task.kind)
+        if kind is None or task.stage not in kind.stages:
+            reason = f"stage {task.stage} of a {task.kind} task needs a newer controller"
+            return await self._store(task, postpone(task, reason, self._tools.now_s()), Outcome())
         progress = _Progress()
         job = Job(self._tools, task, progress)
         guard = TaskGuard(job)
@@ -174,7 +181,8 @@ class Executor:
             return None
         now_s = self._tools.now_s()
         # An action may return a changed copy of its data, which has the marks from before this stage.
-        after = advance(tasks.with_data(task, {**outcome.data, **guard.data}), outcome.event, outcome.reason, now_s)
+        updated = tasks.with_data(task, {**outcome.data, **guard.data})
+        after = kind.advance(updated, outcome.event, outcome.reason, now_s)
         if outcome.event not in (Event.OK, Event.ARRIVED):
             log.info(
                 "stage did not work out",
@@ -198,7 +206,7 @@ class Executor:
 
         def store(connection: Connection) -> None:
             until_s = self._lease_now(connection) + self._settings.lease_s if go_on else 0.0
-            if not tasks.carry_on(connection, held, after, keep_until_s=until_s):
+            if not task_fence.carry_on(connection, held, after, keep_until_s=until_s):
                 raise LostLease(f"task {held.id} has another fence than {held.fence}")
             for change in outcome.changes:
                 change(connection)
@@ -233,11 +241,10 @@ class Executor:
         raise LostLease(f"the lease of task {task.id} ran out")
 
     async def _act(self, job: Job, guard: TaskGuard) -> Outcome | LostLease | MayHaveRun:
-        """Perform the action. A failure that nobody foresaw is a defect: logged, and tried again like a passing one, since
-        undoing is always right and giving up never is."""
+        """Perform the action. An unexpected error is logged and retried, because giving up would skip the rollback."""
         try:
             await guard.before_stage()
-            return await ACTIONS[MACHINES[job.task.kind].stages[job.task.stage].action](job)
+            return await KINDS[job.task.kind].stages[job.task.stage].action(job)
         except (LostLease, MayHaveRun) as error:
             return error
         except Exception as error:
@@ -269,7 +276,7 @@ class Executor:
         action.cancel()
 
     def _renewal(self, task: TaskRecord, progress: _Progress) -> Callable[[Connection], tuple[bool, bool]]:
-        return lambda connection: tasks.renew(
+        return lambda connection: task_fence.renew(
             connection, task, self._lease_now(connection), self._settings.lease_s, progress.done
         )
 
@@ -287,6 +294,6 @@ class _Progress:
 
 @dataclass
 class _Watch:
-    """What renewing found out."""
+    """Whether a renewal of the lease found the task cancelled."""
 
     cancelled: bool = False

@@ -12,10 +12,11 @@ from dataclasses import replace
 from sqlalchemy import Connection
 
 from scheduler.lifecycle import holds
-from scheduler.lifecycle.actions.table import note
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
+from scheduler.lifecycle.task_kinds import kind_of
+from scheduler.lifecycle.task_results import note
 from scheduler.records import store
-from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState, VolumeRecord, VolumeState
+from scheduler.records.types import TaskRecord, TaskState
 
 
 def run_task(desk: TransactionContext, task_id: int, marks: Iterable[holds.Mark]) -> TaskRecord:
@@ -31,13 +32,8 @@ def drop_task(desk: TransactionContext, task_id: int) -> TaskRecord:
     error = f"task {task.id} was dropped by the operator; `ringstead reconcile` compares the records with the pools"
     task = replace(task, state=TaskState.FAILED, error=error, finished_s=desk.now_s)
     store.change(connection, TaskRecord, task.id, data=task.data, state=task.state, error=error, finished_s=desk.now_s)
-    # What stays of a dropped deletion is usable again. The next look at its pool finds a server's real power state.
-    if task.kind == "delete" and (server := store.find(connection, ServerRecord, task.subject)):
-        state = ServerState.STOPPED if server.pool_id else ServerState.ERROR
-        store.change(connection, ServerRecord, server.id, state=state)
-    if task.kind == "volume-delete" and (volume := store.find(connection, VolumeRecord, task.subject)):
-        usable = VolumeState.AVAILABLE if volume.pool_id else VolumeState.ERROR
-        store.change(connection, VolumeRecord, volume.id, state=usable)
+    if on_drop := kind_of(task.kind).on_drop:
+        on_drop(connection, task)
     note(connection, task)
     return task
 

@@ -24,22 +24,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
-from scheduler.drivers.hypervisor import PowerAction
-from scheduler.lifecycle.task_data import power_action
 from scheduler.records.types import TaskRecord, TaskState
-
-DESTRUCTIVE: Final = frozenset(
-    (
-        "revert", "rebuild", "restore", "volume-restore", "capture",  # overwrite a disk or an image
-        "volume-revert", "volume-upload",
-        "delete", "volume-delete", "snapshot-delete",
-        "hardware", "cd", "eject",  # delete a TPM's state or a CD
-        "migrate", "evacuate", "volume-move",  # delete the source
-        "build", "volume-create", "restore-new",  # their rollback deletes what they made
-        "power", "resize", "rescue", "unrescue", "detach",  # take the power or a disk from a running guest
-    )
-)  # fmt: skip
-"""The kinds of task that must not run twice."""
 
 NEVER_S: Final = 1e18
 _END: Final = "-end"
@@ -103,14 +88,9 @@ def is_known(mark: Mark, writer: TaskRecord | None) -> bool:
     return mark.nonce.removesuffix(_END) in writer.data.marks
 
 
-def repeatable(task: TaskRecord) -> bool:
-    """Whether its stages may run again after a crash. Others look at the pool first, but a reset leaves no trace there."""
-    return power_action(task) is not PowerAction.RESET
-
-
 def casts_doubt(unknown: Mark, task: TaskRecord) -> bool:
-    """Whether a mark that the database does not know means that this task must be held."""
-    return task.kind in DESTRUCTIVE and unknown.covers(task) and str(unknown) not in task.data.cleared_marks
+    """Whether a mark that the database does not know means that this destructive task must be held."""
+    return unknown.covers(task) and str(unknown) not in task.data.cleared_marks
 
 
 def is_held(task: TaskRecord) -> bool:

@@ -31,9 +31,8 @@ from scheduler.lifecycle.new_server import DefaultNetwork as DefaultNetwork
 from scheduler.lifecycle.new_server import NewServer as NewServer
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
-from scheduler.lifecycle.stage_words import stage_text
 from scheduler.lifecycle.task_data import Uses
-from scheduler.lifecycle.task_names import task_text
+from scheduler.lifecycle.task_names import stage_text, task_text
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Zone, zone_name
@@ -137,9 +136,7 @@ class TransactionContext:
         if task is not None and holds.is_held(task):
             raise Busy(f"{noun} {name} is busy: task {task.id}, {task_text(task)}, is {task.error}")
         if task is not None:
-            raise Busy(
-                f"{noun} {name} is busy: task {task.id}, {task_text(task)}, is {stage_text(task.kind, task.stage)}"
-            )
+            raise Busy(f"{noun} {name} is busy: task {task.id}, {task_text(task)}, is {stage_text(task)}")
 
 
 Desk = TransactionContext

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 from scheduler import references
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.lifecycle.task_data import AdoptData, VolumeAdoptData
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records import store
 from scheduler.records.types import (
     ServerRecord,
@@ -97,7 +97,7 @@ def adopt_volume(desk: TransactionContext, name: str, project: str, disk: Found)
 
 def withdraw_adoption(desk: TransactionContext, task: TaskRecord) -> None:
     """Forget a server or volume that was to be made of something that could not be taken over."""
-    if task.state is not TaskState.FAILED or task.stage != MACHINES[task.kind].first:
+    if task.state is not TaskState.FAILED or task.stage != kind_of(task.kind).first:
         return
     server = store.find(desk.connection, ServerRecord, task.subject)
     volume = store.find(desk.connection, VolumeRecord, task.subject)

@@ -7,7 +7,7 @@ A task's end mark is written after its last commit. A crash or a silent pool can
 for it. It needs no record of its own: the pool still shows the mark of a task that the database shows as closed.
 
 Invariants:
-- A mark is in the database before it is in a pool, so a crash holds nothing but a stage that is not `holds.repeatable`.
+- A mark is in the database before it is in a pool, so a crash holds nothing but a stage that is not `repeatable`.
 - No task removes the known mark of another open task: that one's end mark will be made from it.
 """
 
@@ -26,8 +26,8 @@ from scheduler.drivers.capabilities import MarkVerbs, mark_verbs
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.lifecycle import holds
 from scheduler.lifecycle.holds import Mark
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import Pools
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.lifecycle.tools import Job, Tools
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, TaskData, TaskRecord, TaskState, VolumeRecord
@@ -35,14 +35,6 @@ from scheduler.records.types import ServerRecord, TaskData, TaskRecord, TaskStat
 NONCES_KEPT: Final = 16
 """Beside those that a pool still shows. A stage that is retried for days must not grow its task."""
 LAST_MARK_S_MAX: Final = 5.0
-_CHANGE_NO_POOL: Final = frozenset(
-    (
-        "claim_server", "claim_target", "claim_size", "claim_volume", "claim_volume_target", "trim_claim",
-        "release_server", "release_volume", "forget_server", "forget_volume",
-        "settle_move", "abort_move", "abort_volume_move",
-    )
-)  # fmt: skip
-"""Actions that destroy nothing in a pool. They leave no mark, and do not wait for a pool because of one."""
 
 
 class MayHaveRun(Exception):
@@ -107,7 +99,7 @@ class TaskGuard:
         job, task = self._job, self._job.task
         if task.data.held is not None:
             raise MayHaveRun(task.data.held)
-        if task.kind not in holds.DESTRUCTIVE:
+        if not kind_of(task.kind).destructive:
             return
         present = {pool: holds.parse_marks(await pool.read()) for pool in await self._own_pools()}
         marks = seen_marks(job.tools.pools).union(*present.values())
@@ -135,7 +127,7 @@ class TaskGuard:
     async def _own_pools(self) -> list[MarkVerbs]:
         """The pools that the stage may change."""
         task, tools = self._job.task, self._job.tools
-        if MACHINES[task.kind].stages[task.stage].action in _CHANGE_NO_POOL:
+        if not kind_of(task.kind).stages[task.stage].changes_pool:
             return []
         ids = [task.data.pool, task.data.from_pool, await tools.database.look_up(self._recorded_pool)]
         links = [link for pool_id, link in tools.pools.links.items() if pool_id in ids]
@@ -158,11 +150,10 @@ class TaskGuard:
             raise MayHaveRun("its result was never recorded")
         if self.data:
             # `begun` is not in `self.data`, so any result removes it.
-            data = replace(task.data, marks=self.data.marks, begun=not holds.repeatable(task))
+            data = replace(task.data, marks=self.data.marks, begun=not kind_of(task.kind).repeatable(task))
             store.change(connection, TaskRecord, task.id, data=data)
         others = store.all_of(connection, TaskRecord, state=TaskState.OPEN) if unknown else []
-        unchecked = {
-            each for each in unknown if any(holds.casts_doubt(each, t) and not holds.is_held(t) for t in others)
-        }
+        at_risk = [other for other in others if kind_of(other.kind).destructive and not holds.is_held(other)]
+        unchecked = {each for each in unknown if any(holds.casts_doubt(each, other) for other in at_risk)}
         at_work = {number for number, writer in writers.items() if writer.state is TaskState.OPEN} - {task.id}
         return unchecked | {each for each in marks if each.task_id in at_work and each not in unknown}

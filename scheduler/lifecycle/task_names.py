@@ -4,7 +4,7 @@ Problem: a task has only its subject's id, and outlives a subject that is delete
 
 Idea: the name is stored with the task when it is submitted. The words depend on the kind and on what the task was asked for.
 
-Rejected: changing `Machine.verb`. Scripts read it in the commands' JSON.
+Rejected: changing `TaskKind.verb`. Scripts read it in the commands' JSON.
 """
 
 from __future__ import annotations
@@ -14,52 +14,45 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from scheduler.lifecycle.machine import MACHINES, verb_of
-from scheduler.lifecycle.task_data import UNSHELVE, BuildData, HostsData, PowerData
+from scheduler.lifecycle.task_data import UNSHELVE, ResizeData
+from scheduler.lifecycle.task_kinds import all_kinds, kind_of
 from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord
 from scheduler.records.tables import BACKUPS
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
 
-_ZONE: Final = "zone:"
-_ACTIONS: Final = {
-    "build": "create server",
-    "nic-add": "add NIC",
-    "nic-remove": "remove NIC",
-    "drain": "evacuate host",
-    "level": "rebalance",
-    "CUT": "force off server",
-}
-"""Where commands and buttons have other words than a machine's verb or a power action."""
+ZONE_PREFIX: Final = "zone:"
 
 
 def work_text(kind: str) -> str:
-    """For a kind of task, or the name of a power action."""
-    return _ACTIONS.get(kind) or (
-        MACHINES[kind].verb if kind in MACHINES else f"{kind.lower().replace('_', ' ')} server"
-    )
+    """The words for a kind of task, or for the name of a power action."""
+    if known := all_kinds().get(kind):
+        return known.title or known.verb
+    return "force off server" if kind == "CUT" else f"{kind.lower().replace('_', ' ')} server"
 
 
 def task_text(task: TaskRecord) -> str:
     """What a task does, such as "attach volume"."""
-    if task.kind == "power":
-        data = PowerData.of(task.data)
-        return "shelve server" if data.shelve else work_text(data.action.name)
-    if task.kind == "drain" and HostsData.of(task.data).returns_to:
-        return "return servers to host"
-    if task.kind == "drain" and task.subject.startswith(_ZONE):
-        return "drain zone"
-    if task.kind == "build" and BuildData.of(task.data).clone_of:
-        return "create clone"
-    verb = verb_of(task)
-    return "unshelve server" if verb == UNSHELVE else _ACTIONS.get(task.kind, verb)
+    kind = kind_of(task.kind)
+    return kind.describe(task) or kind.title or kind.verb
+
+
+def verb_of(task: TaskRecord) -> str:
+    """What a task does, for scripts. Unshelving runs as a resize, which earlier releases know."""
+    return UNSHELVE if task.kind == "resize" and ResizeData.of(task.data).unshelves else kind_of(task.kind).verb
+
+
+def stage_text(task: TaskRecord) -> str:
+    """What its stage does, such as "choosing a host". A stage that only a newer controller knows keeps its name."""
+    stage = kind_of(task.kind).stages.get(task.stage)
+    return stage.words if stage else task.stage
 
 
 def subject_names(connection: Connection, subjects: Collection[str]) -> dict[str, str]:
     """By subject, for those that exist or have a backup."""
     ids = {subject: subject.removeprefix("backups-").removeprefix("check-") for subject in subjects}
-    names = {key: zone_label(key.removeprefix(_ZONE)) for key in subjects if key.startswith(_ZONE)}
+    names = {key: zone_label(key.removeprefix(ZONE_PREFIX)) for key in subjects if key.startswith(ZONE_PREFIX)}
     names["level"] = "hosts"
     for kind in (ServerRecord, VolumeRecord, HostRecord, NetworkRecord, PoolRecord):
         if unnamed := {*ids.values()} - names.keys():

@@ -21,9 +21,10 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
+from old_imports import renamed_in
 from scheduler import statements
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.task_data import FAILOVER, RestartData, Uses
+from scheduler.lifecycle.task_kinds import all_kinds
 from scheduler.lifecycle.task_names import subject_names
 from scheduler.records import store
 from scheduler.records.tables import BACKUPS, SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
@@ -54,17 +55,11 @@ _TAKE: Final = (
     )
     .values(fence=TASKS.c.fence + 1)
 )
-_HELD: Final = and_(
-    TASKS.c.id == bindparam("held_id"), TASKS.c.fence == bindparam("held_fence"), TASKS.c.state == TaskState.OPEN.value
-)
-_CARRY_ON: Final = update(TASKS).where(_HELD)
-_RENEW: Final = _CARRY_ON.returning(TASKS.c.cancelled)
 _OPEN_CLONES: Final = select(TASKS.c.id).where(
     TASKS.c.state == TaskState.OPEN.value,
     ~TASKS.c.cancelled,
     bindparam("source") == TASK_CLONE_OF,
 )
-_LOCK: Final = select(TASKS.c.id).where(_HELD).with_for_update()
 
 
 def submit(
@@ -72,7 +67,7 @@ def submit(
 ) -> TaskRecord:
     """A new task at its first stage."""
     data = {**data, **TaskData(subject_name=subject_names(connection, [subject]).get(subject, ""))}
-    record = TaskRecord(0, kind, MACHINES[kind].first, subject, project, TaskState.OPEN, TaskData.of(data), now_s)
+    record = TaskRecord(0, kind, all_kinds()[kind].first, subject, project, TaskState.OPEN, TaskData.of(data), now_s)
     return store.add_task(connection, record)
 
 
@@ -139,33 +134,6 @@ def take(
     return None
 
 
-def renew(connection: Connection, task: TaskRecord, now_s: float, lease_s: float, progress: float) -> tuple[bool, bool]:
-    """Hold the task for longer. Whether it is still held, and whether somebody wants it cancelled."""
-    changes = {"lease_until_s": now_s + lease_s, "progress": progress}
-    row = connection.execute(_RENEW, {**changes, **_held(task)}).one_or_none()
-    return row is not None, row is not None and bool(row.cancelled)
-
-
-def carry_on(connection: Connection, held: TaskRecord, after: TaskRecord, *, keep_until_s: float) -> bool:
-    """Store what comes after; False, and nothing stored, if somebody else has taken the task up meanwhile.
-
-    `keep_until_s` is until when the lease is held further; 0 gives it back.
-    """
-    changes = {
-        field: getattr(after, field)
-        for field in ("stage", "data", "attempt", "round", "not_before_s", "progress", "error", "finished_s")
-    }
-    changes |= {"state": after.state.value, "data": dict(after.data), "lease_until_s": keep_until_s}
-    if not keep_until_s:
-        changes["lease_owner"] = ""
-    return statements.write(connection, _CARRY_ON, {**changes, **_held(held)}) == 1
-
-
-def is_held(connection: Connection, task: TaskRecord) -> bool:
-    """Whether the task's fence is still the one that it was taken with; until the transaction ends nobody can take it."""
-    return bool(statements.stored_rows(connection, _LOCK, _held(task)))
-
-
 def give_back_all(connection: Connection, owner: str) -> int:
     """End the leases of an owner that is known to be dead: of the process that had this name before. How many there were."""
     return connection.execute(
@@ -193,5 +161,4 @@ def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:
     return dataclasses.replace(task, data=TaskData.of({**task.data, **data})) if data else task
 
 
-def _held(task: TaskRecord) -> dict[str, int]:
-    return {"held_id": task.id, "held_fence": task.fence}
+__getattr__ = renamed_in(__name__)

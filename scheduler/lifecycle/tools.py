@@ -1,6 +1,6 @@
 """The dependencies of actions, and their results.
 
-Each action (`scheduler.lifecycle.actions.table`) is a function of these tools and a task. Everything that is not pure
+Each action (`scheduler.lifecycle.actions`) is a function of these tools and a task. Everything that is not pure
 comes from here: the database, the claims, the pools, the choice of hosts, the images, the clock. So the same actions run
 in the controller and, on a pool in memory with a clock that a test turns, in a history of faults.
 """
@@ -30,7 +30,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, NoValidHost, QuotaExceeded, SchedulerError
 from scheduler.images.library import ImageLibrary as ImageLibrary
 from scheduler.images.library import ImageUnreadable as ImageUnreadable
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import task_fence
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.periodic import PeriodicJobs
 from scheduler.lifecycle.pools import Pools
@@ -203,7 +203,7 @@ class Job:
         if connection is None:
             with self.tools.database.engine.begin() as own:
                 self.fenced(own)
-        elif not tasks.is_held(connection, self.task):
+        elif not task_fence.is_held(connection, self.task):
             raise LostLease(f"task {self.task.id} has another fence than {self.task.fence}")
 
 

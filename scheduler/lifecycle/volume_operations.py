@@ -47,6 +47,7 @@ from scheduler.lifecycle.task_data import (
     VolumeDeleteData,
     VolumeMoveData,
 )
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
@@ -495,7 +496,7 @@ def remove_image(desk: TransactionContext, name: str) -> ImageRecord:
     building = store.count_of(desk.connection, ServerRecord, image_id=image.id, state=ServerState.BUILDING)
     building += store.count_of(desk.connection, VolumeRecord, image_id=image.id, state=VolumeState.CREATING)
     open_tasks = store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN)
-    readers = (Uses.of(task.data) for task in open_tasks if task.kind in ("rebuild", "rescue", "build", "cd"))
+    readers = (Uses.of(task.data) for task in open_tasks if kind_of(task.kind).reads_images)
     building += sum(image.id in (uses.image, uses.drivers_image) for uses in readers)
     if building or image.state is ImageState.SAVING:
         raise InUse(f"image {image.name} is being used; wait until that is done")

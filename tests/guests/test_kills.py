@@ -25,7 +25,7 @@ import pytest
 
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
-from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.task_kinds import all_kinds
 from tests.support.cluster import GuestCluster
 from tests.support.hosts import needs_hosts
 from tests.support.operator import Operator
@@ -119,7 +119,7 @@ def kill_everywhere(data: Path, kind: str, fails: str, victim: str, once: Callab
 
     forward, refused = points_of(Trap(kind)), points_of(Trap(kind, fails=fails))
     rollback = [point for point in refused if point not in forward]
-    assert {point.partition(":")[0] for point in forward + rollback} == set(MACHINES[kind].stages)
+    assert {point.partition(":")[0] for point in forward + rollback} == set(all_kinds()[kind].stages)
     for point in dict.fromkeys(forward + rollback):
         once(Trap(kind, point, victim, fails if point in rollback else ""))
 

@@ -54,8 +54,8 @@ def points_file(data: Path) -> Path:
 def _install(data: Path) -> None:
     from scheduler.drivers.hypervisor import Refused
     from scheduler.libvirt.wire import Agent, Call
-    from scheduler.lifecycle.actions.table import ACTIONS
     from scheduler.lifecycle.tools import Job, Outcome
+    from tests.support.task_actions import ACTIONS
 
     at_work: ContextVar[tuple[str, list[str]] | None] = ContextVar("stage and its calls", default=None)
 
@@ -96,7 +96,6 @@ def _install(data: Path) -> None:
             reach(f"{stage}: {name} {calls.count(name)}")
         return stream
 
-    assert isinstance(ACTIONS, dict)
     ACTIONS.update({name: watched(action) for name, action in ACTIONS.items()})
     Agent._open = sent  # type: ignore[method-assign, assignment]
 

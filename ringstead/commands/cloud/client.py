@@ -38,7 +38,6 @@ from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.processes.control_client import LOST, ask, control_path, gateway_path
 from ringstead.settings.sizes import short_size_text
 from scheduler.errors import RequestError
-from scheduler.lifecycle.stage_words import stage_text
 
 if TYPE_CHECKING:
     from scheduler.service.service import Request
@@ -269,7 +268,7 @@ class Progress:
 def _progress_line(task: dict[str, Any]) -> str:
     if task.get("held"):
         return f"{action_text(task)}: held"
-    stage = stage_text(task["kind"], task["stage"])
+    stage = stage_text(task)
     line = f"{action_text(task)}: {stage if task['state'] == 'open' else task['state']}"
     if task["state"] == "open":
         if 0 < task["progress"] < 1:
@@ -428,6 +427,11 @@ def _note_project(everywhere: Callable[[], Sequence[dict[str, Any]]] | None) -> 
 def action_text(task: Mapping[str, Any]) -> str:
     """What a task does. Controllers of version 0.3 send only its verb."""
     return str(task.get("action") or task["verb"])
+
+
+def stage_text(task: Mapping[str, Any]) -> str:
+    """What a task's stage does. Earlier controllers send only its name, which is "do" in a task of one step."""
+    return str(task.get("stage_text") or ("working" if task["stage"] == "do" else task["stage"]))
 
 
 def task_title(task: Mapping[str, Any]) -> str:

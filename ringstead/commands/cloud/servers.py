@@ -34,6 +34,7 @@ from ringstead.commands.cloud.client import (
     short,
     show_list,
     show_pairs,
+    stage_text,
     state_text,
     storage_option,
     table,
@@ -54,7 +55,6 @@ from ringstead.commands.options import ImportedChoice
 from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
-from scheduler.lifecycle.stage_words import stage_text
 
 _SPEC_OPTIONS = (
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
@@ -277,7 +277,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("fault", found["fault"]),
             (
                 "held" if task and task.get("held") else "at work",
-                f"task {task['id']}: {action_text(task)}, {stage_text(task['kind'], task['stage'])}" if task else "",
+                f"task {task['id']}: {action_text(task)}, {stage_text(task)}" if task else "",
             ),
             ("zone", zone_text(found["zone"])),
             ("own zone", _own_zone_text(found)),

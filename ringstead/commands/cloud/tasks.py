@@ -15,11 +15,11 @@ from ringstead.commands.cloud.client import (
     say,
     short,
     show_list,
+    stage_text,
     task_title,
     wait_option,
 )
 from ringstead.commands.groups import Group
-from scheduler.lifecycle.stage_words import stage_text
 
 TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
@@ -42,7 +42,7 @@ def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> No
             "ACTION": action_text,
             "SUBJECT": lambda each: each.get("subject_name") or short(each["subject"]),
             "STATE": lambda each: "held" if each.get("held") else each["state"],
-            "STAGE": lambda each: stage_text(each["kind"], each["stage"]) if each["state"] != "done" else "",
+            "STAGE": lambda each: stage_text(each) if each["state"] != "done" else "",
             "DONE": lambda each: f"{each['progress']:.0%}",
             "ERROR": "error",
         },

@@ -13,10 +13,9 @@ from typing import Any, Final
 
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.holds import is_held
-from scheduler.lifecycle.machine import verb_of
 from scheduler.lifecycle.safety.disks import DiskSafety, worst
 from scheduler.lifecycle.task_data import MovesProgress
-from scheduler.lifecycle.task_names import task_text
+from scheduler.lifecycle.task_names import stage_text, task_text, verb_of
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.stamps import without_stamps
 from scheduler.records.templates import data_images
@@ -77,6 +76,7 @@ def task(record: TaskRecord) -> Answer:
         "subject": record.subject,
         "subject_name": record.data.subject_name,
         "stage": record.stage,
+        "stage_text": stage_text(record),
         "state": record.state.value,
         "held": is_held(record),
         "attempt": record.attempt,

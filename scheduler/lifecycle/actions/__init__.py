@@ -1,5 +1,8 @@
-"""What tasks do, an action for each stage: servers, volumes, moves, drains."""
+"""The kinds of task, each beside the actions of its stages.
 
-from old_imports import names_of
+Every action first checks what exists, because another controller may have begun it and stopped at any point.
+"""
 
-__getattr__ = names_of("scheduler.lifecycle.actions.table")
+from old_imports import renamed_in
+
+__getattr__ = renamed_in(__name__)

@@ -15,11 +15,12 @@ from scheduler.errors import Conflict
 from scheduler.lifecycle.actions.networks import put_cards
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.actions.volumes import read_volume
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DONE, Event, claiming, step
 from scheduler.lifecycle.observed.adoption import adoption_of
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.task_data import AdoptData, VolumeAdoptData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.networks.ports import ports_of
 from scheduler.records import store
@@ -69,3 +70,15 @@ async def claim_adopted(job: Job) -> Outcome:
         # A restored VM has other MACs than the server's ports, so their locks and flows would not apply to it.
         await put_cards(job.tools, job.task.subject, job.task.data.pool)
     return Outcome()
+
+
+KINDS: Final = (
+    TaskKind("adopt", "take over server", AdoptData, destructive=False).with_stages(
+        adopt=step(adopt_server, "registering the VM", "claim"),
+        claim=claiming(claim_adopted, "reserving capacity", DONE),
+    ),
+    TaskKind("volume-adopt", "take over volume", VolumeAdoptData, destructive=False).with_stages(
+        adopt=step(adopt_volume, "registering the disk", "claim"),
+        claim=claiming(claim_adopted, "reserving capacity", DONE),
+    ),
+)

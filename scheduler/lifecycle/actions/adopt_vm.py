@@ -13,6 +13,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler import references
 from scheduler.drivers.boot_settings import firmware_of
 from scheduler.drivers.capabilities import backup_verbs, disown_verbs
@@ -20,14 +21,17 @@ from scheduler.drivers.hypervisor import Adoption, HypervisorError, TryAgain, Un
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, put_first_boot
-from scheduler.lifecycle.actions.servers import forget_server, read_server
+from scheduler.lifecycle.actions.server_delete import forget_server
+from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.adopted_ports import in_use
 from scheduler.lifecycle.backups.description import config_drive_id, vm_of
 from scheduler.lifecycle.backups.operations import scratch_id
+from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
 from scheduler.lifecycle.networking import hosts, keeper
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.task_data import AdoptVmData
+from scheduler.lifecycle.task_kinds import TaskKind, always
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.networks import ports, xcp_limits
 from scheduler.records import store
@@ -189,4 +193,18 @@ async def disown_vm(job: Job) -> Outcome:
     return Outcome(changes=[forget_volumes, *(await forget_server(job)).changes])
 
 
-ACTIONS: Final = (tag_vm, claim_vm, adopt_cards, adopt_boot_settings, disown_vm)
+KINDS: Final = (
+    TaskKind("adopt-vm", "adopt VM", AdoptVmData, destructive=False).with_stages(
+        tag=step(tag_vm, "registering the VM", "claim", "undo", exhausted=Event.NEXT),
+        claim=step(claim_vm, "reserving capacity", "cards", "undo", exhausted=Event.NEXT),
+        cards=step(adopt_cards, "registering NICs", "boot", "undo", exhausted=Event.NEXT),
+        boot=step(adopt_boot_settings, "taking over boot settings", DONE, "undo", exhausted=Event.NEXT),
+        undo=until_done(disown_vm, "rolling back", FAILED),
+    ),
+    TaskKind("disown", "disown server", TaskData, destructive=False, blocks_failover=always).with_stages(
+        disown=until_done(disown_vm, "unregistering the VM", DONE)
+    ),
+)
+
+
+__getattr__ = renamed_in(__name__)

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler.backups import policy
 from scheduler.backups.manifest import BlockMap, Damaged, Manifest
 from scheduler.backups.repository import Repository, Written, block_map
@@ -38,9 +39,10 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import boot_test, description
 from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
 from scheduler.lifecycle.storage_choice import saved_type
-from scheduler.lifecycle.task_data import BackupData, BackupProgress, NewBackupData, PruneData
+from scheduler.lifecycle.task_data import BackupData, BackupProgress, NewBackupData, PruneData, VerifyData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
@@ -450,15 +452,33 @@ async def prune_backups(job: Job) -> Outcome:
     return Outcome(data=TaskData(notices=tuple(notices)), changes=[note])
 
 
-ACTIONS: Final = (
-    snapshot_for_backup,
-    find_snapshot_for_backup,
-    export_backup,
-    seal_backup,
-    tidy_backup,
-    fail_backup,
-    verify_backup,
-    restore_for_test,
-    fail_test,
-    prune_backups,
+KINDS: Final = (
+    TaskKind("backup", "back up", NewBackupData, destructive=False).with_stages(
+        snapshot=step(
+            snapshot_for_backup, "taking a snapshot", "export", "fail", attempts_max=10, exhausted=Event.NEXT
+        ),
+        export=step(export_backup, "copying data", "seal", "fail", attempts_max=10, exhausted=Event.NEXT),
+        seal=step(seal_backup, "completing the backup", "tidy", "fail", attempts_max=None),
+        tidy=step(tidy_backup, "cleaning up", DONE, DONE, exhausted=Event.NEXT),
+        fail=until_done(fail_backup, "rolling back", FAILED),
+    ),
+    TaskKind("snapshot-backup", "back up snapshot", NewBackupData, destructive=False).with_stages(
+        find=step(
+            find_snapshot_for_backup, "finding the snapshot", "export", "fail", attempts_max=10, exhausted=Event.NEXT
+        ),
+        export=step(export_backup, "copying data", "seal", "fail", attempts_max=10, exhausted=Event.NEXT),
+        seal=step(seal_backup, "completing the backup", DONE, "fail", attempts_max=None),
+        fail=until_done(fail_backup, "rolling back", FAILED),
+    ),
+    TaskKind("backup-verify", "verify backup", VerifyData, destructive=False).with_stages(do=step(verify_backup)),
+    TaskKind("backup-test", "test backup", VerifyData, destructive=False).with_stages(
+        restore=step(restore_for_test, "restoring to temporary disks", DONE, "fail", exhausted=Event.NEXT),
+        fail=until_done(fail_test, "cleaning up", FAILED),
+    ),
+    TaskKind("backup-prune", "delete backups", PruneData, destructive=False).with_stages(
+        do=step(prune_backups, attempts_max=None)
+    ),
 )
+
+
+__getattr__ = renamed_in(__name__)

@@ -25,16 +25,19 @@ from scheduler.first_boot import servers as first_boot
 from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.drive import present_guest
-from scheduler.lifecycle.actions.servers import read_server, start_again
+from scheduler.lifecycle.actions.server_power import start_again
+from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
 from scheduler.lifecycle.hardware_choice import combined, firmware_for, host_for_image
+from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
 from scheduler.lifecycle.task_data import ImageData, RebuildData, RestoreData, StartData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.hardware import VirtualHardware
-from scheduler.records.types import ImageRecord, ServerRecord, ServerState, VolumeRecord
+from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskData, VolumeRecord
 
 SHUTDOWN_S_MAX: Final = 60.0
 """A guest that needs a rescue or a rebuild may not react; then its power is cut."""
@@ -258,3 +261,35 @@ async def leave_rescue(job: Job) -> Outcome:
     had_drive = await job.tools.database.transact(lambda c: store.find(c, FirstBootRecord, subject.server.id))
     await subject.write_drive(await subject.guest() if had_drive else None)
     return Outcome(changes=[*discarded.changes, subject.change(rescue_image="", iso="")])
+
+
+KINDS: Final = (
+    TaskKind("rename", "rename server", TaskData, destructive=False).with_stages(do=step(rename_server)),
+    TaskKind("eject", "eject ISO", TaskData, destructive=True).with_stages(do=step(eject_iso)),
+    TaskKind(
+        "rebuild", "rebuild server", RebuildData, destructive=True, delays_start=True, reads_images=True
+    ).with_stages(
+        eject=step(eject_iso, "preparing", "prepare"),
+        prepare=step(prepare_root, "copying the image", "stop", "undo"),
+        stop=step(halt_server, "stopping the server", "swap", "undo"),
+        swap=until_done(swap_root, "replacing the root disk", "configure"),
+        configure=step(configure_rebuilt, "applying settings", "start", attempts_max=None),
+        start=step(start_if_it_ran, "restoring the power state", DONE),
+        undo=until_done(discard_prepared, "rolling back", FAILED),
+    ),
+    TaskKind("rescue", "rescue server", ImageData, destructive=True, delays_start=True, reads_images=True).with_stages(
+        eject=step(eject_iso, "preparing", "prepare"),
+        prepare=step(prepare_rescue, "copying the image", "stop", "undo"),
+        stop=step(halt_server, "stopping the server", "enter", "undo"),
+        enter=step(enter_rescue, "attaching the rescue disk", "start", "leave"),
+        start=step(start_again, "starting the server", DONE),
+        undo=until_done(discard_prepared, "rolling back", FAILED),
+        leave=until_done(leave_rescue, "rolling back", "restart"),
+        restart=step(start_if_it_ran, "restoring the power state", FAILED),
+    ),
+    TaskKind("unrescue", "end rescue of server", StartData, destructive=True, delays_start=True).with_stages(
+        stop=step(halt_server, "stopping the server", "leave"),
+        leave=until_done(leave_rescue, "removing the rescue disk", "start"),
+        start=step(start_if_it_ran, "restoring the power state", DONE),
+    ),
+)

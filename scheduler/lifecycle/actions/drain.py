@@ -35,13 +35,15 @@ from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.move import fence_advice, needs_fence, servers_on_ring
 from scheduler.lifecycle.actions.networks import unfit_for
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.maintenance.moves import Requests, leaving, returning
 from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import move_request_of
 from scheduler.lifecycle.ring_upkeep.replacements import groups_of
 from scheduler.lifecycle.safety.disks import BEHIND, current_without, majority, members
 from scheduler.lifecycle.task_data import DrainProgress, HostsData, MoveData, MovesProgress
+from scheduler.lifecycle.task_kinds import TaskKind
+from scheduler.lifecycle.task_names import ZONE_PREFIX
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement import reasons
 from scheduler.placement.claim import Claim, Role
@@ -372,3 +374,17 @@ async def await_moves(job: Job) -> Outcome:
     while await job.tools.database.transact(count):  # noqa: ASYNC110 (another process may be the one that ends them)
         await trio.sleep(POLL_S)
     return Outcome()
+
+
+def _describe(task: TaskRecord) -> str:
+    if HostsData.of(task.data).returns_to:
+        return "return servers to host"
+    return "drain zone" if task.subject.startswith(ZONE_PREFIX) else ""
+
+
+KINDS: Final = (
+    TaskKind("drain", "empty", HostsData, destructive=False, title="evacuate host", describe=_describe).with_stages(
+        plan=step(plan_drain, "planning moves", "wait", attempts_max=None).after(Event.ARRIVED, DONE),
+        wait=step(await_moves, "moving servers", "plan", "plan", attempts_max=None),
+    ),
+)

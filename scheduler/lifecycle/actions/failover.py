@@ -20,8 +20,11 @@ from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.drain import requests_on
 from scheduler.lifecycle.actions.move import abort_move, claim_target, settle_move
-from scheduler.lifecycle.actions.servers import read_server, start_again
+from scheduler.lifecycle.actions.server_power import start_again
+from scheduler.lifecycle.actions.servers import read_server
+from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
 from scheduler.lifecycle.task_data import FAILOVER, FailoverData
+from scheduler.lifecycle.task_kinds import TaskKind, always, kind_of
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
@@ -29,12 +32,11 @@ from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
 TURN_POLL_S: Final = 0.5
 TURN_S_MAX: Final = 60.0
 """How long a server waits for those of an earlier start order. One that cannot start must not keep the others down."""
-_NEED_IT_OFF: Final = ("power", "resize", "rebuild", "rescue", "unrescue", "revert", "restore", "restore-new")
 
 
 def delays_start(task: TaskRecord) -> bool:
     """Whether an earlier task decides if the server runs, or may have left its disks half changed."""
-    return task.kind in _NEED_IT_OFF and not holds.is_held(task)
+    return kind_of(task.kind).delays_start and not holds.is_held(task)
 
 
 async def claim_failover(job: Job) -> Outcome:
@@ -102,4 +104,12 @@ def open_tasks(connection: Connection) -> list[TaskRecord]:
     return store.all_of(connection, TaskRecord, state=TaskState.OPEN)
 
 
-ACTIONS: Final = (claim_failover, take_server, abort_failover, settle_failover, start_failed_over)
+KINDS: Final = (
+    TaskKind(FAILOVER, "fail over server", FailoverData, destructive=False, blocks_failover=always).with_stages(
+        claim=step(claim_failover, "reserving capacity", "take", "back"),
+        take=step(take_server, "taking over its disks", "settle", "back"),
+        settle=until_done(settle_failover, "finishing the move", "start"),
+        start=step(start_failed_over, "starting the server", DONE),
+        back=until_done(abort_failover, "rolling back", FAILED).after(Event.ARRIVED, "settle"),
+    ),
+)

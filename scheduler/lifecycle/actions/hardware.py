@@ -11,7 +11,9 @@ from scheduler.drivers.virtual_hardware import hardware_verbs
 from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.changes import Subject
 from scheduler.lifecycle.actions.drive import refresh_drive
+from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
 from scheduler.lifecycle.task_data import CdData, HardwareData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Change, Job, Outcome
 
 
@@ -64,4 +66,14 @@ def _note_cd(subject: Subject, name: str) -> Change:
     return subject.change(iso=name)
 
 
-ACTIONS: Final = (change_hardware, check_drive, empty_drive, fill_drive)
+KINDS: Final = (
+    TaskKind("hardware", "change hardware of server", HardwareData, destructive=True).with_stages(
+        do=step(change_hardware, attempts_max=None)
+    ),
+    TaskKind("cd", "change CD of server", CdData, destructive=True, reads_images=True).with_stages(
+        check=step(check_drive, "preparing", "eject"),
+        eject=step(empty_drive, "ejecting the CD", "insert"),
+        insert=step(fill_drive, "copying the image", DONE, "undo"),
+        undo=until_done(empty_drive, "rolling back", FAILED),
+    ),
+)

@@ -13,13 +13,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from typing import Final
 
 from sqlalchemy import Connection
 
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.actions.drain import failures_of, requests_on
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.actions.drain import await_moves, failures_of, requests_on
+from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.task_data import HostsData, LevelProgress, MoveData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.request import Policy, ServerRequest
@@ -79,3 +81,11 @@ def _loose(
         if not (tasks.open_task(connection, server_id) or tasks.open_clone(connection, server_id)):
             found[server_id] = replace(request, leaves_zone=False)
     return found
+
+
+KINDS: Final = (
+    TaskKind("level", "level load", HostsData, destructive=False, title="rebalance").with_stages(
+        plan=step(plan_level, "planning moves", "wait", attempts_max=None).after(Event.ARRIVED, DONE),
+        wait=step(await_moves, "moving servers", "plan", "plan", attempts_max=None),
+    ),
+)

@@ -35,7 +35,7 @@ from scheduler.errors import NoValidHost
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import enforce_after_move, match_cards, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, Go, claiming, on_host, step, until_done
 from scheduler.lifecycle.maintenance.away import after_move
 from scheduler.lifecycle.networking.hosts import hosts_in, require_one
 from scheduler.lifecycle.observed.changes import STATES
@@ -43,6 +43,7 @@ from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.pools import networks_between as networks_between
 from scheduler.lifecycle.requests import converted, move_request_of, parse_zone, type_on
 from scheduler.lifecycle.task_data import MoveData
+from scheduler.lifecycle.task_kinds import TaskKind, always
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement import reasons
@@ -376,3 +377,26 @@ async def restart_server(job: Job) -> Outcome:
     await match_cards(job.tools, server.id, data.pool)
     vm = await hypervisor.power(server.id, PowerAction.START, data.host)
     return Outcome(data=MoveData(power=vm.power))
+
+
+KINDS: Final = (
+    TaskKind(
+        "migrate", "migrate server", MoveData, destructive=True, rounds_max=MOVE_ROUNDS_MAX, blocks_failover=always
+    ).with_stages(
+        claim=claiming(claim_target, "choosing a host", "move"),
+        move=on_host(move_server, "moving to the new host", "settle", "back", attempts_max=20),
+        settle=until_done(settle_move, "finishing the move", DONE, changes_pool=False),
+        back=until_done(abort_move, "rolling back", DECIDE, changes_pool=False).after(Event.ARRIVED, "settle"),
+    ),
+    TaskKind(
+        "evacuate", "evacuate server", MoveData, destructive=True, rounds_max=MOVE_ROUNDS_MAX, blocks_failover=always
+    ).with_stages(
+        claim=claiming(claim_target, "choosing a host", "fence"),
+        fence=step(
+            declare_dead, "marking the old host as dead", "restart", Go("back", again=False), exhausted=Event.NEXT
+        ),
+        restart=on_host(restart_server, "recovering on the new host", "settle", "back"),
+        settle=until_done(settle_move, "finishing the move", DONE, changes_pool=False),
+        back=until_done(abort_move, "rolling back", DECIDE, changes_pool=False).after(Event.ARRIVED, "settle"),
+    ),
+)

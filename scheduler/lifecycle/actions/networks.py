@@ -7,6 +7,7 @@ is free.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 import structlog
 from sqlalchemy import Connection
@@ -15,16 +16,18 @@ from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, PowerState, VmFacts
 from scheduler.drivers.networking import Card, networking_of
 from scheduler.lifecycle.hardware_choice import hosts_without_hardware
+from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
 from scheduler.lifecycle.networking import hosts, router_kinds
 from scheduler.lifecycle.networking.subnets import forget_network
 from scheduler.lifecycle.task_data import CardData, VlanData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import Port, read_layout_for, read_own_layout, read_ports
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState, RouterRecord
-from scheduler.records.types import ServerRecord, TaskData
+from scheduler.records.types import ServerRecord, TaskData, TaskRecord
 
 log = structlog.get_logger("scheduler.networks")
 
@@ -176,3 +179,26 @@ async def delete_vlan(job: Job) -> Outcome:
             await backend.delete_vlan(job.task.subject)
             await job.tools.pools.look(pool_id, fresh=True)
     return Outcome(changes=[lambda connection: forget_network(connection, job.task.subject)])
+
+
+def _keep_network(connection: Connection, task: TaskRecord) -> None:
+    store.change(connection, NetworkRecord, task.subject, state=NetworkState.ACTIVE)
+
+
+KINDS: Final = (
+    TaskKind("nic-add", "add network card", CardData, destructive=False, title="add NIC").with_stages(
+        do=step(add_card, "working", DONE, "undo"),
+        undo=until_done(remove_card, "rolling back", FAILED),
+    ),
+    TaskKind("nic-remove", "remove network card", CardData, destructive=False, title="remove NIC").with_stages(
+        do=step(remove_card)
+    ),
+    TaskKind("network-create", "create network", VlanData, destructive=False).with_stages(
+        do=step(create_vlan, "working", DONE, "undo"),
+        undo=until_done(delete_vlan, "rolling back", FAILED),
+    ),
+    TaskKind("network-extend", "extend network", VlanData, destructive=False).with_stages(do=step(create_vlan)),
+    TaskKind("network-delete", "delete network", VlanData, destructive=False, on_failure=_keep_network).with_stages(
+        do=step(delete_vlan)
+    ),
+)

@@ -26,9 +26,10 @@ from scheduler.exercise.scratch import MIB, Disowned, Guest, Problem, Scratch, s
 from scheduler.exercise.server_steps import VCPU_COUNT_MAX
 from scheduler.exercise.steps import AREA, STEPS, failed, first_cause, run_steps
 from scheduler.lifecycle import from_image
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.task_data import PoolCheckData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, LostLease, Outcome
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
 from scheduler.records import store
@@ -235,4 +236,9 @@ def _removal_finding(job: Job, state: PoolCheckData, removal: Removal) -> Findin
     return Finding(AREA, REMOVAL, Status.OK, "nothing is left")
 
 
-ACTIONS: Final = (exercise_pool, clean_pool)
+KINDS: Final = (
+    TaskKind(KIND, "check pool", PoolCheckData, destructive=False).with_stages(
+        exercise=step(exercise_pool, "testing operations", "clean", "clean", exhausted=Event.NEXT),
+        clean=step(clean_pool, "cleaning up", DONE, attempts_max=10),
+    ),
+)

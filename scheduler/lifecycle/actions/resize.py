@@ -12,22 +12,27 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import replace
+from typing import Final
 
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import Gone, PowerAction, Refused
 from scheduler.errors import Conflict
+from scheduler.lifecycle.actions.changes import start_if_it_ran
 from scheduler.lifecycle.actions.drive import refresh_after_move
-from scheduler.lifecycle.actions.servers import apply_size, has_traits, read_server, switch
+from scheduler.lifecycle.actions.move import abort_move, claim_target, move_server, settle_move
+from scheduler.lifecycle.actions.server_power import switch
+from scheduler.lifecycle.actions.servers import apply_size, has_traits, read_server
 from scheduler.lifecycle.actions.unshelve import claim_again
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DONE, FAILED, Event, claiming, step, until_done
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import memory_claim_mib, move_request_of
 from scheduler.lifecycle.task_data import MoveData, ResizeData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.placement.claim import Size
 from scheduler.records import store
-from scheduler.records.types import ServerRecord, ServerState, TaskData
+from scheduler.records.types import ServerRecord, ServerState, TaskData, TaskRecord
 
 
 async def _before_and_after(job: Job) -> tuple[ServerRecord, ServerRecord]:
@@ -124,3 +129,33 @@ async def trim_claim(job: Job) -> Outcome:
     server, _, _ = await read_server(job)
     await _claim(job, _size(server))
     return Outcome()
+
+
+def _describe(task: TaskRecord) -> str:
+    return "unshelve server" if ResizeData.of(task.data).unshelves else ""
+
+
+KINDS: Final = (
+    TaskKind(
+        "resize",
+        "resize server",
+        ResizeData,
+        destructive=True,
+        describe=_describe,
+        blocks_failover=lambda task: task.stage in ("claim", "target", "move", "settle", "back"),
+        delays_start=True,
+    ).with_stages(
+        claim=claiming(claim_size, "reserving capacity", "stop").after(Event.NEXT, "target"),
+        target=step(claim_target, "choosing a host", "move", attempts_max=8, changes_pool=False),
+        move=step(move_server, "moving to the new host", "settle", "back", attempts_max=20),
+        settle=until_done(settle_move, "finishing the move", "claim", changes_pool=False),
+        back=until_done(abort_move, "rolling back", FAILED, changes_pool=False).after(Event.ARRIVED, "settle"),
+        stop=step(stop_for_resize, "stopping the server", "resize", "release", attempts_max=2),
+        resize=step(resize_server, "applying the size", "trim", "undo", attempts_max=None),
+        trim=until_done(trim_claim, "freeing capacity", "start", changes_pool=False),
+        start=step(start_if_it_ran, "restoring the power state", DONE),
+        undo=until_done(restore_size, "rolling back", "release"),
+        release=until_done(trim_claim, "freeing capacity", "restart", changes_pool=False),
+        restart=step(start_if_it_ran, "restoring the power state", FAILED),
+    ),
+)

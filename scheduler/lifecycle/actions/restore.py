@@ -15,6 +15,7 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler.drivers.boot_settings import (
     UNNAMED_KIND,
     firmware_of,
@@ -30,12 +31,22 @@ from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, Hypervisor, N
 from scheduler.errors import RequestError
 from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr, take_room_beside
 from scheduler.lifecycle.actions.changes import Subject, configure_restored
-from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again
+from scheduler.lifecycle.actions.server_power import TURN_POLL_S, start_again
+from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
+from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_data import DeleteData, RestoreData, RestoreNewData, RestoreProgress, StartData
+from scheduler.lifecycle.task_data import (
+    DeleteData,
+    RestoreData,
+    RestoreNewData,
+    RestoreProgress,
+    RestoreServerData,
+    StartData,
+)
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tasks import open_task
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_limits import apply_limits
@@ -211,13 +222,24 @@ async def undo_restore(job: Job) -> Outcome:
     return Outcome(changes=[submit])
 
 
-ACTIONS: Final = (
-    fill_disks,
-    exchange_disks,
-    exchange_server_disks,
-    configure_restored,
-    start_restored,
-    restore_volumes,
-    assemble_server,
-    undo_restore,
+KINDS: Final = (
+    TaskKind("restore", "restore server", RestoreServerData, destructive=True, delays_start=True).with_stages(
+        fill=step(fill_disks, "copying data", "exchange", exhausted=Event.NEXT),
+        exchange=until_done(exchange_server_disks, "switching to the restored data", "configure"),
+        configure=step(configure_restored, "applying settings", "start"),
+        start=step(start_restored, "finishing", DONE, exhausted=Event.NEXT),
+    ),
+    TaskKind("restore-new", "restore server", RestoreNewData, destructive=True, delays_start=True).with_stages(
+        volumes=step(restore_volumes, "restoring volumes", "assemble", "undo", exhausted=Event.NEXT),
+        assemble=step(assemble_server, "setting up the server", "start", "undo", attempts_max=None),
+        start=step(start_restored, "finishing", DONE, exhausted=Event.NEXT),
+        undo=until_done(undo_restore, "rolling back", FAILED),
+    ),
+    TaskKind("volume-restore", "restore volume", RestoreData, destructive=True).with_stages(
+        fill=step(fill_disks, "copying data", "exchange", exhausted=Event.NEXT),
+        exchange=until_done(exchange_disks, "switching to the restored data", DONE),
+    ),
 )
+
+
+__getattr__ = renamed_in(__name__)

@@ -14,6 +14,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler.backups.repository import digest_of
 from scheduler.backups.vhd import ZEROS, Blocks, VhdImage, exported
 from scheduler.drivers.capabilities import backup_verbs
@@ -23,9 +24,10 @@ from scheduler.errors import NoValidSr
 from scheduler.lifecycle.actions.backups import assert_content, room_by_sr
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DONE, FAILED, Event, claiming, step, until_done
 from scheduler.lifecycle.requests import volume_request_of
 from scheduler.lifecycle.task_data import VolumeMoveData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.zones import RecordedZones, preferred_zone
 from scheduler.placement import reasons
@@ -160,4 +162,14 @@ async def abort_volume_move(job: Job) -> Outcome:
     return Outcome()
 
 
-ACTIONS: Final = (claim_volume_target, copy_volume, settle_volume_move, abort_volume_move)
+KINDS: Final = (
+    TaskKind("volume-move", "move volume", VolumeMoveData, destructive=True).with_stages(
+        claim=claiming(claim_volume_target, "choosing storage", "copy").after(Event.ARRIVED, DONE),
+        copy=step(copy_volume, "copying data", "settle", "back", exhausted=Event.NEXT),
+        settle=until_done(settle_volume_move, "finishing the move", DONE),
+        back=until_done(abort_volume_move, "rolling back", FAILED, changes_pool=False),
+    ),
+)
+
+
+__getattr__ = renamed_in(__name__)

@@ -15,7 +15,9 @@ from scheduler.drivers.hypervisor import DiskSpec, Gone, NextSr, WrongState
 from scheduler.lifecycle.actions.backups import room_by_sr, take_room_beside
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
+from scheduler.lifecycle.machine import DONE, Event, step, until_done
 from scheduler.lifecycle.task_data import VolumeRevertData
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_limits import apply_limits
 
@@ -44,4 +46,9 @@ async def exchange_reverted(job: Job) -> Outcome:
     return Outcome()
 
 
-ACTIONS: Final = (copy_snapshot, exchange_reverted)
+KINDS: Final = (
+    TaskKind("volume-revert", "revert volume", VolumeRevertData, destructive=True).with_stages(
+        fill=step(copy_snapshot, "copying data", "exchange", exhausted=Event.NEXT),
+        exchange=until_done(exchange_reverted, "switching to the restored data", DONE),
+    ),
+)

@@ -14,7 +14,10 @@ from scheduler.drivers.hypervisor import Gone
 from scheduler.images import export
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
+from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.task_data import VolumeUploadData
+from scheduler.lifecycle.task_kinds import TaskKind
+from scheduler.lifecycle.task_results import set_fault
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, TaskRecord
@@ -64,12 +67,21 @@ async def thaw_volume(job: Job) -> Outcome:
     return Outcome()
 
 
-def note_failure(connection: Connection, task: TaskRecord) -> None:
+def _note_failure(connection: Connection, task: TaskRecord) -> None:
     """An image that is not complete is in error."""
     for image in store.all_of(
         connection, ImageRecord, id=VolumeUploadData.of(task.data).image, state=ImageState.SAVING
     ):
         store.change(connection, ImageRecord, image.id, state=ImageState.ERROR, fault=task.error)
+    set_fault(connection, task.subject, task.error)
 
 
-ACTIONS: Final = (freeze_volume, export_volume, thaw_volume)
+KINDS: Final = (
+    TaskKind(
+        "volume-upload", "save image of volume", VolumeUploadData, destructive=True, on_failure=_note_failure
+    ).with_stages(
+        freeze=step(freeze_volume, "taking a snapshot", "export", exhausted=Event.NEXT),
+        export=step(export_volume, "copying data", "thaw", exhausted=Event.NEXT),
+        thaw=step(thaw_volume, "cleaning up", DONE, DONE, exhausted=Event.NEXT),
+    ),
+)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -12,10 +13,18 @@ from scheduler.errors import Conflict, NoValidSr, RequestError
 from scheduler.lifecycle.actions.servers import assert_identified
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
-from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, claiming, on_host, step, until_done
 from scheduler.lifecycle.requests import volume_request_of
 from scheduler.lifecycle.storage_choice import storage_of_copy, storage_of_restored
-from scheduler.lifecycle.task_data import AttachData, ExtendData, NewSnapshotData, VolumeCreateData, VolumeDeleteData
+from scheduler.lifecycle.task_data import (
+    AttachData,
+    DetachData,
+    ExtendData,
+    NewSnapshotData,
+    VolumeCreateData,
+    VolumeDeleteData,
+)
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.lifecycle.zones import RecordedZones
@@ -29,6 +38,7 @@ from scheduler.records.types import (
     ServerRecord,
     SnapshotRecord,
     TaskData,
+    TaskRecord,
     VolumeRecord,
     VolumeState,
 )
@@ -253,3 +263,51 @@ async def snapshot_volume(job: Job) -> Outcome:
     return Outcome(
         changes=[lambda connection: store.add(connection, replace(record, creator=data.user, **data.fields))]
     )
+
+
+def _mark_error(connection: Connection, task: TaskRecord) -> None:
+    store.change(connection, VolumeRecord, task.subject, state=VolumeState.ERROR, fault=task.error)
+
+
+def _keep_volume(connection: Connection, task: TaskRecord) -> None:
+    if volume := store.find(connection, VolumeRecord, task.subject):
+        state = VolumeState.AVAILABLE if volume.pool_id else VolumeState.ERROR
+        store.change(connection, VolumeRecord, volume.id, state=state)
+
+
+def _reset_state(connection: Connection, task: TaskRecord) -> None:
+    if volume := store.find(connection, VolumeRecord, task.subject):
+        state = VolumeState.IN_USE if volume.server_id else VolumeState.AVAILABLE
+        store.change(connection, VolumeRecord, volume.id, state=state, fault=task.error)
+
+
+KINDS: Final = (
+    TaskKind(
+        "volume-create",
+        "create volume",
+        VolumeCreateData,
+        destructive=True,
+        rounds_max=MOVE_ROUNDS_MAX,
+        on_failure=_mark_error,
+    ).with_stages(
+        claim=claiming(claim_volume, "choosing storage", "create"),
+        create=on_host(create_volume, "creating the disk", DONE, "undo"),
+        undo=until_done(delete_disk, "rolling back", "release"),
+        release=until_done(release_volume, "freeing capacity", DECIDE, changes_pool=False),
+    ),
+    TaskKind("volume-delete", "delete volume", VolumeDeleteData, destructive=True, on_drop=_keep_volume).with_stages(
+        destroy=until_done(delete_disk, "deleting the disk", "release"),
+        release=until_done(release_volume, "freeing capacity", "forget", changes_pool=False),
+        forget=until_done(forget_volume, "finishing", DONE, changes_pool=False),
+    ),
+    TaskKind("attach", "attach volume", AttachData, destructive=False, on_failure=_reset_state).with_stages(
+        do=step(attach_volume)
+    ),
+    TaskKind("detach", "detach volume", DetachData, destructive=True, on_failure=_reset_state).with_stages(
+        do=step(detach_volume)
+    ),
+    TaskKind("extend", "extend volume", ExtendData, destructive=False).with_stages(do=step(extend_volume)),
+    TaskKind("volume-snapshot", "snapshot volume", NewSnapshotData, destructive=False).with_stages(
+        do=step(snapshot_volume)
+    ),
+)

@@ -28,8 +28,10 @@ from scheduler.backups.replica import Replica
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.backups.operations import COMPLETE, queue_of, repository_of, with_free_name
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
+from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
 from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, check_name
 from scheduler.lifecycle.task_data import RecoverData, Uses
+from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState
@@ -139,4 +141,10 @@ async def fail_recovery(job: Job) -> Outcome:
     )
 
 
-ACTIONS: Final = (fetch_backup, seal_recovered, fail_recovery)
+KINDS: Final = (
+    TaskKind(KIND, "recover backup", RecoverData, destructive=False).with_stages(
+        fetch=step(fetch_backup, "copying data", "seal", "fail", attempts_max=10),
+        seal=step(seal_recovered, "completing the backup", DONE, "fail", attempts_max=None),
+        fail=until_done(fail_recovery, "rolling back", FAILED),
+    ),
+)

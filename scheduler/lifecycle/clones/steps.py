@@ -1,4 +1,4 @@
-"""What the build of a clone does beyond any other build. `scheduler.lifecycle.actions.servers` calls these steps."""
+"""What the build of a clone does beyond any other build. `scheduler.lifecycle.actions.server_build` calls these steps."""
 
 from __future__ import annotations
 

@@ -17,12 +17,11 @@ from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.lifecycle import holds
-from scheduler.lifecycle.task_data import FAILOVER
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records.types import Restart, ServerRecord, ServerState, TaskRecord, TaskState
 
 RETRY_S_FIRST: Final = 10.0
 RETRY_S_MAX: Final = 600.0
-_RESIZE_MOVES: Final = ("claim", "target", "move", "settle", "back")
 
 
 @dataclass(frozen=True)
@@ -91,8 +90,7 @@ def in_order(servers: Iterable[ServerRecord]) -> list[ServerRecord]:
 
 def must_end_first(task: TaskRecord) -> bool:
     """Whether an open task changes where its server is, or whether it runs. A failover goes on beside any other."""
-    is_moving = task.kind == "resize" and task.stage in _RESIZE_MOVES
-    return is_moving or task.kind in (FAILOVER, "migrate", "evacuate", "build", "delete", "disown", "restart")
+    return kind_of(task.kind).blocks_failover(task)
 
 
 def due(servers: Sequence[ServerRecord], plan: FailoverPlan, busy: Mapping[str, TaskRecord]) -> list[ServerRecord]:

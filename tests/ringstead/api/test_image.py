@@ -13,7 +13,6 @@ import pytest
 import trio
 
 from ringstead.api.image.images import FILE_TYPE, OLD_PATCH_TYPE, PATCH_TYPE
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.records.types import Firmware
@@ -190,7 +189,6 @@ async def test_a_running_upload_of_a_volume_counts_against_the_limit(api: Served
     alice = await api.user()
     api.cloud.controller.self_service = SelfService(image_bytes_max=8 << 20)
     await api.cloud.do(CreateVolume("data", "demo", 8 << 20))
-    machine = MACHINES["volume-upload"]
-    Delay(monkeypatch, machine.stages[machine.first].action)
+    Delay(monkeypatch, "freeze_volume")
     await api.cloud.ask(UploadVolume("data", "demo", "saved"))
     assert "does not fit" in (await upload(alice, await queue(alice, "file"), DISK)).text

@@ -14,7 +14,7 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.libvirt.calls.networks import SWITCHED
-from scheduler.lifecycle.actions.servers import network_of
+from scheduler.lifecycle.actions.server_build import network_of
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.overlays import VNI_FIRST, free_vni
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange

@@ -16,8 +16,7 @@ from sqlalchemy import update
 
 from scheduler.images import qemu
 from scheduler.lifecycle import holds
-from scheduler.lifecycle.actions.table import ACTIONS
-from scheduler.lifecycle.machine import MACHINES, Event
+from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.operations import BlockDevice
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tasks import forget_closed
@@ -32,6 +31,7 @@ from scheduler.service.volume_backups import BackUpVolume, RestoreVolumeBackup
 from scheduler.service.volume_images import UploadVolume
 from tests.scheduler.site import MIB, Site
 from tests.scheduler.xen.simulated import content_of
+from tests.support.task_actions import ACTION_NAMES, ACTIONS
 
 pytestmark = pytest.mark.slow
 
@@ -67,8 +67,8 @@ class Death:
 
     def __init__(self, site: Site, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
         self.at, self.struck, self._scope = 0, False, None
-        for stage in MACHINES[kind].stages.values():
-            monkeypatch.setitem(ACTIONS, stage.action, self._mortal(ACTIONS[stage.action]))
+        for name in ACTION_NAMES[kind].values():
+            monkeypatch.setitem(ACTIONS, name, self._mortal(ACTIONS[name]))
         context = site.tools.pools.hypervisor("p1")._context
         for verb in ("call", "task"):
             monkeypatch.setattr(context, verb, self._counted(getattr(context, verb)))

@@ -13,10 +13,8 @@ import trio
 
 from scheduler.drivers.hypervisor import NextHost, PowerAction, Refused
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle.actions.table import ACTIONS
 from scheduler.lifecycle.clones import steps
 from scheduler.lifecycle.clones.request import NewClone
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import Firmware, ServerRecord, ServerState, VolumeRecord
@@ -26,6 +24,7 @@ from scheduler.service.errors import ServiceError
 from scheduler.service.service import Caller
 from tests.scheduler.site import Site, running_site
 from tests.scheduler.xen.simulated import MIB
+from tests.support.task_actions import ACTION_NAMES, ACTIONS
 
 WEB = ("web", "demo")
 
@@ -53,12 +52,12 @@ async def test_a_clone_survives_the_loss_of_each_stage_and_host(site: Site, monk
         if job.task.stage == "start" and not job.task.round:
             site.write("web", 6 * MIB)
             raise NextHost("the host is out of memory")
-        action = actions[MACHINES[job.task.kind].stages[job.task.stage].action]
+        action = actions[ACTION_NAMES[job.task.kind][job.task.stage]]
         await action(job)
         return await action(job)
 
-    for stage in MACHINES["build"].stages.values():
-        monkeypatch.setitem(ACTIONS, stage.action, twice)
+    for name in ACTION_NAMES["build"].values():
+        monkeypatch.setitem(ACTIONS, name, twice)
     task = await site.do(request := clone(start=True, id=str(uuid.UUID(int=1))))
     assert (task.round, (await site.ask(request)).task_id) == (1, task.id)
     assert "boot" not in task.data

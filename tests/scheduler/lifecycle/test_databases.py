@@ -8,12 +8,11 @@ from sqlalchemy import Engine
 from trio.testing import MockClock
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.lifecycle import group_operations, machine, server_operations, tasks, volume_operations
-from scheduler.lifecycle.actions import move, volumes
-from scheduler.lifecycle.actions import servers as server_actions
-from scheduler.lifecycle.actions.table import Action
+from scheduler.lifecycle import group_operations, machine, server_operations, task_fence, tasks, volume_operations
+from scheduler.lifecycle.actions import move, server_build, server_delete, volumes
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.observed import repair
+from scheduler.lifecycle.task_kinds import Action
 from scheduler.lifecycle.tools import Job, LostLease
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_settled
@@ -107,11 +106,11 @@ async def _overtaken(world: World) -> None:
     tools, _ = world.tools()
     pool, host = world.server("one").pool_id, world.server("one").host_id
     places = {"pool": pool, "from_pool": pool, "from": host, "host": "another"}
-    for action in (server_actions.release_server, move.abort_move, move.settle_move):
+    for action in (server_delete.release_server, move.abort_move, move.settle_move):
         with pytest.raises(LostLease):
             await action(Job(tools, tasks.with_data(stopped, places), lambda _: None))
         assert world.claims.of(server.id) == held
-    await server_actions.release_server(Job(tools, later, lambda _: None))
+    await server_delete.release_server(Job(tools, later, lambda _: None))
     assert world.claims.of(server.id) == ()
 
 
@@ -133,10 +132,10 @@ async def _claiming_late(world: World) -> None:
         await action(Job(tools, tasks.with_data(later, data), lambda _: None))
         assert list(world.claims.all()) != before
         with world.engine.begin() as connection:
-            assert tasks.carry_on(connection, later, machine.cancel(later, EPOCH_S), keep_until_s=0.0)
+            assert task_fence.carry_on(connection, later, machine.cancel(later, EPOCH_S), keep_until_s=0.0)
 
     server, _ = world.create("one")
-    await only_the_later_may(server_actions.claim_server)
+    await only_the_later_may(server_build.claim_server)
     world.ask(lambda desk: desk.submit("migrate", server.id, "demo"))
     await only_the_later_may(move.claim_target)
     world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB))

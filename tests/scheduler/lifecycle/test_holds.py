@@ -19,11 +19,11 @@ from scheduler.lifecycle import (
     volume_operations,
 )
 from scheduler.lifecycle.executor import END_MARKS_S
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Remedy
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_guard import NONCES_KEPT, seen_marks
+from scheduler.lifecycle.task_kinds import all_kinds
 from scheduler.records.types import ServerState, TaskRecord, TaskState, VolumeRecord
 from scheduler.service import quotas, servers, volumes
 from scheduler.service.errors import ServiceError
@@ -88,8 +88,8 @@ async def held_revert() -> tuple[World, TaskRecord]:
 
 
 def test_no_kind_of_task_may_run_twice_by_oversight() -> None:
-    """A new kind goes into DESTRUCTIVE, or into this list."""
-    assert MACHINES.keys() - holds.DESTRUCTIVE == {
+    """Only the kinds in this list declare themselves harmless."""
+    assert {name for name, kind in all_kinds().items() if not kind.destructive} == {
         "adopt", "adopt-vm", "attach", "backup", "backup-prune", "backup-recover", "backup-test", "backup-verify", "disown",
         "drain", "extend", "failover", "level", "network-create", "network-delete", "network-extend", "nic-add",
         "nic-remove", "pool-check", "rename", "restart", "snapshot", "snapshot-backup", "volume-adopt", "volume-snapshot",

@@ -7,23 +7,26 @@ import itertools
 
 import pytest
 
-from scheduler.lifecycle.actions.table import ACTIONS
 from scheduler.lifecycle.machine import (
     BACKOFF_MAX_S,
     DECIDE,
     DONE,
     FAILED,
-    MACHINES,
     REFUSALS,
     Event,
-    advance,
     backoff_s,
 )
+from scheduler.lifecycle.task_kinds import all_kinds, kind_of
 from scheduler.records.types import TaskRecord, TaskState
 
 TAKES_BACK = {"destroy_server", "release_server", "forget_server", "delete_disk", "release_volume", "forget_volume",
               "settle_move", "abort_move", "thaw_disk"}  # fmt: skip
 """Actions after which nothing may be left: they are tried until they work."""
+
+
+def advance(task: TaskRecord, event: Event, reason: str, now_s: float) -> TaskRecord:
+    """The next row, by the task's own kind."""
+    return kind_of(task.kind).advance(task, event, reason, now_s)
 
 
 def task_at(kind: str, stage: str, **fields: object) -> TaskRecord:
@@ -32,23 +35,22 @@ def task_at(kind: str, stage: str, **fields: object) -> TaskRecord:
     return dataclasses.replace(task, **fields)  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("kind", sorted(MACHINES))
+@pytest.mark.parametrize("kind", sorted(all_kinds()))
 def test_every_stage_leads_somewhere(kind: str) -> None:
-    """Each stage names an action that exists, and each event leads to a stage that exists or to an end."""
-    machine = MACHINES[kind]
+    """Each stage leads, after each event, to a stage that exists or to an end."""
+    machine = all_kinds()[kind]
     ends = {DONE, FAILED, DECIDE, "itself"}
     assert machine.first in machine.stages
     for stage in machine.stages.values():
-        assert stage.action in ACTIONS
         for event in Event:
             assert stage.next(event).stage in {*machine.stages, *ends}
 
 
-@pytest.mark.parametrize("kind", sorted(MACHINES))
+@pytest.mark.parametrize("kind", sorted(all_kinds()))
 def test_what_takes_back_never_gives_up(kind: str) -> None:
     """As long as it is unknown what a pool holds, nothing is released: such stages end in success alone."""
-    for name, stage in MACHINES[kind].stages.items():
-        if stage.action not in TAKES_BACK or kind == "snapshot-delete":
+    for name, stage in all_kinds()[kind].stages.items():
+        if stage.action.__name__ not in TAKES_BACK or kind == "snapshot-delete":
             continue
         for event, attempt in itertools.product(set(Event) - {Event.OK, Event.ARRIVED}, (0, 5, 500)):
             after = advance(task_at(kind, name, attempt=attempt), event, "because", 10.0)
@@ -66,10 +68,10 @@ def test_refusals_in_a_row_are_counted() -> None:
     assert REFUSALS not in advance(task, Event.OK, "", 0.0).data
 
 
-@pytest.mark.parametrize("kind", sorted(MACHINES))
+@pytest.mark.parametrize("kind", sorted(all_kinds()))
 def test_every_kind_ends_whatever_happens_until_then(kind: str) -> None:
     """From any stage, whatever one event happens, success from then on leads to an end in a bounded number of steps."""
-    for name, event in itertools.product(MACHINES[kind].stages, Event):
+    for name, event in itertools.product(all_kinds()[kind].stages, Event):
         task = advance(task_at(kind, name), event, "because", 0.0)
         for _ in range(60):
             if task.state is not TaskState.OPEN:

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState
 from scheduler.lifecycle import task_data as kinds
-from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.task_kinds import all_kinds
 from scheduler.records import store
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.json_fields import JsonFields
@@ -86,7 +86,9 @@ def test_released_data_has_a_field_for_each_key(kind: type[TaskData], stored: di
 
 def test_every_kind_of_task_has_a_sample() -> None:
     """A new kind has to fix its format above."""
-    assert {name for names, _, _ in RELEASED for name in names.split()} == MACHINES.keys()
+    assert {name for names, _, _ in RELEASED for name in names.split()} == all_kinds().keys()
+    for name, kind in all_kinds().items():
+        assert any(issubclass(kind.data, data) for names, data, _ in RELEASED if name in names.split()), name
 
 
 def test_every_class_compares_by_its_json() -> None:

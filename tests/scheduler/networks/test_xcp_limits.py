@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from scheduler.drivers.table import LIBVIRT
-from scheduler.lifecycle.actions import servers as building
+from scheduler.lifecycle.actions import server_build as building
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.port_security import WantedPair
 from scheduler.lifecycle.operations import NewServer

@@ -8,7 +8,7 @@ import threading
 import pytest
 from sqlalchemy import Engine, text
 
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import task_fence, tasks
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.records.types import (
@@ -127,10 +127,10 @@ def test_a_stale_holder_changes_nothing(engine: Engine) -> None:
     assert second is not None
     with engine.begin() as connection:
         moved_on = dataclasses.replace(first, stage="create")
-        assert not tasks.carry_on(connection, first, moved_on, keep_until_s=200.0)
-        assert tasks.renew(connection, first, 112.0, 10.0, 0.5) == (False, False)
-        assert tasks.renew(connection, second, 112.0, 10.0, 0.5) == (True, False)
-        assert tasks.carry_on(connection, second, dataclasses.replace(second, stage="create"), keep_until_s=0.0)
+        assert not task_fence.carry_on(connection, first, moved_on, keep_until_s=200.0)
+        assert task_fence.renew(connection, first, 112.0, 10.0, 0.5) == (False, False)
+        assert task_fence.renew(connection, second, 112.0, 10.0, 0.5) == (True, False)
+        assert task_fence.carry_on(connection, second, dataclasses.replace(second, stage="create"), keep_until_s=0.0)
         kept = store.find(connection, TaskRecord, second.id)
         assert kept is not None
         assert (kept.stage, kept.lease_owner, kept.progress) == ("create", "", 0.0)
@@ -148,7 +148,7 @@ def test_work_on_one_thing_is_done_in_order(engine: Engine) -> None:
     assert take(engine, "c", 100.0) is None
     with engine.begin() as connection:
         done = dataclasses.replace(first, state=TaskState.DONE, finished_s=101.0)
-        assert tasks.carry_on(connection, first, done, keep_until_s=0.0)
+        assert task_fence.carry_on(connection, first, done, keep_until_s=0.0)
     third = take(engine, "c", 101.0)
     assert third is not None
     assert third.id == two.id
@@ -161,7 +161,7 @@ def test_cancelling_is_seen_at_the_next_renewal(engine: Engine) -> None:
     assert held is not None
     with engine.begin() as connection:
         tasks.cancel_open(connection, "s1")
-        assert tasks.renew(connection, held, 101.0, 10.0, 0.0) == (True, True)
+        assert task_fence.renew(connection, held, 101.0, 10.0, 0.0) == (True, True)
 
 
 def test_a_dead_controllers_leases_are_given_back(engine: Engine) -> None:

@@ -14,7 +14,6 @@ from scheduler.drivers.capabilities import backup_verbs
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import machine
-from scheduler.lifecycle.actions.table import ACTIONS
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.tools import Job, Outcome
@@ -29,6 +28,7 @@ from tests.scheduler.served import IMAGE, ServedCloud, served_cloud
 from tests.scheduler.xen.simulated import MIB
 from tests.scheduler.xen.test_crashes import Death, Reaper
 from tests.support.sizes import FULL_SIZE
+from tests.support.task_actions import ACTIONS
 
 pytestmark = pytest.mark.slow
 

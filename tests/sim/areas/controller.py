@@ -50,8 +50,7 @@ from scheduler.lifecycle import (
     tasks,
     volume_operations,
 )
-from scheduler.lifecycle.actions import servers
-from scheduler.lifecycle.actions.table import ACTIONS
+from scheduler.lifecycle.actions import server_snapshots
 from scheduler.lifecycle.backups import planner
 from scheduler.lifecycle.clones.request import NewClone, clone_server
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
@@ -72,6 +71,7 @@ from tests.sim.clients import Action, Clients
 from tests.sim.cluster import CLUSTER_KEY, Lost, Proxy, SimCluster
 from tests.sim.interruptions import Interruption
 from tests.sim.world import Violation
+from tests.support.task_actions import ACTIONS
 
 LEASE_S = 5.0
 TICK_S = 1.0
@@ -536,8 +536,8 @@ def revert_in_one_stage() -> Iterator[None]:
     """A revert starts the server before it records that the disks are back."""
 
     async def revert(job: Job) -> Outcome:
-        await servers.revert_server(replace(job, task=tasks.with_data(job.task, {"cards": []})))
-        return await servers.revert_server(replace(job, task=tasks.with_data(job.task, {"reverted": True})))
+        await server_snapshots.revert_server(replace(job, task=tasks.with_data(job.task, {"cards": []})))
+        return await server_snapshots.revert_server(replace(job, task=tasks.with_data(job.task, {"reverted": True})))
 
     with patch.dict(ACTIONS, revert_server=revert):
         yield

@@ -16,10 +16,10 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.holds import is_held
+from scheduler.lifecycle.machine import WORKING
 from scheduler.lifecycle.networking.fabric import cluster_fabric
 from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.stage_words import ONLY_STAGE, stage_text
-from scheduler.lifecycle.task_names import task_text
+from scheduler.lifecycle.task_names import stage_text, task_text
 from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.service.history import ListHistory
@@ -133,7 +133,7 @@ def state_cell(state: Enum, task: TaskRecord | None) -> Cell:
         return state_badge(state)
     if is_held(task):
         return Badge(f"{task_text(task)}: held", "warn")
-    stage = "" if task.stage == ONLY_STAGE else f": {stage_text(task.kind, task.stage)}"
+    stage = "" if stage_text(task) == WORKING else f": {stage_text(task)}"
     return Meter(task.progress, task_text(task) + stage, progress=True)
 
 

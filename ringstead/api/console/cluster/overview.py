@@ -56,8 +56,7 @@ from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.safety.ring import RingHealth
-from scheduler.lifecycle.stage_words import stage_text
-from scheduler.lifecycle.task_names import task_text
+from scheduler.lifecycle.task_names import stage_text, task_text
 from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.service.backups import ShowProtection
 from scheduler.service.errors import ErrorKind, ServiceError
@@ -133,7 +132,7 @@ async def overview(visit: Visit) -> Page:
 @routes.query("/task", cloud("task.show"))
 async def task_progress(visit: Visit) -> dict[str, object]:
     task = await visit.ask(WaitForTask(visit.integer("id"), project="" if visit.admin else visit.project))
-    words = stage_text(task.kind, task.stage)
+    words = stage_text(task)
     return {
         "state": task.state.value,
         "stage": task.stage,
@@ -389,9 +388,7 @@ async def _tasks(visit: Visit, parts: _Parts) -> None:
             {
                 "Task": _task_title,
                 "Project": lambda task: task.project,
-                "Progress": lambda task: Meter(
-                    task.progress, task.error or stage_text(task.kind, task.stage), progress=True
-                ),
+                "Progress": lambda task: Meter(task.progress, task.error or stage_text(task), progress=True),
                 "Age": lambda task: age_text(max(0.0, visit.backend.store.now_us() / 1e6 - task.created_s)),
             },
             title="Running tasks",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler.lifecycle.actions import servers as server_actions
+from scheduler.lifecycle.actions import server_power
 from scheduler.placement.claim import ProjectUsage
 from scheduler.service.quotas import SetQuota, ShowQuota
 from tests.ringstead.api.compute.conftest import PUBLIC_KEY, SERVERS, VOLUMES, Demo, new_server
@@ -134,7 +134,7 @@ async def test_new_volumes_share_the_fate_of_the_build(demo: Demo) -> None:
 
 async def test_a_guest_without_tools_is_stopped_too(demo: Demo, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its power is cut when its time is up."""
-    monkeypatch.setattr(server_actions, "GRACE_S", 0.1)
+    monkeypatch.setattr(server_power, "GRACE_S", 0.1)
     server = await demo.server()
     demo.api.cloud.sim.fault("VM.clean_shutdown", error=["VM_LACKS_FEATURE", "vm"])
     await demo.call("POST", f"{server}/action", {"os-stop": None})
