@@ -32,6 +32,7 @@ from old_imports import renamed_in
 from scheduler.records.types import TaskRecord, TaskState
 
 A = TypeVar("A")
+A_co = TypeVar("A_co", covariant=True)
 WORKING: Final = "working"
 """The words of a stage for which the task's verb says enough."""
 
@@ -61,7 +62,7 @@ class Go:
 
 
 @dataclass(frozen=True, slots=True)
-class Stage(Generic[A]):
+class Stage(Generic[A_co]):
     """One stage of a kind of task.
 
     action         what is performed
@@ -73,7 +74,7 @@ class Stage(Generic[A]):
     changes_pool   False if it destroys nothing in a pool. It then leaves no mark, and waits for no pool because of one
     """
 
-    action: A
+    action: A_co
     on: Mapping[Event, Go]
     otherwise: Go
     attempts_max: int | None = 6
@@ -85,7 +86,7 @@ class Stage(Generic[A]):
         """Where it goes on."""
         return self.on.get(event, self.otherwise)
 
-    def after(self, event: Event, stage: str) -> Stage[A]:
+    def after(self, event: Event, stage: str) -> Stage[A_co]:
         """This stage with one more transition."""
         return dataclasses.replace(self, on={**self.on, event: Go(stage)})
 
