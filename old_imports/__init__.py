@@ -6,7 +6,8 @@ Idea: one table of moved modules (`table.py`) and one finder, installed by the `
 import by the old path gives the module at its new path itself, not a copy, so classes stay identical and state is
 shared. Where a package has the name that a module had, `names_of` gives the package that module's names. Classes that were
 replaced are found by their old names (RENAMED), once the module was imported by its old path. Using an old path or
-name also gives classes the members that they had then (RESTORED, and the package `members`).
+name also gives classes the members that they had then (RESTORED, and the package `members`). What is only spelled
+differently now works by either path (`respelled.py`).
 
 Rejected: a file with re-exports at each old path (hundreds of them hide the real ones); a warning (the old paths stay).
 """
@@ -16,16 +17,25 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Callable, Sequence
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import TYPE_CHECKING
 
+from old_imports.respelled import RESPELLED, restore_spellings
 from old_imports.table import MOVED, RENAMED, RESTORED
 
 if TYPE_CHECKING:
     from importlib.abc import Loader
 else:
     Loader = object  # importing the real one takes every command 10 ms
+
+
+class _Respelled(SourceFileLoader):
+    """Loads a module as usual, and then adds its old spellings."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        restore_spellings(module)
 
 
 class _Moved(Loader):
@@ -35,6 +45,9 @@ class _Moved(Loader):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if fullname in RESPELLED and (spec := PathFinder.find_spec(fullname, path)) and spec.origin:
+            spec.loader = _Respelled(fullname, spec.origin)
+            return spec
         return ModuleSpec(fullname, self) if fullname in MOVED else None
 
     def create_module(self, spec: ModuleSpec) -> None:

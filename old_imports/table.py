@@ -537,7 +537,6 @@ RESTORED = {
     "replicator.daemons.expirer": "daemons",
     "replicator.daemons.reaper": "daemons",
     "ringstead.services.controller.released": "controller",
-    "ringstead.services.daemons.store_daemons": "store_daemons",
     "scheduler.xen.verbs.arrivals": "arrivals",
     "scheduler.xensim.calls.vm_migrate": "xensim",
     "storage_node.device.upkeep.recovery": "device",

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from old_imports.respelled import RESPELLED
 from old_imports.table import MOVED, RENAMED
 
 
@@ -22,6 +23,24 @@ def test_each_old_name_gives_what_does_the_same_now() -> None:
             module, _, now = place.rpartition(".")
             assert getattr(importlib.import_module(old), name) is getattr(importlib.import_module(module), now)
             assert not hasattr(importlib.import_module(old), "never_there")
+
+
+def test_old_spellings_are_listed_under_present_paths() -> None:
+    """A row under a module's old path would never be applied."""
+    assert [name for name in RESPELLED if importlib.import_module(name).__name__ != name] == []
+
+
+@pytest.mark.parametrize(("program", "wrapped"), [("theirs.py", True), ("/usr/bin/ringstead", False)])
+def test_only_other_programs_pay_for_old_keywords(program: str, wrapped: bool) -> None:
+    """They get old members and keywords from a module that has not moved, while ours call the function itself."""
+    script = f"""if True:
+        import sys
+        sys.argv[0] = {program!r}
+        from replicator.comparing.container_watch import ContainerWatch, due_parts
+        assert ContainerWatch.look is ContainerWatch.poll
+        assert hasattr(due_parts, "__wrapped__") is {wrapped}
+        assert not {wrapped} or due_parts(looked_s=1, now_s=2, again_s=8) == due_parts(1, 2, 8)"""
+    subprocess.run([sys.executable, "-c", script], check=True)
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,7 @@ Invariant: members are only added. A call that works without this package does t
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Callable
-from functools import wraps
 from types import FunctionType
-from typing import Any
 
 
 def extension(added: type) -> type:
@@ -28,23 +24,3 @@ def extension(added: type) -> type:
             assert not hasattr(base, name), f"{base.__name__}.{name} exists"
             setattr(base, name, value)
     return added
-
-
-def renamed_attribute(name: str) -> property:
-    """A property that reads and writes the attribute which has this name now."""
-    return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
-
-
-def accept_old_keyword(kind: type, method: str, old: str, new: str) -> None:
-    """Let a method take its argument `new` under the name `old` too."""
-    function: Callable[..., Any] = getattr(kind, method)
-
-    @wraps(function)
-    async def call(*arguments: object, **keywords: object) -> Any:
-        renamed = {new: keywords.pop(old)} if old in keywords else {}
-        return await function(*arguments, **keywords, **renamed)
-
-    signature = inspect.signature(function)
-    added = inspect.Parameter(old, inspect.Parameter.KEYWORD_ONLY, default=None)
-    vars(call)["__signature__"] = signature.replace(parameters=[*signature.parameters.values(), added])
-    setattr(kind, method, call)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
-from old_imports.members import extension, renamed_attribute
+from old_imports.members import extension
+from old_imports.respelled import renamed_attribute
 from proxy.http.client_socket import ClientSocket
 from proxy.http.leaders import PooledConnection, TaskPool, Waits
 

@@ -1,23 +1,17 @@
-"""Members of 0.1.0's ObjectStore, Waiter, Leavings, Reaping and BucketRegistry."""
+"""Members of 0.1.0's ObjectStore, Waiter and BucketRegistry."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 
-from old_imports.members import accept_old_keyword, extension
+from old_imports.members import extension
 from proxy.identity.users import User
-from proxy.removal.deleted_accounts import DeletedAccounts
 from proxy.s3.errors import S3Error
 from proxy.store.bucket_names import BucketNames
 from proxy.store.entry import unpack_manifest
 from proxy.store.model import Manifest, Segment, StoreError
 from proxy.store.replicas.quorum import Waiter, WriteResult
 from proxy.store.store import ObjectStore
-from proxy.store.writes.leftover_segments import LeftoverSegments
-
-accept_old_keyword(LeftoverSegments, "note", "leaving", "leftover")
-accept_old_keyword(LeftoverSegments, "clear", "leaving", "leftover")
-accept_old_keyword(DeletedAccounts, "reap", "grave", "deleted")
 
 
 @extension

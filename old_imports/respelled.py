@@ -1,0 +1,89 @@
+"""Released names, members and keyword arguments that are only spelled differently now.
+
+Problem: most of their modules have not moved, so no old import path tells that a program wants the old spelling.
+
+Idea: a table of old and new words for each module. Once such a module is loaded, whatever has a new word as its name gets
+the old one as an alias. An old keyword needs a wrapper, which slows each call, so Ringstead's own programs get none.
+
+Limit: Ringstead uses the new names, so overriding or patching an alias does not affect it. Members of protocols, which
+other programs implement, therefore keep their names.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import wraps
+from types import FunctionType, ModuleType
+from typing import Any
+
+RESPELLED = {
+    "proxy.removal.deleted_accounts": {"grave": "deleted"},
+    "proxy.store.leftover_segments": {"leaving": "leftover"},
+    "ringstead.services.daemons.store_daemons": {"grave": "deleted"},
+}
+"""By module as it is called now."""
+
+
+def restore_spellings(module: ModuleType) -> None:
+    """Add the old words to a module and to the classes and functions that it defines."""
+    classes = [each for each in vars(module).values() if isinstance(each, type) and each.__module__ == module.__name__]
+    owners: list[object] = [module, *classes]
+    words = RESPELLED[module.__name__]
+    if not _program_is_ours():
+        for owner in owners:
+            for name, value in list(vars(owner).items()):
+                if isinstance(value, FunctionType) and value.__module__ == module.__name__:
+                    setattr(owner, name, _with_old_keywords(value, words))
+    for old, new in words.items():
+        for owner in owners:
+            if old in vars(owner):
+                continue
+            if _is_attribute(owner, new):
+                setattr(owner, old, renamed_attribute(new))
+            elif new in vars(owner):
+                setattr(owner, old, vars(owner)[new])
+
+
+def renamed_attribute(name: str) -> property:
+    """A property that reads and writes the attribute which has this name now."""
+    return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
+
+
+def _program_is_ours() -> bool:
+    spec = getattr(sys.modules["__main__"], "__spec__", None)
+    program = spec.name.partition(".")[0] if spec else sys.argv[0].rpartition("/")[2]
+    return program in ("ringstead", "ringstead-ring", "scheduler", "bench")
+
+
+def _is_attribute(owner: object, name: str) -> bool:
+    """Whether the name is a field of a class, or its constructor sets it."""
+    members = vars(owner)
+    if not isinstance(owner, type) or callable(members.get(name)):
+        return False
+    constructor = getattr(members.get("__init__"), "__wrapped__", members.get("__init__"))
+    is_set = isinstance(constructor, FunctionType) and name in constructor.__code__.co_names
+    return is_set or name in members.get("__annotations__", ())
+
+
+def _with_old_keywords(function: FunctionType, words: dict[str, str]) -> Callable[..., Any]:
+    code = function.__code__
+    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    renamed = {old: new for old, new in words.items() if new in parameters and old not in parameters}
+    if not renamed:
+        return function
+    import inspect  # takes 10 ms, and commands don't get here
+
+    def call(*arguments: object, **keywords: object) -> Any:
+        given = {new: keywords.pop(old) for old, new in renamed.items() if old in keywords}
+        return function(*arguments, **keywords, **given)
+
+    async def call_async(*arguments: object, **keywords: object) -> Any:
+        return await call(*arguments, **keywords)
+
+    wrapper = wraps(function)(call_async if inspect.iscoroutinefunction(function) else call)
+    signature = inspect.signature(function)
+    added = [inspect.Parameter(old, inspect.Parameter.KEYWORD_ONLY, default=None) for old in renamed]
+    parameters = sorted([*signature.parameters.values(), *added], key=lambda each: each.kind)
+    vars(wrapper)["__signature__"] = signature.replace(parameters=parameters)
+    return wrapper
