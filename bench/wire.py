@@ -22,14 +22,14 @@ import trio
 from storage_node.device.device import Device, DeviceWrite
 from storage_node.server.server import StorageServer
 from storage_node.wire.client import BulkRead, DeviceClient, PutBlobHeader
-from storage_node.wire.operations import Entry, Found, GetObject, PutCatalog, PutObject, PutRow, Status, Written
+from storage_node.wire.operations import Found, GetObject, ObjectEntry, PutCatalog, PutObject, PutRow, Status, Written
 from storage_node.wire.sockets import listen
 
 KEY = b"the key of a benchmark"
 MIB = 1024 * 1024
 TRANSFER_MIB = 64
 APPLIED = Written(Status.APPLIED, 1 << 62)
-ENTRY = Entry(1 << 62, 1 << 62, False, TRANSFER_MIB * MIB, b"m" * 150)
+ENTRY = ObjectEntry(1 << 62, 1 << 62, False, TRANSFER_MIB * MIB, b"m" * 150)
 
 
 class NullWriter:

@@ -18,9 +18,39 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 RESPELLED = {
+    "proxy.access.identity_policy": {"Verdict": "PolicyVerdict"},
+    "proxy.audit.log": {"Entry": "AuditEntry"},
+    "proxy.identity.ldap": {"Entry": "LdapEntry"},
+    "proxy.monitoring.health.verdict": {"Verdict": "HealthVerdict"},
+    "proxy.monitoring.health.watch": {"LOOK_S": "POLL_S", "look": "poll"},
     "proxy.removal.deleted_accounts": {"grave": "deleted"},
+    "proxy.s3.objects.unfinished": {"tend": "maintain"},
     "proxy.store.leftover_segments": {"leaving": "leftover"},
+    "replicator.comparing.container_watch": {"look": "poll", "looked_s": "polled_s"},
+    "replicator.copying.catalog_plan": {"Verdict": "CatalogVerdict"},
+    "replicator.copying.objects": {"errands": "jobs"},
+    "replicator.copying.repair": {"Verdict": "RepairOutcome"},
+    "replicator.copying.transfer": {"Errand": "CopyJob", "errands": "jobs"},
+    "replicator.daemons.aborter": {"look": "poll"},
+    "replicator.daemons.auditor": {
+        "SUSPECTS_LOOK_S": "SUSPECTS_POLL_S",
+        "look_at_last_writes": "audit_last_writes",
+        "look_at_suspects": "audit_suspects",
+    },
+    "replicator.daemons.daemon": {"look": "poll", "look_every": "poll_every"},
+    "replicator.daemons.expirer": {"look": "poll"},
+    "replicator.daemons.filling": {"look": "poll"},
+    "replicator.daemons.lifecycle": {"look": "poll"},
+    "replicator.daemons.reaper": {"look": "poll"},
+    "replicator.daemons.replicator": {"RETURN_LOOK_S": "RETURN_POLL_S"},
+    "replicator.daemons.updater": {"DEVICES_LOOK_S": "DEVICES_POLL_S", "look_pace": "poll_pace"},
+    "ring.builder.rebalance": {"Plan": "RebalancePlan"},
+    "ring.generations": {"look": "poll"},
     "ringstead.services.daemons.store_daemons": {"grave": "deleted"},
+    "storage_node.wire.bulk_client": {"look_after": "maintain", "look_after_paused": "maintain_paused"},
+    "storage_node.wire.client": {"FILLING_LOOK_S": "FILLING_POLL_S", "PROGRESS_LOOK_S": "PROGRESS_POLL_S"},
+    "storage_node.wire.handshake": {"Verdict": "HandshakeVerdict"},
+    "storage_node.wire.operations": {"Entry": "ObjectEntry"},
 }
 """By module as it is called now."""
 

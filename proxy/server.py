@@ -1,4 +1,4 @@
-"""The proxy's front desk: which dialect a request is for, and the pages that are nobody's dialect.
+"""The proxy's entry point: which dialect a request is for, and the pages that are nobody's dialect.
 
     /healthcheck        200 while this worker can serve, with the verdict on the cluster; else 503 with the reason
     /minio/health/…     the same for probes that were set up for MinIO (see minio_probes)
@@ -27,7 +27,7 @@ from proxy.http.message import Handler, Refusal, Request, Response
 from proxy.http.service import AccessLog
 from proxy.iam.app import is_iam_request
 from proxy.monitoring.health import minio_probes
-from proxy.monitoring.health.verdict import Verdict
+from proxy.monitoring.health.verdict import HealthVerdict
 from proxy.monitoring.metrics import Metrics, dialect_of, wants_legacy
 from proxy.networks import PRIVATE_NETWORKS, THIS_MACHINE, is_within, parse_networks
 from proxy.swift.web import crossdomain
@@ -65,7 +65,7 @@ class ProxyServer:
         metrics_networks: Sequence[str] = PRIVATE_NETWORKS,
         proxies: TrustedProxies | None = None,
         websites: tuple[Callable[[Request], bytes], Handler] | None = None,
-        cluster_health: Callable[[], Verdict | None] = lambda: None,
+        cluster_health: Callable[[], HealthVerdict | None] = lambda: None,
         iam: Handler | None = None,
         server_metrics_networks: Sequence[str] = THIS_MACHINE,
         storage_domains: StorageDomains | None = None,

@@ -124,7 +124,7 @@ class Generations:
         """Newest first."""
         self.state = MoveState()
         """Up to where moves are settled, and how the operator wants them to go."""
-        self.look()
+        self.poll()
 
     @property
     def newest(self) -> Ring:
@@ -136,7 +136,7 @@ class Generations:
         """Whether data may lie where an older ring says."""
         return len(self.rings) > 1
 
-    def look(self) -> bool:
+    def poll(self) -> bool:
         """Look again; whether the rings in force have changed. Cheap when nothing was touched."""
         seen = self._signature()
         if seen == self._seen:

@@ -19,7 +19,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 PROTOCOL_OF_FRAGMENTS: Final = 4
 """The first version of the protocol whose devices store fragments and records that name them."""
@@ -59,7 +59,7 @@ def body_id_of(meta: bytes) -> bytes:
     return meta[at + 2 : at + 2 + BODY_ID_BYTES] if meta[at : at + 2] == REFERENCE_MARK else b""
 
 
-def same_data(entry: Entry, other: Entry) -> bool:
+def same_data(entry: ObjectEntry, other: ObjectEntry) -> bool:
     """Whether `entry` is no tombstone and holds the data of `other`, an entry of the same object."""
     if entry.deleted or entry.timestamp != other.timestamp:
         return False

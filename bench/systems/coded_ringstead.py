@@ -16,7 +16,7 @@ from bench.systems.ringstead import Ringstead
 from ringstead.processes.control import ask, control_path
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
-from storage_node.wire.operations import LIST_ROWS_MAX, Entry, FoundEntries, ListEntries, Space, Status
+from storage_node.wire.operations import LIST_ROWS_MAX, FoundEntries, ListEntries, ObjectEntry, Space, Status
 
 DATA_COUNT: Final = 4
 WIDTH: Final = 6
@@ -68,7 +68,7 @@ class CodedRingstead(Ringstead):
                 found += [
                     StoredFragment(key, entry.timestamp, hash_[-1], entry.size_bytes)
                     for hash_, key, entry in page.entries
-                    if isinstance(entry, Entry) and hash_ != start
+                    if isinstance(entry, ObjectEntry) and hash_ != start
                 ]
                 if not page.truncated:
                     return found

@@ -24,7 +24,7 @@ from proxy.access.policy_language import ANY_USER, Kind, parse_policy
 from proxy.identity.users import IamPrincipal, User
 
 
-class Verdict(NamedTuple):
+class PolicyVerdict(NamedTuple):
     """What a caller's own policies say."""
 
     denial: str
@@ -34,7 +34,7 @@ class Verdict(NamedTuple):
     below_ceilings: bool
 
 
-_OF_OWNERS: Final = Verdict("", True, True)
+_OF_OWNERS: Final = PolicyVerdict("", True, True)
 
 
 @lru_cache(1024)
@@ -56,7 +56,7 @@ def needs_tags(principal: IamPrincipal) -> bool:
     return any(combined(texts).is_tagged for texts in (principal.policies, *principal.ceilings))
 
 
-def verdict_of(user: User, context: Context, arn: str) -> Verdict:
+def verdict_of(user: User, context: Context, arn: str) -> PolicyVerdict:
     """What the caller's own policies say. A project's owners have none, and need none."""
     if user.iam is None:
         return _OF_OWNERS
@@ -67,10 +67,10 @@ def verdict_of(user: User, context: Context, arn: str) -> Verdict:
         if not allowed and ceiling in user.iam.restrictions:
             label = label or "the limits"
         denial, below = denial or label, below and allowed
-    return Verdict(denial, granted and below and not denial, below)
+    return PolicyVerdict(denial, granted and below and not denial, below)
 
 
-def direct_names(user: User, verdict: Verdict) -> tuple[str, ...]:
+def direct_names(user: User, verdict: PolicyVerdict) -> tuple[str, ...]:
     """The names under which a resource of the caller's own project can give what the caller's policies don't."""
     return user.names[1:] if verdict.below_ceilings else user.names[-1:]
 

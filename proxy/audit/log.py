@@ -6,7 +6,7 @@ A store that takes no writes must not keep an operator from repairing it. So an 
 process's log first, and waits in memory until the store takes it. Entries of commands and proxies wait in files
 (`ringstead.processes.audit_spool`).
 
-Invariant: a row has exactly the fields of `Entry`. Earlier releases can't read a row with more.
+Invariant: a row has exactly the fields of `AuditEntry`. Earlier releases can't read a row with more.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _TRIM_PAUSE_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Entry:
+class AuditEntry:
     """One attempt at a change. `status` is that of HTTP."""
 
     time_s: float
@@ -56,7 +56,7 @@ class Entry:
     message: str = ""
 
     @classmethod
-    def of(cls, document: object) -> Entry:
+    def of(cls, document: object) -> AuditEntry:
         """An entry from its JSON, without any fields that a later release adds. Raises ValueError."""
         kinds: dict[str, Any] = {field.name: str for field in fields(cls)}
         kinds |= {"time_s": (int, float), "status": int}
@@ -64,7 +64,7 @@ class Entry:
             raise ValueError("this is not an entry of the audit log")
         return cls(**{name: document[name] for name in kinds})
 
-    def shortened(self) -> Entry:
+    def shortened(self) -> AuditEntry:
         """The entry with texts of limited length, in valid UTF-8."""
         texts: dict[str, Any] = {name: _short(value) for name, value in asdict(self).items() if isinstance(value, str)}
         return replace(self, **texts)
@@ -92,7 +92,7 @@ class AuditLog:
         self._waiting: deque[tuple[bytes, bytes]] = deque(maxlen=WAITING_MAX)
         self._none_old_at_s = -math.inf
 
-    async def record(self, entry: Entry) -> None:
+    async def record(self, entry: AuditEntry) -> None:
         """Add an entry, also if the caller is being cancelled. Never raises."""
         payload = orjson.dumps(entry.shortened())
         log.info("audit", **orjson.loads(payload))
@@ -101,7 +101,7 @@ class AuditLog:
             await self._flush()
             await self._trim(entry.time_s)
 
-    async def store(self, entry: Entry, entry_id: str) -> None:
+    async def store(self, entry: AuditEntry, entry_id: str) -> None:
         """Add an entry that has waited elsewhere. Raises StoreError.
 
         Repeating this adds no second one, unless the entry is too old to be kept and so gets the cluster's time.
@@ -115,15 +115,15 @@ class AuditLog:
         with suppress(StoreError):
             await self._trim(now_s)
 
-    async def search(self, words: str, marker: str, count: int) -> tuple[list[Entry], str]:
+    async def search(self, words: str, marker: str, count: int) -> tuple[list[AuditEntry], str]:
         """Entries before `marker`, newest first, and the marker to go on with, if any. Raises StoreError."""
         with trio.move_on_after(_WRITE_S_MAX), suppress(StoreError):
             await self._flush()
         query = ListQuery(marker=marker.encode(), limit=SEARCH_ROWS_MAX if words else count + 1, reverse=True)
         rows = await self._catalogs.list_rows(CONTAINER, container_key(RESERVED_ACCOUNT, AUDIT_LOG), query)
-        found: list[Entry] = []
+        found: list[AuditEntry] = []
         for row in rows:
-            entry = Entry.of(orjson.loads(row.payload))
+            entry = AuditEntry.of(orjson.loads(row.payload))
             if entry.matches(words):
                 if len(found) == count:
                     return found, marker

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from proxy.audit.log import Entry
+from proxy.audit.log import AuditEntry
 from proxy.forwarding import host_of
 from proxy.http.message import Request, Response
 from proxy.identity.users import User
@@ -32,7 +32,7 @@ class Unchanged(Response):
 class RequestAudit:
     """Passes entries to `add`. `clock` gives seconds since 1970."""
 
-    def __init__(self, add: Callable[[Entry], None], clock: Callable[[], float]) -> None:
+    def __init__(self, add: Callable[[AuditEntry], None], clock: Callable[[], float]) -> None:
         self._add = add
         self._clock = clock
         self._anonymous = Allowance(clock(), ANONYMOUS_AT_ONCE, ANONYMOUS_PER_S)
@@ -48,7 +48,7 @@ class RequestAudit:
             if self._anonymous.left_out:
                 message += f"; earlier anonymous changes not recorded: {self._anonymous.left_out}"
                 self._anonymous.left_out = 0
-        entry = Entry(
+        entry = AuditEntry(
             time_s=now_s,
             user=_name_of(user),
             project=project,

@@ -26,10 +26,10 @@ from proxy.store.writes.transitions import Converted, TakeBytes
 from storage_node.fragments import body_id_of
 from storage_node.wire.operations import (
     SMALL_BYTES_MAX,
-    Entry,
     FoundEntries,
     ListedEntry,
     ListEntries,
+    ObjectEntry,
     Row,
     Space,
     Status,
@@ -118,7 +118,7 @@ class WaitingObjects:
         return failed
 
     async def _queue_if_missing(self, listed: ListedEntry, conversions: BucketConversions) -> None:
-        assert isinstance(listed.entry, Entry)
+        assert isinstance(listed.entry, ObjectEntry)
         with suppress(NoSuchContainer, CorruptEntry):
             info, manifest = object_info(listed.entry), listed.entry.manifest
             bucket: ContainerSettings | None = await self._queue.bucket_of(ObjectName(*split_object_key(listed.key)))
@@ -130,6 +130,6 @@ class WaitingObjects:
 
 def _may_be_large(listed: ListedEntry) -> bool:
     entry = listed.entry
-    if not isinstance(entry, Entry) or entry.deleted:
+    if not isinstance(entry, ObjectEntry) or entry.deleted:
         return False
     return entry.manifest or entry.size_bytes > SMALL_BYTES_MAX or bool(body_id_of(entry.meta))

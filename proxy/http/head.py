@@ -151,7 +151,7 @@ class HeadParser:
             self._parser = httptools.HttpRequestParser(self)
             if not self._complete and str(error) == _CLOSED_BY_LAST_HEAD:
                 return self.parse(head)
-            return self._second_look(head, error)
+            return self._reparse(head, error)
         line_end = head.find(b"\r\n")
         is_http11 = head.endswith(b" HTTP/1.1", 0, line_end)
         if not is_http11 and not head.endswith(b" HTTP/1.0", 0, line_end):
@@ -231,7 +231,7 @@ class HeadParser:
         parsed = self.parse(encoded)
         return parsed._replace(headers={names.get(name, name): value for name, value in parsed.headers.items()})
 
-    def _second_look(self, head: bytes, error: httptools.HttpParserError) -> RequestHead:
+    def _reparse(self, head: bytes, error: httptools.HttpParserError) -> RequestHead:
         """The head that the client meant, where llhttp is stricter than our clients expect. Raises `HttpError`."""
         line_end = head.find(b"\r\n")
         if isinstance(error, httptools.HttpParserInvalidURLError) and not head[:line_end].isascii():

@@ -54,7 +54,7 @@ _CONNECTIONS_MAX: Final = 4
 _PREFIX: Final = f"{domain_home(LDAP_DOMAIN)}:"
 
 
-class Entry(NamedTuple):
+class LdapEntry(NamedTuple):
     """What the server knows of a user."""
 
     dn: str
@@ -76,7 +76,7 @@ class LdapServer:
     name_attribute: str
     group_base: str
 
-    def authenticate(self, name: str, password: str, groups: Collection[str] | None = None) -> Entry | None:
+    def authenticate(self, name: str, password: str, groups: Collection[str] | None = None) -> LdapEntry | None:
         """The user, if the password is theirs. `groups` is as in `look_up`."""
         entry = self.look_up([name], groups)[name] if password else None
         if entry is None:
@@ -84,7 +84,7 @@ class LdapServer:
         with self._connect(entry.dn, password) as connection:
             return entry if connection.bind() else None
 
-    def look_up(self, names: list[str], groups: Collection[str] | None = None) -> dict[str, Entry | None]:
+    def look_up(self, names: list[str], groups: Collection[str] | None = None) -> dict[str, LdapEntry | None]:
         """Users by their names in lower case. `groups` are the DNs and short names to ask about; None: every `cn`."""
         entries, failures = self.look_up_each(names, groups)
         if failures:
@@ -93,9 +93,9 @@ class LdapServer:
 
     def look_up_each(
         self, names: list[str], groups: Collection[str] | None
-    ) -> tuple[dict[str, Entry | None], list[Exception]]:
+    ) -> tuple[dict[str, LdapEntry | None], list[Exception]]:
         """As `look_up`, but a user whose search fails is only left out. Also returns these failures."""
-        entries: dict[str, Entry | None] = {}
+        entries: dict[str, LdapEntry | None] = {}
         failures: list[Exception] = []
         with self._connect(self.bind_dn, self.bind_password) as connection:
             if not connection.bind():
@@ -111,7 +111,7 @@ class LdapServer:
             for name, (user, spelling) in users.items():
                 with _noting(failures):
                     email = min(values(user, "mail"), default="")
-                    entries[name] = Entry(user["dn"], email, finder.groups_of(user["dn"], spelling))
+                    entries[name] = LdapEntry(user["dn"], email, finder.groups_of(user["dn"], spelling))
         return entries, failures
 
     def _user(self, connection: Any, name: str) -> tuple[Any, str] | None:
@@ -200,7 +200,7 @@ class LdapUsers:
         with suppress(Conflict):
             await Projects(self._identity).create_domain(LDAP_DOMAIN, "Users of the LDAP server")
 
-    async def _update(self, record: UserRecord, entry: Entry | None) -> UserRecord:
+    async def _update(self, record: UserRecord, entry: LdapEntry | None) -> UserRecord:
         registry = await self._identity.registry(fresh=True)
 
         def change(old: UserRecord) -> UserRecord:

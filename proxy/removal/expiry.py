@@ -47,7 +47,7 @@ from proxy.store.unlinking import unlink_expired
 from proxy.store.version_names import is_version, own_name, version_id
 from proxy.store.writes.leftover_segments import Take
 from storage_node.timestamp import wall_clock_us
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 SETTLE_US: Final = 600_000_000
 """A row without its object stays so long: the object's writer may be about to write it, by a clock that is behind."""
@@ -89,7 +89,12 @@ class Expiry:
         return "dropped"
 
     async def delete_version(
-        self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None, record: _Record | None = None
+        self,
+        version: Version,
+        entry: ObjectEntry,
+        take: Take,
+        confirm: Confirm | None = None,
+        record: _Record | None = None,
     ) -> None:
         """Delete exactly this version, and what it owns. Raises PreconditionFailed where it has changed.
 
@@ -99,7 +104,12 @@ class Expiry:
         await self._delete(version, entry, take, confirm, record)
 
     async def _delete(
-        self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None, record: _Record | None = None
+        self,
+        version: Version,
+        entry: ObjectEntry,
+        take: Take,
+        confirm: Confirm | None = None,
+        record: _Record | None = None,
     ) -> None:
         """Delete this very version. Raises PreconditionFailed where it is not what a majority has."""
         store = self._store
@@ -108,7 +118,7 @@ class Expiry:
         noted = await store.leftover_segments.note_version(version)
         time = DeviceTime()
 
-        def check(newest: Entry | None) -> None:
+        def check(newest: ObjectEntry | None) -> None:
             if newest is None or version_of(newest) != version_of(entry):
                 raise PreconditionFailed("the object has changed", "X-Delete-At", racing=True)
             check_deletion(object_info(newest).metadata, min(self._now_us(), time.now_us), bypass=False)

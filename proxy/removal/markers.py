@@ -28,7 +28,7 @@ from proxy.store.replicas.quorum import Confirm
 from proxy.store.sites.changes import Kind
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import is_version, null_row, position, version_id, version_name
-from storage_node.wire.operations import Entry, PutObject
+from storage_node.wire.operations import ObjectEntry, PutObject
 
 
 async def cover_version(
@@ -56,7 +56,7 @@ async def cover_version(
     meta = pack_meta("", MARKER_TYPE, 0, {**(labels or {}), IMPORTED: str(hold.timestamp)}, home)
     placement = store.cluster.place(stored.key)
     result = await hold.commit(PutObject(placement.hash, stored.key, timestamp, meta, b"", False, hold.timestamp))
-    marker = object_info(Entry(timestamp, timestamp, False, 0, meta), version_id=version_id(stored))
+    marker = object_info(ObjectEntry(timestamp, timestamp, False, 0, meta), version_id=version_id(stored))
     payload = version_payload(stored, marker)
     await store.late_rows.write(stored if is_version(stored) else null_row(target), timestamp, 0, 0, payload)
     if row is None or row.deleted:

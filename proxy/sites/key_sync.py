@@ -15,7 +15,7 @@ from typing import Final
 
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.history import is_on_primaries, read_changed, read_history
-from proxy.sites.plan import History, Item, Plan, came_from, headers_digest, keep_shared_copies, plan, wanted
+from proxy.sites.plan import History, Item, SyncPlan, came_from, headers_digest, keep_shared_copies, plan, wanted
 from proxy.sites.target import Listed, Target, copy_of, doubted
 from proxy.sites.upload import Stored
 from proxy.store.bucket_settings.site_rules import Link
@@ -72,7 +72,7 @@ class KeySync:
         if unseen:
             raise SiteError("a change has not moved from handoffs to its primaries yet; it will be retried")
 
-    def _plan(self, key: bytes, history: History) -> Plan:
+    def _plan(self, key: bytes, history: History) -> SyncPlan:
         return plan(self._link, key, history, self._target.state, versioned=bool(self._target.source.versioning))
 
     async def _carry_out(self, key: bytes, history: History) -> None:
@@ -141,7 +141,7 @@ class KeySync:
                 await self._ledger.forget(key, item.version)
                 del history.copies[item.version]
 
-    async def _remove(self, key: bytes, steps: Plan) -> list[Exception]:
+    async def _remove(self, key: bytes, steps: SyncPlan) -> list[Exception]:
         """A deletion that does not succeed is noted in the ledger, because its tombstone may not last."""
         refusals: list[Exception] = []
         for copy in steps.forget:

@@ -48,7 +48,7 @@ class Item:
 
 
 @dataclass(slots=True)
-class Plan:
+class SyncPlan:
     forget: list[Copy] = field(default_factory=list)
     """Their versions are deleted, and they stay at the target."""
     delete: list[Copy] = field(default_factory=list)
@@ -71,9 +71,9 @@ def wanted(link: Link, key: bytes, history: History) -> list[Item]:
     return sorted(items, key=lambda item: item.written)
 
 
-def plan(link: Link, key: bytes, history: History, target: TargetState, *, versioned: bool) -> Plan:
+def plan(link: Link, key: bytes, history: History, target: TargetState, *, versioned: bool) -> SyncPlan:
     """`versioned`: the source keeps versions."""
-    result, items = Plan(), wanted(link, key, history)
+    result, items = SyncPlan(), wanted(link, key, history)
     for copy in deleted_copies(history, target):
         _follow(result, copy, link.deletion_rule(key), items, target, versioned=versioned)
     for item in items:
@@ -89,7 +89,7 @@ def plan(link: Link, key: bytes, history: History, target: TargetState, *, versi
     return result
 
 
-def keep_shared_copies(steps: Plan, history: History) -> None:
+def keep_shared_copies(steps: SyncPlan, history: History) -> None:
     """Delete nothing that is also the copy of a live version. At a plain server, several can have the id `null`."""
     needed = {one for version, copy in history.copies.items() if version in history.versions for one in copy.remote_ids}
     steps.forget += [copy for copy in steps.delete if not needed.isdisjoint(copy.remote_ids)]
@@ -132,7 +132,9 @@ def deleted_copies(history: History, target: TargetState) -> list[Copy]:
     return found
 
 
-def _follow(result: Plan, copy: Copy, rule: Rule, items: list[Item], target: TargetState, *, versioned: bool) -> None:
+def _follow(
+    result: SyncPlan, copy: Copy, rule: Rule, items: list[Item], target: TargetState, *, versioned: bool
+) -> None:
     older = [item for item in items if item.written <= copy.written]
     # Removing a marker brings an object back and destroys nothing. That is not so for a marker that covers nothing.
     undeletes = rule.delete_markers and copy.delete_marker and bool(older)

@@ -50,7 +50,7 @@ from proxy.store.policies.body import unpack_body
 from proxy.store.policies.policy import REPLICATED, Storage, pack_policy, unpack_policy
 from storage_node.device.writes.retention import without_lock
 from storage_node.fragments import REFERENCE
-from storage_node.wire.operations import Entry, Row
+from storage_node.wire.operations import ObjectEntry, Row
 
 _unpack = msgpack.unpackb
 _pack = msgpack.Packer().pack
@@ -103,7 +103,7 @@ def pack_meta(
 
 
 def object_info(
-    entry: Entry, consistency: Consistency = CERTAIN, manifest: Manifest | None = None, version_id: str = ""
+    entry: ObjectEntry, consistency: Consistency = CERTAIN, manifest: Manifest | None = None, version_id: str = ""
 ) -> ObjectInfo:
     """What HEAD says, from a device's entry."""
     try:

@@ -23,7 +23,7 @@ from proxy.store.replicas.newest_version import name_of
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, null_row, own_name, parse_id, stored_name, version_id
 from storage_node.timestamp import WRITER_COUNT
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 _LAST_WRITER = WRITER_COUNT - 1
 
@@ -78,7 +78,7 @@ async def unlink(store: ObjectStore, target: ObjectName, newest: ObjectInfo) -> 
     await store.delete_object(*target, conditions)
 
 
-async def unlink_expired(store: ObjectStore, stored: ObjectName, entry: Entry) -> bool:
+async def unlink_expired(store: ObjectStore, stored: ObjectName, entry: ObjectEntry) -> bool:
     """Let an expired version stay, as Swift does, where a Swift client has enabled versioning; whether it stays.
 
     A null version never stays, but no older version takes its place. Raises PreconditionFailed if it has changed.

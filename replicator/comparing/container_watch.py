@@ -1,11 +1,11 @@
-"""Which containers of one device changed since the last look, or have to be compared anew.
+"""Which containers of one device changed since the last poll, or have to be compared anew.
 
-Problem: a look every second must cost next to nothing on a device with a hundred thousand containers of which three changed,
+Problem: a poll every second must cost next to nothing on a device with a hundred thousand containers of which three changed,
 and on one with ten containers.
 
 Idea: a device keeps digests of all its catalogs, which change with every row. While there are few containers the watch
 simply reads them all (3 us each, straight from the device's index). From `DIGESTS_FROM` on it asks the device for its
-digests by the first eight bits of the hash, and reads only those parts whose digest is another than at the last look. A part
+digests by the first eight bits of the hash, and reads only those parts whose digest is another than at the last poll. A part
 is read once more at the look after, so that nothing depends on whether digest or reader was a moment ahead.
 
 A container's row can become wrong while the container stays as it is: a proxy that was cut off listed it at a handoff, as
@@ -46,7 +46,7 @@ class ContainerWatch:
     """Looks at one device's containers, again and again.
 
     `pace` bounds how many are read in a second. `note` is told the key of each container that is new or changed, and of
-    every one once in `again_s`; it answers False to have it told again at the next look. `wanted` says by its key which
+    every one once in `again_s`; it answers False to have it told again at the next poll. `wanted` says by its key which
     container counts, `state_of` what of it: a number that changes with that, 0 where there is nothing. To be made inside
     trio.
     """
@@ -68,26 +68,26 @@ class ContainerWatch:
         self._again_s = again_s
         self._wanted = wanted or is_listed
         self._state_of = state_of or fingerprint
-        self._looked_s = trio.current_time()
-        """When the last look began that was carried through."""
+        self._polled_s = trio.current_time()
+        """When the last poll began that was carried through."""
         self._refused: set[int] = set()
-        """Parts with containers that were not noted at the last look."""
+        """Parts with containers that were not noted at the last poll."""
         self._seen: dict[bytes, int] = {}
         self._size = 0
         """Containers on the device when all of them were read last."""
         self._digests: tuple[Digests, Digests] | None = None
-        """Of the last look and the one before it."""
+        """Of the last poll and the one before it."""
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Find what changed. A device that is away keeps what was seen of it."""
         began_s = trio.current_time()
-        due = due_parts(self._looked_s, began_s, self._again_s)
+        due = due_parts(self._polled_s, began_s, self._again_s)
         refused, self._refused = self._refused, set()
         for part in await self._parts(due | refused):
             if not await self._read(part, due):
                 self._digests = None
                 return
-        self._looked_s = began_s
+        self._polled_s = began_s
 
     async def _parts(self, wanted: Collection[int]) -> Sequence[Part]:
         """What has to be read: those parts, and what changed."""
@@ -132,15 +132,15 @@ class ContainerWatch:
             start = successor(answer.entries[-1].hash)
 
 
-def due_parts(looked_s: float, now_s: float, again_s: float) -> frozenset[int]:
-    """The parts, by index, whose turn came after `looked_s` and has come by `now_s`: each has one in every `again_s`."""
+def due_parts(polled_s: float, now_s: float, again_s: float) -> frozenset[int]:
+    """The parts, by index, whose turn came after `polled_s` and has come by `now_s`: each has one in every `again_s`."""
     count: int = 1 << PART_BITS
-    first, last = (int(at_s / again_s * count) for at_s in (looked_s, now_s))
+    first, last = (int(at_s / again_s * count) for at_s in (polled_s, now_s))
     return frozenset(turn % count for turn in range(max(first, last - count) + 1, last + 1))
 
 
 def changed_parts(now: Digests, last: Digests, earlier: Digests, due: Collection[int] = ()) -> list[Part]:
-    """The parts that are due, or whose digest changed between the last two looks, or since: neighbours in one piece.
+    """The parts that are due, or whose digest changed between the last two polls, or since: neighbours in one piece.
 
     Where there is no earlier look every part counts as changed.
     """

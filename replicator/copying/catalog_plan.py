@@ -32,7 +32,7 @@ from storage_node.wire.operations import META_BYTES_MAX, Catalog, PutRow, Row
 Items = dict[bytes, tuple[bytes, int]]
 
 
-class Verdict(Enum):
+class CatalogVerdict(Enum):
     """What becomes of a catalog on which replicas do not agree."""
 
     JOIN = "join"
@@ -55,7 +55,7 @@ class CatalogState(NamedTuple):
 
 
 class CatalogPlan(NamedTuple):
-    verdict: Verdict
+    verdict: CatalogVerdict
     joined: CatalogState
     lacking: tuple[int, ...]
     """Primaries that answered and do not have the joined state."""
@@ -119,7 +119,7 @@ def plan_catalog(held: Mapping[int, Catalog | None], primaries: Collection[int])
     if any(held[device] is None for device in held if device in primaries):
         rows.add(bytes(16))
     return CatalogPlan(
-        _judge(found, joined, opponents, held, primaries) if opponents else Verdict.JOIN,
+        _judge(found, joined, opponents, held, primaries) if opponents else CatalogVerdict.JOIN,
         joined,
         lacking,
         opponents,
@@ -134,16 +134,16 @@ def _judge(
     opponents: Collection[int],
     held: Mapping[int, Catalog | None],
     primaries: Collection[int],
-) -> Verdict:
+) -> CatalogVerdict:
     deletion = joined.life.deleted
     votes = sum(catalog.deleted_timestamp == deletion for catalog in found.values())
     if votes >= len(set(primaries)) // 2 + 1:
-        return Verdict.DELETE
+        return CatalogVerdict.DELETE
     if any(device not in held for device in primaries):
-        return Verdict.WAIT
+        return CatalogVerdict.WAIT
     if any(latest_change(found[device]) > deletion for device in opponents):
-        return Verdict.RESTORE
-    return Verdict.ASK_ROWS
+        return CatalogVerdict.RESTORE
+    return CatalogVerdict.ASK_ROWS
 
 
 def _differs(catalog: Catalog, joined: CatalogState) -> bool:

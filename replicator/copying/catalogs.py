@@ -29,7 +29,7 @@ from replicator.comparing.listing import gather, list_rows
 from replicator.copying.catalog_plan import (
     CatalogPlan,
     CatalogState,
-    Verdict,
+    CatalogVerdict,
     buried,
     join,
     latest_change,
@@ -108,9 +108,9 @@ class CatalogSettler:
             return agreed
         if only_rows and young and await self._rows_meet(GetCatalog(space, hash_, key), tuple(held)):
             return agreed
-        errand = _Errand(self, space, hash_, key, held, concerned, manner, frozenset(nameless))
-        if await errand.run(plan):
-            return Outcome(left=1, excused=1) if errand.excused else Outcome(settled=1)
+        job = _CatalogJob(self, space, hash_, key, held, concerned, manner, frozenset(nameless))
+        if await job.run(plan):
+            return Outcome(left=1, excused=1) if job.excused else Outcome(settled=1)
         return Outcome(left=1)
 
     async def _rows_meet(self, question: GetCatalog, devices: tuple[int, ...]) -> bool:
@@ -178,7 +178,7 @@ class CatalogSettler:
             self._moved.forgotten += 1
 
 
-class _Errand:
+class _CatalogJob:
     """One catalog being settled."""
 
     def __init__(
@@ -212,19 +212,19 @@ class _Errand:
     async def run(self, plan: CatalogPlan) -> bool:
         """Carry out a plan; whether all is settled now, except for what is `excused`."""
         verdict = plan.verdict
-        if verdict is Verdict.WAIT:
+        if verdict is CatalogVerdict.WAIT:
             return False
-        if verdict is Verdict.ASK_ROWS:
+        if verdict is CatalogVerdict.ASK_ROWS:
             alive = await self._any_row_alive()
             if alive is None:
                 return False
-            verdict = Verdict.RESTORE if alive else Verdict.DELETE
+            verdict = CatalogVerdict.RESTORE if alive else CatalogVerdict.DELETE
         lacking = set(plan.lacking)
         state = plan.joined
         burial = 0
-        if verdict is Verdict.RESTORE:
+        if verdict is CatalogVerdict.RESTORE:
             state, lacking = self._restored(), set(self._primaries).intersection(self._held)
-        elif verdict is Verdict.DELETE or (not state.life.live and self._any_row_counted()):
+        elif verdict is CatalogVerdict.DELETE or (not state.life.live and self._any_row_counted()):
             burial = state.life.deleted
         late = lacking.intersection(plan.opponents) if not state.life.live else set()
         done = await self._join(state, (lacking | self._nameless) - late)

@@ -17,14 +17,14 @@ from collections.abc import Collection, Mapping
 
 from replicator.copying.newest import ObjectPlan
 from storage_node.device.writes.retention import lock_of, refuses_copy, with_compliance_of
-from storage_node.wire.operations import Entry, ForgetObject, UpdateObject
+from storage_node.wire.operations import ForgetObject, ObjectEntry, UpdateObject
 
 
 def end_lock_conflict(
     hash_: bytes,
     key: bytes,
     plan: ObjectPlan,
-    held: Mapping[int, Entry | None],
+    held: Mapping[int, ObjectEntry | None],
     primaries: Collection[int],
     now_us: int,
 ) -> dict[int, ForgetObject | UpdateObject] | None:
@@ -57,5 +57,5 @@ def end_lock_conflict(
     return _forget(hash_, key, dict.fromkeys(plan.holders, newest))
 
 
-def _forget(hash_: bytes, key: bytes, entries: Mapping[int, Entry]) -> dict[int, ForgetObject | UpdateObject]:
+def _forget(hash_: bytes, key: bytes, entries: Mapping[int, ObjectEntry]) -> dict[int, ForgetObject | UpdateObject]:
     return {device: ForgetObject(hash_, key, *entry[:2]) for device, entry in entries.items()}

@@ -17,13 +17,13 @@ from enum import Enum
 from typing import NamedTuple, TypeAlias
 
 from storage_node.fragments import same_data
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 Version: TypeAlias = tuple[int, bool, int]
 """(timestamp, deleted, meta_timestamp): compares as entries do."""
 
 
-def version_of(entry: Entry) -> Version:
+def version_of(entry: ObjectEntry) -> Version:
     """What compares one entry with another."""
     return (entry.timestamp, entry.deleted, entry.meta_timestamp)
 
@@ -46,7 +46,7 @@ class Copy(NamedTuple):
 
 
 class ObjectPlan(NamedTuple):
-    newest: Entry
+    newest: ObjectEntry
     holders: tuple[int, ...]
     """Devices that hold exactly that entry."""
     sources: tuple[int, ...]
@@ -55,7 +55,7 @@ class ObjectPlan(NamedTuple):
     """In the order of the primaries."""
     confirmed: frozenset[int]
     """Primaries that hold the newest entry already."""
-    surplus: tuple[tuple[int, Entry], ...]
+    surplus: tuple[tuple[int, ObjectEntry], ...]
     """Devices that are no primaries, and what they hold."""
 
     @property
@@ -64,7 +64,7 @@ class ObjectPlan(NamedTuple):
         return not self.copies and not self.surplus
 
 
-def plan_object(held: Mapping[int, Entry | None], primaries: Collection[int]) -> ObjectPlan | None:
+def plan_object(held: Mapping[int, ObjectEntry | None], primaries: Collection[int]) -> ObjectPlan | None:
     """What to do about an object that the devices hold like this; None if none of them holds it.
 
     `held` has every device that answered (None: it holds nothing); `primaries` also names those that did not.
@@ -93,14 +93,14 @@ def plan_object(held: Mapping[int, Entry | None], primaries: Collection[int]) ->
     )
 
 
-def is_redundant(entry: Entry, held: Mapping[int, Entry | None], primaries: Collection[int]) -> bool:
+def is_redundant(entry: ObjectEntry, held: Mapping[int, ObjectEntry | None], primaries: Collection[int]) -> bool:
     """Whether every primary has answered, and holds this version or a newer one."""
     return all(
         (theirs := held.get(device)) is not None and version_of(theirs) >= version_of(entry) for device in primaries
     )
 
 
-def _lack(entry: Entry | None, newest: Entry, wanted: Version) -> Lack | None:
+def _lack(entry: ObjectEntry | None, newest: ObjectEntry, wanted: Version) -> Lack | None:
     if entry is not None:
         if version_of(entry) == wanted:
             return None
@@ -109,7 +109,7 @@ def _lack(entry: Entry | None, newest: Entry, wanted: Version) -> Lack | None:
     return Lack.TOMBSTONE if newest.deleted else Lack.DATA
 
 
-def _sources(held: Mapping[int, Entry | None], newest: Entry) -> tuple[int, ...]:
+def _sources(held: Mapping[int, ObjectEntry | None], newest: ObjectEntry) -> tuple[int, ...]:
     if newest.deleted:
         return ()
     holders = [

@@ -27,10 +27,10 @@ from replicator.comparing.listing import list_entries
 from replicator.copying.lock_conflicts import end_lock_conflict
 from replicator.copying.newest import ObjectPlan, is_redundant, plan_object, version_of
 from replicator.copying.old_copies import Judgement, OldCopies, only_old
-from replicator.copying.transfer import Errand, Moved, Transfer
+from replicator.copying.transfer import CopyJob, Moved, Transfer
 from replicator.peers import Peers, submit_all
 from storage_node.timestamp import FUTURE_US, TIMESTAMP_MAX, from_microseconds, microseconds
-from storage_node.wire.operations import Entry, ForgetObject, ListedEntry, Space, Status
+from storage_node.wire.operations import ForgetObject, ListedEntry, ObjectEntry, Space, Status
 
 
 class Outcome(NamedTuple):
@@ -105,14 +105,14 @@ class ObjectSettler:
         manner: Manner,
     ) -> Outcome:
         outcome = Outcome()
-        errands: list[Errand] = []
+        jobs: list[CopyJob] = []
         redundant: list[tuple[int, int, ForgetObject]] = []
         old = self._old_copies.devices.intersection(answered)
         for hash_, listed in beside.items():
             key = next(iter(listed.values())).key
-            held: dict[int, Entry | None] = dict.fromkeys(answered)
+            held: dict[int, ObjectEntry | None] = dict.fromkeys(answered)
             for device, item in listed.items():
-                if isinstance(item.entry, Entry):
+                if isinstance(item.entry, ObjectEntry):
                     held[device] = item.entry
             if old and (doubtful := only_old(held, old, version_of)):
                 judged = await self._judge(hash_, key, doubtful, answered, manner)
@@ -137,13 +137,13 @@ class ObjectSettler:
                 outcome += Outcome(left=1)
                 continue
             copies = tuple(copy for copy in plan.copies if self.is_mine(plan.holders, copy.target, manner))
-            errands.append(Errand(hash_, key, plan, copies))
+            jobs.append(CopyJob(hash_, key, plan, copies))
         if redundant:
             await self._forget(redundant)
-        return outcome + await self.settle_objects(errands, primaries, manner) if errands else outcome
+        return outcome + await self.settle_objects(jobs, primaries, manner) if jobs else outcome
 
     async def _judge(
-        self, hash_: bytes, key: bytes, doubtful: Mapping[int, Entry], answered: tuple[int, ...], manner: Manner
+        self, hash_: bytes, key: bytes, doubtful: Mapping[int, ObjectEntry], answered: tuple[int, ...], manner: Manner
     ) -> Outcome | None:
         """What became of an object that only old copies hold, or hold newer than the others; None: it is as any other."""
         latest = max(max(entry.timestamp, entry.meta_timestamp) for entry in doubtful.values())
@@ -161,24 +161,24 @@ class ObjectSettler:
             )
         return Outcome(left=1)  # what the others have is given to it next time
 
-    async def settle_objects(self, errands: Sequence[Errand], primaries: tuple[int, ...], manner: Manner) -> Outcome:
+    async def settle_objects(self, jobs: Sequence[CopyJob], primaries: tuple[int, ...], manner: Manner) -> Outcome:
         """Carry out plans: make the copies, then remove what has gone home."""
-        confirmed = await self._transfer.give(errands)
+        confirmed = await self._transfer.give(jobs)
         left = excused = 0
         forgets: list[tuple[int, int, ForgetObject]] = []
-        for index, (errand, done) in enumerate(zip(errands, confirmed, strict=True)):
-            lacking = set(primaries).difference(errand.plan.confirmed, done)
+        for index, (job, done) in enumerate(zip(jobs, confirmed, strict=True)):
+            lacking = set(primaries).difference(job.plan.confirmed, done)
             home = not lacking
-            excused += not home and lacking <= self._peers.may_lag(errand.hash, manner.full)
-            ours = self._own_surplus(errand.plan, manner) if home else []
-            left += not home or len(ours) < len(errand.plan.surplus)
+            excused += not home and lacking <= self._peers.may_lag(job.hash, manner.full)
+            ours = self._own_surplus(job.plan, manner) if home else []
+            left += not home or len(ours) < len(job.plan.surplus)
             for device, entry in ours:
-                forget = ForgetObject(errand.hash, errand.key, entry.timestamp, entry.meta_timestamp)
+                forget = ForgetObject(job.hash, job.key, entry.timestamp, entry.meta_timestamp)
                 forgets.append((index, device, forget))
         kept = await self._forget(forgets)
-        return Outcome(settled=len(errands) - left - kept, left=left + kept, excused=excused)
+        return Outcome(settled=len(jobs) - left - kept, left=left + kept, excused=excused)
 
-    def _own_surplus(self, plan: ObjectPlan, manner: Manner) -> list[tuple[int, Entry]]:
+    def _own_surplus(self, plan: ObjectPlan, manner: Manner) -> list[tuple[int, ObjectEntry]]:
         """The copies on handoffs that this node is responsible for removing."""
         return [(device, entry) for device, entry in plan.surplus if self._is_local(device) or manner.takeover]
 

@@ -39,10 +39,10 @@ from storage_node.fragments import same_data
 from storage_node.wire.client import BulkFailed, BulkRead, PutBlobHeader
 from storage_node.wire.operations import (
     SMALL_BYTES_MAX,
-    Entry,
     ForgetObject,
     Found,
     GetObject,
+    ObjectEntry,
     PutObject,
     RewriteRecord,
     Space,
@@ -55,7 +55,7 @@ PIECE_BYTES: Final = 256 * 1024
 log = structlog.get_logger("replicator.copying.repair")
 
 
-class Verdict(Enum):
+class RepairOutcome(Enum):
     """What came of a suspicion."""
 
     SOUND = "sound"
@@ -93,20 +93,20 @@ class Repairer:
         self._peers = peers
         self._throttle = throttle
 
-    async def mend(self, peer: Peer, finding: Finding) -> Verdict:
+    async def mend(self, peer: Peer, finding: Finding) -> RepairOutcome:
         """Look again at what an audit or a read found, and mend it. Does not raise for what devices do."""
-        entry = await self._second_look(peer, finding)
+        entry = await self._recheck(peer, finding)
         if entry is None:
-            return Verdict.SOUND
+            return RepairOutcome.SOUND
         if finding.space == Space.FRAGMENT:
             replace, device = self._replace_fragment, peer.device.id
             done = replace is not None and await replace(device, finding.hash, FragmentPace(self._throttle, device))
-            verdict = Verdict.MENDED if done else Verdict.UNMENDED
-        elif finding.space != Space.OBJECT or (isinstance(entry, Entry) and entry.deleted):
+            verdict = RepairOutcome.MENDED if done else RepairOutcome.UNMENDED
+        elif finding.space != Space.OBJECT or (isinstance(entry, ObjectEntry) and entry.deleted):
             answer = await peer.client.call(RewriteRecord(finding.space, finding.hash, finding.name))
-            verdict = Verdict.MENDED if answer.status == Status.APPLIED else Verdict.UNMENDED
+            verdict = RepairOutcome.MENDED if answer.status == Status.APPLIED else RepairOutcome.UNMENDED
         else:
-            assert isinstance(entry, Entry)
+            assert isinstance(entry, ObjectEntry)
             verdict = await self._mend_object(peer, finding.hash, finding.key, entry)
         log.warning(
             "rotten",
@@ -117,7 +117,7 @@ class Repairer:
         )
         return verdict
 
-    async def _second_look(self, peer: Peer, finding: Finding) -> object:
+    async def _recheck(self, peer: Peer, finding: Finding) -> object:
         """What is wrong in truth: its entry (or anything, of a row), or None if nothing is."""
         assert peer.reader is not None
         if finding.name:
@@ -132,13 +132,13 @@ class Repairer:
             return entry
         if (
             page.files
-            and isinstance(entry, Entry)
+            and isinstance(entry, ObjectEntry)
             and not await self.reads_whole(peer, finding.hash, finding.key, entry)
         ):
             return entry
         return None
 
-    async def reads_whole(self, peer: Peer, hash_: bytes, key: bytes, entry: Entry) -> bool:
+    async def reads_whole(self, peer: Peer, hash_: bytes, key: bytes, entry: ObjectEntry) -> bool:
         """Whether every byte of an object in a file has its checksum. Paced; True if it is gone by now."""
         assert peer.reader is not None
         opened = peer.reader.open_read(hash_, key, entry.timestamp)
@@ -157,15 +157,15 @@ class Repairer:
 
     # ----------------------------------------------------------------------------------------------------------- objects
 
-    async def _mend_object(self, peer: Peer, hash_: bytes, key: bytes, entry: Entry) -> Verdict:
+    async def _mend_object(self, peer: Peer, hash_: bytes, key: bytes, entry: ObjectEntry) -> RepairOutcome:
         sources = await self._sources(peer, hash_, key, entry)
         if len(sources) < 2:
-            return Verdict.UNMENDED
+            return RepairOutcome.UNMENDED
         forget = ForgetObject(hash_, key, entry.timestamp, entry.meta_timestamp)
         if entry.size_bytes <= SMALL_BYTES_MAX:
             data = await self._piece(sources, hash_, key, entry, 0, entry.size_bytes)
             if data is None:
-                return Verdict.UNMENDED
+                return RepairOutcome.UNMENDED
             put = PutObject(
                 hash_,
                 key,
@@ -177,10 +177,10 @@ class Repairer:
             )
             forgotten, written = await submit_all([(peer, forget), (peer, put)])
             done = forgotten.status == Status.APPLIED and written.status == Status.APPLIED
-            return Verdict.MENDED if done else Verdict.UNMENDED
+            return RepairOutcome.MENDED if done else RepairOutcome.UNMENDED
         return await self._mend_large(peer, sources, hash_, key, entry, forget)
 
-    async def _sources(self, peer: Peer, hash_: bytes, key: bytes, entry: Entry) -> list[Peer]:
+    async def _sources(self, peer: Peer, hash_: bytes, key: bytes, entry: ObjectEntry) -> list[Peer]:
         """The devices that hold that version, the rotten one last."""
         others = [number for number in self._peers.members(hash_) if number != peer.device.id]
         answers = await gather(self._peers, others, GetObject(hash_, key, False))
@@ -192,36 +192,36 @@ class Repairer:
         return [*holders, peer]
 
     async def _mend_large(
-        self, peer: Peer, sources: Sequence[Peer], hash_: bytes, key: bytes, entry: Entry, forget: ForgetObject
-    ) -> Verdict:
+        self, peer: Peer, sources: Sequence[Peer], hash_: bytes, key: bytes, entry: ObjectEntry, forget: ForgetObject
+    ) -> RepairOutcome:
         try:
             write = await peer.client.open_write()
         except BulkFailed:
-            return Verdict.UNMENDED
+            return RepairOutcome.UNMENDED
         try:
             for start in range(0, entry.size_bytes, PIECE_BYTES):
                 stop = min(start + PIECE_BYTES, entry.size_bytes)
                 piece = await self._piece(sources, hash_, key, entry, start, stop)
                 if piece is None:
-                    return Verdict.UNMENDED
+                    return RepairOutcome.UNMENDED
                 await self._throttle.take(peer.device.id, len(piece))
                 await write.send(piece)
             forgotten = await peer.client.call(forget)
             if forgotten.status != Status.APPLIED:
-                return Verdict.UNMENDED
+                return RepairOutcome.UNMENDED
             header = PutBlobHeader(
                 hash_, key, entry.timestamp, entry.meta, entry.manifest, meta_timestamp=entry.meta_timestamp
             )
             written = await write.commit(header)
         except BulkFailed:
-            return Verdict.UNMENDED
+            return RepairOutcome.UNMENDED
         finally:
             with trio.CancelScope(shield=True):
                 await write.abort()
-        return Verdict.MENDED if written.status == Status.APPLIED else Verdict.UNMENDED
+        return RepairOutcome.MENDED if written.status == Status.APPLIED else RepairOutcome.UNMENDED
 
     async def _piece(
-        self, sources: Sequence[Peer], hash_: bytes, key: bytes, entry: Entry, start: int, stop: int
+        self, sources: Sequence[Peer], hash_: bytes, key: bytes, entry: ObjectEntry, start: int, stop: int
     ) -> bytes | memoryview | None:
         """Bytes start..stop of a version, from whichever device has them right; None if none has."""
         for source in sources:
@@ -232,7 +232,7 @@ class Repairer:
 
 
 async def _read(
-    source: Peer, hash_: bytes, key: bytes, entry: Entry, start: int, stop: int
+    source: Peer, hash_: bytes, key: bytes, entry: ObjectEntry, start: int, stop: int
 ) -> bytes | memoryview | None:
     """A piece of a version from one device, or None."""
     if source.reader is not None:

@@ -35,9 +35,9 @@ from storage_node.wire.client import BulkFailed, BulkRead, BulkWrite, PutBlobHea
 from storage_node.wire.operations import (
     SMALL_BYTES_MAX,
     Answer,
-    Entry,
     Found,
     GetObject,
+    ObjectEntry,
     Operation,
     PutObject,
     Status,
@@ -76,7 +76,7 @@ class Moved:
     """Sources whose bytes did not have their checksum."""
 
 
-class Errand(NamedTuple):
+class CopyJob(NamedTuple):
     """The copies of one object that are to be made."""
 
     hash: bytes
@@ -105,89 +105,89 @@ class Transfer:
         self._moved = moved
         self._streams = trio.CapacityLimiter(STREAMS_MAX)
 
-    async def give(self, errands: Sequence[Errand]) -> list[set[int]]:
-        """Make the copies; for each errand the devices that have confirmed theirs."""
-        confirmed: list[set[int]] = [set() for _ in errands]
+    async def give(self, jobs: Sequence[CopyJob]) -> list[set[int]]:
+        """Make the copies; for each copy job the devices that have confirmed theirs."""
+        confirmed: list[set[int]] = [set() for _ in jobs]
         group: list[int] = []
         size_bytes = 0
-        for index, errand in enumerate(errands):
+        for index, job in enumerate(jobs):
             group.append(index)
-            size_bytes += errand.size_bytes if not errand.streams else 0
+            size_bytes += job.size_bytes if not job.streams else 0
             if size_bytes >= GROUP_BYTES or len(group) >= GROUP_COUNT:
-                await self._give_group(errands, group, confirmed)
+                await self._give_group(jobs, group, confirmed)
                 group, size_bytes = [], 0
-        await self._give_group(errands, group, confirmed)
+        await self._give_group(jobs, group, confirmed)
         async with trio.open_nursery() as nursery:
-            for errand, done in zip(errands, confirmed, strict=True):
-                if errand.streams:
-                    nursery.start_soon(self._give_stream, errand, done)
-        for errand, done in zip(errands, confirmed, strict=True):
-            self._moved.failed += len(errand.copies) - len(done)
+            for job, done in zip(jobs, confirmed, strict=True):
+                if job.streams:
+                    nursery.start_soon(self._give_stream, job, done)
+        for job, done in zip(jobs, confirmed, strict=True):
+            self._moved.failed += len(job.copies) - len(done)
         return confirmed
 
     # ------------------------------------------------------------------------------------------------ what fits a frame
 
-    async def _give_group(self, errands: Sequence[Errand], group: Sequence[int], confirmed: list[set[int]]) -> None:
-        """All small copies of a group of errands, together."""
-        found = await self._read_group([errands[index] for index in group if not errands[index].streams])
+    async def _give_group(self, jobs: Sequence[CopyJob], group: Sequence[int], confirmed: list[set[int]]) -> None:
+        """All small copies of a group of copy jobs, together."""
+        found = await self._read_group([jobs[index] for index in group if not jobs[index].streams])
         sends: list[tuple[int, Copy, Operation]] = []
         for index in group:
-            errand = errands[index]
-            data = found.get(errand.hash)
-            for copy in errand.copies:
-                operation = _operation(errand, copy, data)
+            job = jobs[index]
+            data = found.get(job.hash)
+            for copy in job.copies:
+                operation = _operation(job, copy, data)
                 if operation is not None and copy.target in self._peers.by_id:
-                    await self._throttle.take(copy.target, _size_bytes(errand, copy))
+                    await self._throttle.take(copy.target, _size_bytes(job, copy))
                     sends.append((index, copy, operation))
         answers = await submit_all([(self._peers.by_id[copy.target], operation) for _, copy, operation in sends])
         for (index, copy, _), answer in zip(sends, answers, strict=True):
             if answer.status == Status.APPLIED or (answer.status in _DONE and copy.lack is Lack.TOMBSTONE):
                 confirmed[index].add(copy.target)
-                self._note(errands[index], copy)
+                self._note(jobs[index], copy)
 
-    def _note(self, errand: Errand, copy: Copy) -> None:
+    def _note(self, job: CopyJob, copy: Copy) -> None:
         moved = self._moved
         moved.objects += copy.lack is Lack.DATA
         moved.metadata += copy.lack is Lack.METADATA
         moved.tombstones += copy.lack is Lack.TOMBSTONE
-        moved.bytes += _size_bytes(errand, copy)
+        moved.bytes += _size_bytes(job, copy)
 
-    async def _read_group(self, errands: Sequence[Errand]) -> dict[bytes, bytes]:
+    async def _read_group(self, jobs: Sequence[CopyJob]) -> dict[bytes, bytes]:
         """The data of the objects that are to be copied, by hash; those that no source can give are left out."""
         found: dict[bytes, bytes] = {}
-        wanted = [errand for errand in errands if any(copy.lack is Lack.DATA for copy in errand.copies)]
+        wanted = [job for job in jobs if any(copy.lack is Lack.DATA for copy in job.copies)]
         attempt = 0
         while wanted:
             requests = [
-                (errand, self._peers.by_id[errand.plan.sources[attempt]])
-                for errand in wanted
-                if attempt < len(errand.plan.sources) and errand.plan.sources[attempt] in self._peers.by_id
+                (job, self._peers.by_id[job.plan.sources[attempt]])
+                for job in wanted
+                if attempt < len(job.plan.sources) and job.plan.sources[attempt] in self._peers.by_id
             ]
-            answers = await submit_all([(peer, GetObject(errand.hash, errand.key, True)) for errand, peer in requests])
-            for (errand, _), answer in zip(requests, answers, strict=True):
-                data = _data_of(answer, errand.plan.newest)
+            answers = await submit_all([(peer, GetObject(job.hash, job.key, True)) for job, peer in requests])
+            for (job, _), answer in zip(requests, answers, strict=True):
+                data = _data_of(answer, job.plan.newest)
                 if data is not None:
-                    found[errand.hash] = data
+                    found[job.hash] = data
                 else:
                     self._moved.corrupt_sources += answer.status == Status.CORRUPT
             attempt += 1
-            wanted = [errand for errand in wanted if errand.hash not in found and attempt < len(errand.plan.sources)]
+            wanted = [job for job in wanted if job.hash not in found and attempt < len(job.plan.sources)]
         return found
 
     # ------------------------------------------------------------------------------------------------------ what streams
 
-    async def _give_stream(self, errand: Errand, done: set[int]) -> None:
+    async def _give_stream(self, job: CopyJob, done: set[int]) -> None:
         async with self._streams:
-            targets = [copy.target for copy in errand.copies if copy.lack is Lack.DATA]
-            for number in errand.plan.sources:
+            targets = [copy.target for copy in job.copies if copy.lack is Lack.DATA]
+            for number in job.plan.sources:
                 source = self._peers.by_id.get(number)
                 left = [device for device in targets if device not in done and device in self._peers.by_id]
                 if source is not None and left:
-                    done |= await self._copy_large(source, errand.hash, errand.key, errand.plan.newest, left)
+                    done |= await self._copy_large(source, job.hash, job.key, job.plan.newest, left)
         self._moved.objects += len(done.intersection(targets))
 
     async def _copy_large(
-        self, source: Peer, hash_: bytes, key: bytes, newest: Entry, targets: Sequence[int]
+        self, source: Peer, hash_: bytes, key: bytes, newest: ObjectEntry, targets: Sequence[int]
     ) -> set[int]:
         reading = await open_source(source, hash_, key, newest.timestamp)
         if isinstance(reading, Status):
@@ -249,9 +249,9 @@ class Transfer:
             self._moved.bytes += len(piece)
 
 
-def _operation(errand: Errand, copy: Copy, data: bytes | None) -> Operation | None:
+def _operation(job: CopyJob, copy: Copy, data: bytes | None) -> Operation | None:
     """What a copy is sent as; None if its data is not at hand."""
-    hash_, key, newest = errand.hash, errand.key, errand.plan.newest
+    hash_, key, newest = job.hash, job.key, job.plan.newest
     if copy.lack is Lack.TOMBSTONE:
         return tombstone_copy(hash_, key, newest)
     if copy.lack is Lack.METADATA:
@@ -263,11 +263,11 @@ def _operation(errand: Errand, copy: Copy, data: bytes | None) -> Operation | No
     )
 
 
-def _size_bytes(errand: Errand, copy: Copy) -> int:
-    return errand.size_bytes if copy.lack is Lack.DATA else errand.size_bytes - errand.plan.newest.size_bytes
+def _size_bytes(job: CopyJob, copy: Copy) -> int:
+    return job.size_bytes if copy.lack is Lack.DATA else job.size_bytes - job.plan.newest.size_bytes
 
 
-def _data_of(answer: Answer, newest: Entry) -> bytes | None:
+def _data_of(answer: Answer, newest: ObjectEntry) -> bytes | None:
     """The data that a source gave, if it is still of the version that was planned."""
     if not isinstance(answer, Found) or answer.status != Status.FOUND or answer.entry is None:
         return None
@@ -295,7 +295,10 @@ class Source:
     """One version of an object being read, from a disk of this machine or from afar."""
 
     def __init__(
-        self, read: Callable[[], Awaitable[bytes | memoryview]], aclose: Callable[[], Awaitable[None]], entry: Entry
+        self,
+        read: Callable[[], Awaitable[bytes | memoryview]],
+        aclose: Callable[[], Awaitable[None]],
+        entry: ObjectEntry,
     ) -> None:
         self.read = read
         """The next bytes; empty at the end. Raises CorruptData, BulkFailed, OSError."""

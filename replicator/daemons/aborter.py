@@ -8,7 +8,7 @@ are looked at again every `interval_s`, which costs three reads while nothing ch
 store's business (here a protocol); the node with the first of the markers' devices that can be reached does it, without
 an election.
 
-What can't be done now is tried again, less and less often. Nothing is kept here that a look does not find again.
+What can't be done now is tried again, less and less often. Nothing is kept here that a poll does not find again.
 
 Invariant: whether an upload may be aborted is decided at the upload, under its claim.
 """
@@ -23,7 +23,7 @@ import structlog
 import trio
 
 from replicator.comparing.container_watch import ContainerWatch
-from replicator.daemons.daemon import Daemon, Rate, look_every
+from replicator.daemons.daemon import Daemon, Rate, poll_every
 from replicator.pace import Pace
 from replicator.peers import Peer, Peers
 from replicator.retries import Retries
@@ -34,7 +34,7 @@ AGAIN_S_MAX: Final = 3_600.0
 RETRY_FIRST_S: Final = 1.0
 RETRY_MAX_S: Final = 3_600.0
 BUCKETS_MAX: Final = 100_000
-"""More are not remembered, but found again by the next look."""
+"""More are not remembered, but found again by the next poll."""
 
 log = structlog.get_logger("replicator.daemons.aborter")
 
@@ -44,7 +44,7 @@ Take = Callable[[], Awaitable[None]]
 
 
 class Held(Protocol):
-    """What a bucket's uploads hold after a look. With a true attribute `sweeping`, the next look goes on with the bucket."""
+    """What a bucket's uploads hold after a poll. With a true attribute `sweeping`, the next poll goes on with the bucket."""
 
     @property
     def upload_count(self) -> int:
@@ -115,14 +115,14 @@ class Aborter:
         self._held: dict[Bucket, Held] = {}
         """Buckets with unfinished uploads."""
         self._retries: Retries[Bucket] = Retries(RETRY_FIRST_S, RETRY_MAX_S, BUCKETS_MAX)
-        self._looks = self._aborted = self._failed = 0
+        self._polls = self._aborted = self._failed = 0
 
     def statistics(self) -> AborterStatistics:
         """As of now. To be called inside trio."""
         return AborterStatistics(
             backlog=len(self._retries),
             oldest_s=self._retries.oldest_s,
-            looks=self._looks,
+            looks=self._polls,
             uploads=sum(held.upload_count for held in self._held.values()),
             upload_bytes=sum(held.size_bytes for held in self._held.values()),
             aborted=self._aborted,
@@ -145,18 +145,18 @@ class Aborter:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        await look_every(self.settings.interval_s, self.look, task_status)
+        await poll_every(self.settings.interval_s, self.poll, task_status)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Find buckets where uploads came or went, and look after those and all that have some."""
         for watch in self._follow_devices():
-            await watch.look()
+            await watch.poll()
         for bucket in dict.fromkeys((*self._noted, *self._held, *self._retries)):
             if not self._uploads.leads(bucket):
                 self._forget(bucket)
             elif self._retries.may_try(bucket):
-                await self._tend(bucket)
-        self._looks += 1
+                await self._maintain(bucket)
+        self._polls += 1
 
     def _follow_devices(self) -> list[ContainerWatch]:
         """A watch for each device that this machine has in the rings in force."""
@@ -184,7 +184,7 @@ class Aborter:
         self._held.pop(bucket, None)
         self._retries.forget(bucket)
 
-    async def _tend(self, bucket: Bucket) -> None:
+    async def _maintain(self, bucket: Bucket) -> None:
         await self.pace.take()
         held = await self._uploads.tend(bucket, self.settings.age_s, self.pace.take)
         if held is None:

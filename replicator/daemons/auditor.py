@@ -39,7 +39,7 @@ import structlog
 import trio
 
 from replicator.comparing.listing import gather
-from replicator.copying.repair import Repairer, ReplaceFragment, Verdict
+from replicator.copying.repair import Repairer, RepairOutcome, ReplaceFragment
 from replicator.daemons.audit_position import AuditPosition, load_position, save_position
 from replicator.daemons.body_audit import BodyAudit, IsGone
 from replicator.daemons.daemon import Daemon, Rate
@@ -55,7 +55,6 @@ from storage_node.polling import next_poll
 from storage_node.timestamp import FUTURE_US, microseconds, wall_clock_us
 from storage_node.wire.operations import (
     HASH_BYTES,
-    Entry,
     Found,
     FoundEntries,
     FoundRows,
@@ -63,6 +62,7 @@ from storage_node.wire.operations import (
     ListedEntry,
     ListEntries,
     ListRows,
+    ObjectEntry,
     Row,
     Space,
 )
@@ -70,7 +70,7 @@ from storage_node.wire.operations import (
 PAGE: Final = 64
 PAGE_BYTES: Final = 1024 * 1024
 ROWS_PAGE: Final = 500
-SUSPECTS_LOOK_S: Final = 1.0
+SUSPECTS_POLL_S: Final = 1.0
 LAST_WRITES_SETTLE_S: Final = 5.0
 """A client whose connection was lost may be there all the same, and about to write the rows itself."""
 SAVE_S: Final = 10.0
@@ -244,14 +244,14 @@ class Auditor:
                     if number not in scrubs:
                         scrubs[number] = (peer, trio.CancelScope())
                         nursery.start_soon(self._scrub_for_ever, peer, scrubs[number][1])
-                    await self.look_at_suspects(peer)
-                    await self.look_at_last_writes(peer)
+                    await self.audit_suspects(peer)
+                    await self.audit_last_writes(peer)
                 await self.retry()
-                await next_poll(SUSPECTS_LOOK_S)
+                await next_poll(SUSPECTS_POLL_S)
 
     # ------------------------------------------------------------------------------------------------- what was met
 
-    async def look_at_suspects(self, peer: Peer) -> None:
+    async def audit_suspects(self, peer: Peer) -> None:
         """Mend what reads of a device have found rotten since the last look."""
         assert peer.path is not None
         with suppress(OSError):
@@ -262,7 +262,7 @@ class Auditor:
             if suspects:
                 forget_suspects(str(peer.path))
 
-    async def look_at_last_writes(self, peer: Peer) -> None:
+    async def audit_last_writes(self, peer: Peer) -> None:
         """See whether listings show what clients wrote to a device before they were gone, SETTLE_S after that was noted."""
         assert peer.path is not None
         assert peer.reader is not None
@@ -292,10 +292,10 @@ class Auditor:
         name = (peer.device.id, finding.space, finding.hash, finding.name)
         known = self._unmended.get(name)
         verdict = await self._repairer.mend(peer, finding)
-        if known is None and verdict is not Verdict.SOUND:
+        if known is None and verdict is not RepairOutcome.SOUND:
             self._rotten += 1
-        self._mended += verdict is Verdict.MENDED
-        if verdict is not Verdict.UNMENDED:
+        self._mended += verdict is RepairOutcome.MENDED
+        if verdict is not RepairOutcome.UNMENDED:
             self._unmended.pop(name, None)
             return
         now_s = trio.current_time()
@@ -353,7 +353,7 @@ class Auditor:
         if not isinstance(page, Audited):
             if peer.reader.problem:
                 self._unread.setdefault(peer.device.name, trio.current_time())
-            await next_poll(SUSPECTS_LOOK_S)  # the device is being made, is gone, or another can't be told from us
+            await next_poll(SUSPECTS_POLL_S)  # the device is being made, is gone, or another can't be told from us
             return start
         self._unread.pop(peer.device.name, None)
         await self._account(peer, page)
@@ -365,7 +365,7 @@ class Auditor:
         for listed in page.entries:
             if space != Space.OBJECT:
                 await self._scrub_rows(peer, space, listed.hash)
-            elif isinstance(listed.entry, Entry) and self._looks_for_row(peer, listed.hash, listed.entry):
+            elif isinstance(listed.entry, ObjectEntry) and self._looks_for_row(peer, listed.hash, listed.entry):
                 await self._mend_row(listed.key, listed.entry)
                 ours.append((listed.hash, listed.key))
         await self._mend_versions(ours)
@@ -381,7 +381,7 @@ class Auditor:
 
     async def _scrub_file(self, peer: Peer, listed: ListedEntry) -> None:
         entry = listed.entry
-        assert isinstance(entry, Entry)
+        assert isinstance(entry, ObjectEntry)
         await self.entries_pace.take(0)
         if not await self._repairer.reads_whole(peer, listed.hash, listed.key, entry):
             what = "a fragment's bytes" if is_fragment(listed.key) else "a large object's bytes"
@@ -400,7 +400,7 @@ class Auditor:
 
     # ------------------------------------------------------------------------------------------------------ missing rows
 
-    def _looks_for_row(self, peer: Peer, hash_: bytes, entry: Entry) -> bool:
+    def _looks_for_row(self, peer: Peer, hash_: bytes, entry: ObjectEntry) -> bool:
         """Whether an entry's row is this device's to see to, and no longer on its way."""
         if self._relist is None or self._peers.members(hash_)[0] != peer.device.id:
             return False
@@ -417,7 +417,7 @@ class Auditor:
             self._relisted += 1
             log.warning("a listing that showed the wrong version is mended", key=key.decode("utf-8", "replace"))
 
-    async def _mend_row(self, key: bytes, entry: Entry) -> None:
+    async def _mend_row(self, key: bytes, entry: ObjectEntry) -> None:
         parts = split_object_key(key)
         if self._relist is None or parts is None or (rows := await self._rows_of(*parts)) is None:
             return
@@ -443,7 +443,7 @@ class Auditor:
             if isinstance(answer, FoundRows) and answer.items and isinstance(row := answer.items[0], Row)
         }
 
-    def _is_listed_right(self, container: bytes, rows: dict[int, Row], entry: Entry) -> bool:
+    def _is_listed_right(self, container: bytes, rows: dict[int, Row], entry: ObjectEntry) -> bool:
         """Whether a majority has a row as late as the object, or none shows one that is deleted."""
         if entry.deleted:
             return all(row.deleted or row.timestamp > entry.timestamp for row in rows.values())
@@ -461,7 +461,7 @@ def _holds_fragments(peer: Peer) -> bool:
     return isinstance(first, FoundEntries) and bool(first.entries)
 
 
-def lists(row: Row, entry: Entry) -> bool:
+def lists(row: Row, entry: ObjectEntry) -> bool:
     """Whether a row is as late as an object's data and metadata, or later; a deletion is as good."""
     if row.timestamp != entry.timestamp:
         return row.timestamp > entry.timestamp

@@ -28,17 +28,17 @@ from replicator.peers import Peer, Peers
 from ring.durable import replace_file
 from storage_node.fragments import body_id_of
 from storage_node.polling import next_poll
-from storage_node.wire.operations import Entry, FoundEntries, ListEntries, Space, Status
+from storage_node.wire.operations import FoundEntries, ListEntries, ObjectEntry, Space, Status
 
 FILE_NAME: Final = "lost-bodies.json"
 PAGE: Final = 64
-LOOK_S: Final = 10.0
+POLL_S: Final = 10.0
 BODY_COST: Final = 8
 """Checking a body asks several devices, so it counts as this many entries of the pace."""
 LOST_MAX: Final = 10_000
 """More lost bodies are logged, but not counted."""
 RECHECKS_MAX: Final = 100
-"""Lost bodies that are checked again in one look."""
+"""Lost bodies that are checked again in one poll."""
 
 IsGone = Callable[[bytes, bytes], Awaitable[bool | None]]
 """Given a record's key and a body's id: whether the record names it and too few fragments are left. None: unknown."""
@@ -76,10 +76,10 @@ class BodyAudit:
 
     async def run(self) -> None:
         while True:
-            await self.look()
-            await next_poll(LOOK_S)
+            await self.poll()
+            await next_poll(POLL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Check known losses again, and walk the devices if that is due."""
         if self._saved is None:
             self._load()
@@ -139,7 +139,7 @@ class BodyAudit:
                 return
             await self._pace.take(len(page.entries))
             for listed in page.entries:
-                body_id = body_id_of(listed.entry.meta) if isinstance(listed.entry, Entry) else b""
+                body_id = body_id_of(listed.entry.meta) if isinstance(listed.entry, ObjectEntry) else b""
                 if body_id and self._peers.members(listed.hash)[0] == number:
                     await self._check(listed.key, body_id)
             start = next_hash(page.entries[-1].hash, None) if page.truncated else None

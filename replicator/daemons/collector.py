@@ -154,12 +154,12 @@ class Collector:
             nursery.start_soon(self._sweep_for_ever)
             task_status.started()
             while True:
-                await self.look()
+                await self.poll()
                 await next_poll(self.settings.interval_s)
 
     # ------------------------------------------------------------------------------------------------------------- notes
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Take the devices' notes, and try the bodies that are due."""
         for peer in self._peers.local:
             if len(self._pending) < PENDING_MAX:

@@ -44,15 +44,15 @@ class DaemonStatistics(Protocol):
     def _asdict(self) -> dict[str, Any]: ...
 
 
-async def look_every(
+async def poll_every(
     interval_s: float,
-    look: Callable[[], Awaitable[None]],
+    poll: Callable[[], Awaitable[None]],
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Look for work and do it, again and again with a pause between, until cancelled."""
     task_status.started()
     while True:
-        await look()
+        await poll()
         await next_poll(interval_s)
 
 

@@ -8,7 +8,7 @@ looks at the beginning of the shards that lie on its devices, every `interval_s`
 shard's first device does that at once, that of its k-th device only with what is `k * takeover_s` overdue: so one node
 works, and where it is down the next takes over, without an election. Doing it twice is harmless.
 
-A look begins a little before now (`LOOK_BACK_S`), and now and then, and after a start, at the very beginning: rows that
+A poll begins a little before now (`LOOK_BACK_S`), and now and then, and after a start, at the very beginning: rows that
 failed, or that were written when their time was over already (the upload took longer), lie further back.
 
 What can't be settled stays in the queue and is tried again, less and less often. Nothing is kept here that the queue does
@@ -27,7 +27,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 import structlog
 import trio
 
-from replicator.daemons.daemon import Daemon, Rate, look_every
+from replicator.daemons.daemon import Daemon, Rate, poll_every
 from replicator.pace import Pace
 from replicator.retries import Retries
 from storage_node.timestamp import wall_clock_us
@@ -36,11 +36,11 @@ PAGE: Final = 500
 CONCURRENCY: Final = 16
 LOOK_BACK_S: Final = 900
 THOROUGH_S: Final = 600.0
-"""How often a look begins at the very beginning."""
+"""How often a poll begins at the very beginning."""
 RETRY_FIRST_S: Final = 1.0
 RETRY_MAX_S: Final = 300.0
 FAILING_MAX: Final = 50_000
-"""More rows that failed are not remembered: they are simply tried again with the next look."""
+"""More rows that failed are not remembered: they are simply tried again with the next poll."""
 
 log = structlog.get_logger("replicator.daemons.expirer")
 
@@ -144,8 +144,8 @@ class Expirer:
         self._clear: dict[int, range] = {}
         """By shard: the times up to which it was found empty."""
         self._thorough_at_s = -math.inf
-        self._looks = self._deleted = self._dropped = self._early = self._failed = self._leftovers = 0
-        self._look_s = 0.0
+        self._polls = self._deleted = self._dropped = self._early = self._failed = self._leftovers = 0
+        self._poll_s = 0.0
 
     def statistics(self) -> ExpirerStatistics:
         waiting = {**{place.name: place.due_s for place in self._retries}, **self._working}
@@ -153,8 +153,8 @@ class Expirer:
         return ExpirerStatistics(
             backlog=len(waiting),
             oldest_s=oldest_s,
-            looks=self._looks,
-            look_s=self._look_s,
+            looks=self._polls,
+            look_s=self._poll_s,
             deleted=self._deleted,
             dropped=self._dropped,
             early=self._early,
@@ -178,31 +178,31 @@ class Expirer:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        await look_every(self.settings.interval_s, self.look, task_status)
+        await poll_every(self.settings.interval_s, self.poll, task_status)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Settle what is due in the shards that are this node's to see to."""
         began_s = trio.current_time()
         thorough = began_s >= self._thorough_at_s
         complete = True
         self._early = 0
 
-        async def look_at(shard: int, rank: int) -> None:
+        async def poll_shard(shard: int, rank: int) -> None:
             nonlocal complete
-            if not await self._look_at(shard, rank, thorough):
+            if not await self._poll_shard(shard, rank, thorough):
                 complete = False
 
         async with trio.open_nursery() as nursery:  # all at once, so that a device gets the questions in one frame
             for shard in range(self._queue.shard_count):
                 if (rank := self._queue.rank(shard)) is not None:
-                    nursery.start_soon(look_at, shard, rank)
+                    nursery.start_soon(poll_shard, shard, rank)
         self._leftovers = await self._queue.clear_leftovers(self.pace.take)
         if thorough and complete:
             self._thorough_at_s = began_s + THOROUGH_S
-        self._looks += 1
-        self._look_s = trio.current_time() - began_s
+        self._polls += 1
+        self._poll_s = trio.current_time() - began_s
 
-    async def _look_at(self, shard: int, rank: int, thorough: bool) -> bool:
+    async def _poll_shard(self, shard: int, rank: int, thorough: bool) -> bool:
         """Settle what is due in a shard; False where it can't be read."""
         now_s = self._now_us() // 1_000_000
         until_s = now_s - math.ceil(self.settings.delay_s + rank * self.settings.takeover_s)

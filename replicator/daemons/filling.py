@@ -95,7 +95,7 @@ class Filling:
             by_id[number].device.name: device.lacking for number, device in self._devices.items() if number in by_id
         }
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Before a round compares anything: which of this machine's devices are being filled."""
         before, self._devices = self._devices, {}
         for peer in self._peers.local:

@@ -52,11 +52,11 @@ CLOCK_ERROR_DAYS: Final = 1 / 96
 AGAIN_S: Final = 86_400.0
 """Each bucket's rules are read at least once in this time, whether or not they changed."""
 READS: Final = 2
-"""How often rules are read after a change was seen: at the first look a majority may not have it yet."""
+"""How often rules are read after a change was seen: at the first poll a majority may not have it yet."""
 RETRY_FIRST_S: Final = 10.0
 RETRY_MAX_S: Final = 3_600.0
 BUCKETS_MAX: Final = 100_000
-"""More are not remembered, but found again by the next look."""
+"""More are not remembered, but found again by the next poll."""
 RULES_MAX: Final = 1_000
 """Of so many rules the deletions are counted one by one; those of the others together."""
 OTHERS: Final = "others"
@@ -333,7 +333,7 @@ class Lifecycle:
             task_status.started()
             converting = False
             while True:
-                await self._look_for_rules()
+                await self._poll_rules()
                 if self._converting.by_bucket and not converting:
                     converting = True
                     nursery.start_soon(self._keep_converting)
@@ -345,15 +345,15 @@ class Lifecycle:
             await self._work(self._converting)
             await next_poll(0 if self._due(self._converting) else self.settings.interval_s)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Find new rules, then go on with what is due: to its end, or until it is time to look for rules again."""
-        await self._look_for_rules()
+        await self._poll_rules()
         await self._work(self._deleting)
         await self._work(self._converting)
 
-    async def _look_for_rules(self) -> None:
+    async def _poll_rules(self) -> None:
         for watch in self._follow_devices():
-            await watch.look()
+            await watch.poll()
         for bucket in list(self._noted):
             await self._read_rules(bucket)
 

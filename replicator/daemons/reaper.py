@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import structlog
 import trio
 
-from replicator.daemons.daemon import Daemon, Rate, look_every
+from replicator.daemons.daemon import Daemon, Rate, poll_every
 from replicator.pace import Pace
 from replicator.retries import Retries
 from storage_node.timestamp import wall_clock_us
@@ -140,9 +140,9 @@ class Reaper:
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        await look_every(self.settings.interval_s, self.look, task_status)
+        await poll_every(self.settings.interval_s, self.poll, task_status)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Remove the accounts whose time has come and that are this node's to see to."""
         rank = self._deleted_accounts.rank()
         accounts = await self._deleted_accounts.pending() if rank is not None else []

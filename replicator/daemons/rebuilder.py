@@ -36,9 +36,9 @@ from ring.moves import MoveOrders
 from storage_node.polling import next_change
 
 MIB: Final = 1024 * 1024
-CHANGE_LOOK_S: Final = 0.5
+CHANGE_POLL_S: Final = 0.5
 """How soon a round begins after devices or rings have changed."""
-ORDERS_LOOK_S: Final = 1.0
+ORDERS_POLL_S: Final = 1.0
 """How often to look for pauses, rates and devices that are full."""
 REPAIR_S: Final = 10.0
 """After repairing for so long a round ends with its present group, and the next begins at once."""
@@ -316,7 +316,7 @@ class Rebuilder:
             if before not in (None, now):
                 self._work.changed.set()
             before = now
-            await next_change(self._peers.connectivity.upcoming, CHANGE_LOOK_S, ORDERS_LOOK_S)
+            await next_change(self._peers.connectivity.upcoming, CHANGE_POLL_S, ORDERS_POLL_S)
 
     def _obey(self) -> bool:
         """Apply this node's share of the operator's rates while a ring move lasts; whether the move is paused."""

@@ -49,7 +49,6 @@ from storage_node.timestamp import from_microseconds, microseconds, wall_clock_u
 from storage_node.wire.operations import (
     Answer,
     Catalog,
-    Entry,
     ForgetCatalog,
     ForgetObject,
     ForgetRow,
@@ -64,6 +63,7 @@ from storage_node.wire.operations import (
     ListedEntry,
     ListEntries,
     ListRows,
+    ObjectEntry,
     Operation,
     Row,
     Space,
@@ -227,12 +227,12 @@ class Reclaimer:
     async def _reclaim_objects(self, ours: _Cell, before: int) -> None:
         async for entries in self._entries(Space.OBJECT, ours):
             for hash_, key, entry in entries:
-                if not isinstance(entry, Entry) or not entry.deleted or entry.timestamp >= before:
+                if not isinstance(entry, ObjectEntry) or not entry.deleted or entry.timestamp >= before:
                     continue
                 if not (ours.safe and await self._reclaim_object(hash_, key, entry, ours.primaries)):
                     self._leave(entry.timestamp)
 
-    async def _reclaim_object(self, hash_: bytes, key: bytes, entry: Entry, primaries: Sequence[int]) -> bool:
+    async def _reclaim_object(self, hash_: bytes, key: bytes, entry: ObjectEntry, primaries: Sequence[int]) -> bool:
         answers = await gather(self._peers, primaries, GetObject(hash_, key, False))
         confirmed = [
             isinstance(answer, Found)
@@ -269,7 +269,7 @@ class Reclaimer:
             answer = await peer.call(page) if peer is not None else None
             if not isinstance(answer, FoundRows) or not answer.items:
                 return
-            await self._look(len(answer.items))
+            await self._count_scanned(len(answer.items))
             rows = [item for item in answer.items if isinstance(item, Row)]
             for row in rows:
                 if not row.deleted or max(row_version(row)) >= before:
@@ -320,11 +320,11 @@ class Reclaimer:
             answer = await peer.call(ListEntries(space, start, within.end, ENTRIES_PAGE))
             if not isinstance(answer, FoundEntries) or not answer.entries:
                 return
-            await self._look(len(answer.entries))
+            await self._count_scanned(len(answer.entries))
             yield answer.entries
             start = next_hash(answer.entries[-1].hash, within.end) if answer.truncated else None
 
-    async def _look(self, count: int) -> None:
+    async def _count_scanned(self, count: int) -> None:
         self._looked_at += count
         await self.pace.take(count)
 

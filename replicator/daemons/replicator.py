@@ -57,7 +57,7 @@ from storage_node.wire.operations import FoundRings, FoundStatistics, GetRings, 
 MIB: Final = 1024 * 1024
 TAKEOVER_ROUNDS: Final = 3
 """A difference that has lasted for so many rounds is settled by any node that can, and however young its rows are."""
-RETURN_LOOK_S: Final = 0.5
+RETURN_POLL_S: Final = 0.5
 """How soon a round begins after a device has come back."""
 
 LONG_ROUND_S: Final = 30.0
@@ -271,8 +271,8 @@ class Replicator:
         await self._see_who_follows()
         await self._see_who_is_full()
         self._obey()
-        await self._filling.look()
-        found = await self._rounds.run(self._manner_of, self._hold, self._is_held, self._look_first)
+        await self._filling.poll()
+        found = await self._rounds.run(self._manner_of, self._hold, self._is_held, self._after_comparing)
         self._last = found
         self._round_count += 1
         self._round_s = trio.current_time() - self._began_s
@@ -303,7 +303,7 @@ class Replicator:
             if away - now_away or self._epochs_now() != self._epochs:
                 self.kick()
             away = now_away
-            await next_change(self.peers.connectivity.upcoming, RETURN_LOOK_S)
+            await next_change(self.peers.connectivity.upcoming, RETURN_POLL_S)
 
     # ----------------------------------------------------------------------------------------------------------- backlog
 
@@ -387,7 +387,7 @@ class Replicator:
         self._obey()
         await self.throttle.hold()
 
-    def _look_first(self) -> None:
+    def _after_comparing(self) -> None:
         """A round has compared everything and settled nothing yet."""
         if len(self._epochs) > 1 and self._moved_before is None:
             self._moved_before = self._moved_count()
@@ -459,7 +459,7 @@ async def follow_rings(
     """Let `peers` have the rings that are in force at their path, until cancelled."""
     problem = ""
     while True:
-        if generations.look():
+        if generations.poll():
             peers.adopt(generations.rings, local_devices_of(generations.rings))
             log.info("rings in force", epochs=[ring.epoch for ring in generations.rings])
         if generations.problem != problem:

@@ -59,10 +59,10 @@ from storage_node.wire.operations import (
 CONCURRENCY: Final = 16
 RETRY_FIRST_S: Final = 1.0
 RETRY_MAX_S: Final = 60.0
-DEVICES_LOOK_S: Final = 1.0
+DEVICES_POLL_S: Final = 1.0
 """How often to look which devices this machine has."""
 PENDING_MAX: Final = 100_000
-"""Beyond, changes are not noted but found again by the next look."""
+"""Beyond, changes are not noted but found again by the next poll."""
 
 log = structlog.get_logger("replicator.daemons.updater")
 
@@ -123,15 +123,15 @@ class Updater:
     ) -> None:
         self._on_read = on_read
         self.peers = peers
-        self.look_pace = Pace(settings.containers_per_s_max)
+        self.poll_pace = Pace(settings.containers_per_s_max)
         self.update_pace = Pace(settings.updates_per_s_max)
         self._clock = clock
         self._settings = settings
         self._watches: dict[Peer, tuple[ContainerWatch, trio.CancelScope]] = {}
         self._pending: dict[bytes, _Pending] = {}
         self._work = trio.Event()
-        self._looks = self._compared = self._updated = self._failed = 0
-        self._look_s = 0.0
+        self._polls = self._compared = self._updated = self._failed = 0
+        self._poll_s = 0.0
 
     def statistics(self) -> UpdaterStatistics:
         """As of now. To be called inside trio."""
@@ -140,18 +140,18 @@ class Updater:
         return UpdaterStatistics(
             backlog=len(self._pending),
             oldest_s=oldest_s,
-            looks=self._looks,
-            look_s=self._look_s,
+            looks=self._polls,
+            look_s=self._poll_s,
             compared=self._compared + sum(watch.compared for watch, _ in self._watches.values()),
             updated=self._updated,
             failed=self._failed,
-            containers_per_s=self.look_pace.rate_per_s,
+            containers_per_s=self.poll_pace.rate_per_s,
             updates_per_s=self.update_pace.rate_per_s,
-            paused=self.look_pace.paused,
+            paused=self.poll_pace.paused,
         )
 
     def daemon(self) -> Daemon:
-        look, update = self.look_pace, self.update_pace
+        poll, update = self.poll_pace, self.update_pace
         return Daemon(
             name="updater",
             text="Updates the listings and totals of accounts from their containers.",
@@ -163,17 +163,17 @@ class Updater:
             resume=self.resume,
             rates=(
                 Rate.of(update, "updates_per_s", "Account rows written."),
-                Rate.of(look, "containers_per_s", "Containers compared, over all devices."),
+                Rate.of(poll, "containers_per_s", "Containers compared, over all devices."),
             ),
         )
 
     def pause(self) -> None:
         """Hold looking and writing."""
-        self.look_pace.pause()
+        self.poll_pace.pause()
         self.update_pace.pause()
 
     def resume(self) -> None:
-        self.look_pace.resume()
+        self.poll_pace.resume()
         self.update_pace.resume()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -183,7 +183,7 @@ class Updater:
             task_status.started()
             while True:
                 self._follow_devices(nursery)
-                await next_poll(DEVICES_LOOK_S)
+                await next_poll(DEVICES_POLL_S)
 
     # -------------------------------------------------------------------------------------------------------- looking
 
@@ -196,18 +196,18 @@ class Updater:
             scope.cancel()
         for peer in local:
             if peer not in self._watches:
-                watch = ContainerWatch(peer, self.look_pace, self._note, self._settings.again_s)
+                watch = ContainerWatch(peer, self.poll_pace, self._note, self._settings.again_s)
                 scope = trio.CancelScope()
                 self._watches[peer] = watch, scope
-                nursery.start_soon(self._look_for_ever, watch, scope)
+                nursery.start_soon(self._poll_forever, watch, scope)
 
-    async def _look_for_ever(self, watch: ContainerWatch, scope: trio.CancelScope) -> None:
+    async def _poll_forever(self, watch: ContainerWatch, scope: trio.CancelScope) -> None:
         with scope:
             while True:
                 began_s = trio.current_time()
-                await watch.look()
-                self._looks += 1
-                self._look_s = trio.current_time() - began_s
+                await watch.poll()
+                self._polls += 1
+                self._poll_s = trio.current_time() - began_s
                 await next_poll(self._settings.interval_s)
 
     def _note(self, key: bytes) -> bool:

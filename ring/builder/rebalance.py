@@ -48,7 +48,7 @@ class Quality:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RebalancePlan:
     """A change from what is to what should be.
 
     devices   by id: those of the design, and those gone ones that still hold replicas now
@@ -107,7 +107,7 @@ class Rebalance:
     quality: Quality
 
 
-def make_plan(design: Design, memory: Memory | None, now_min: int, seed: int | None = None) -> Plan:
+def make_plan(design: Design, memory: Memory | None, now_min: int, seed: int | None = None) -> RebalancePlan:
     """The plan from where replicas are to where they should be. Deterministic for a seed (by default the ring's own).
 
     `now_min` is the time in minutes since 1970-01-01 UTC. RebalanceError if the design can't be, QuotaError if there are
@@ -129,7 +129,7 @@ def make_plan(design: Design, memory: Memory | None, now_min: int, seed: int | N
     change = next_placement(None if old is None else old.table, quotas, locked, stream, devices)
     check(quotas, change.after)
     steps, refills = _steps(change, design)
-    plan = Plan(
+    plan = RebalancePlan(
         design=design,
         devices=devices,
         quotas=quotas,
@@ -144,7 +144,7 @@ def make_plan(design: Design, memory: Memory | None, now_min: int, seed: int | N
     return plan
 
 
-def rebalance(plan: Plan, memory: Memory | None, now_min: int, epoch: int) -> Rebalance:
+def rebalance(plan: RebalancePlan, memory: Memory | None, now_min: int, epoch: int) -> Rebalance:
     """Carry out what is due of a plan; the new ring has that epoch, which must be above all before it."""
     due = plan.due()
     table = np.where(due, plan.change.after, plan.change.before)
@@ -196,7 +196,7 @@ def quality_of(design: Design, table: Table) -> Quality:
     return Quality(balance(holders, table), dispersion(holders, table), device_counts(table, id_count))
 
 
-def check_steps(plan: Plan) -> None:
+def check_steps(plan: RebalancePlan) -> None:
     """Verify the steps of a plan from nothing. CheckError says what is wrong."""
     previous = plan.change.before
     if plan.refills.all():
@@ -246,7 +246,7 @@ def _steps(change: Change, design: Design) -> tuple[NDArray[np.uint8], NDArray[n
     return np.where(refills, 1, np.where(live, turn, 0)).astype(np.uint8), refills
 
 
-def _without_unused(plan: Plan, table: Table) -> tuple[Device | None, ...]:
+def _without_unused(plan: RebalancePlan, table: Table) -> tuple[Device | None, ...]:
     """The devices of the design, and gone ones only while they hold something."""
     here = {device.id for device in plan.design.topology}
     counts = device_counts(table, len(plan.devices))

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from ring.builder.rebalance import Plan, Quality, RebalanceError, make_plan
+from ring.builder.rebalance import Quality, RebalanceError, RebalancePlan, make_plan
 from ring.builder.topology_file import Design
 from ring.ring import NO_DEVICE, Ring, Table
 from ring.topology import Device, Tier, Topology
@@ -98,7 +98,7 @@ class Loss:
     repairs: int
 
 
-def traffic_of(plan: Plan, data_bytes: float, rates: Rates) -> Traffic:
+def traffic_of(plan: RebalancePlan, data_bytes: float, rates: Rates) -> Traffic:
     """A plan in numbers, if the ring holds `data_bytes` of user data (each counted once)."""
     before, after = plan.change.before, plan.change.after
     replica_bytes = data_bytes / plan.design.settings.part_count
@@ -165,7 +165,7 @@ def _on(ring: Ring, ids: Iterable[int]) -> NDArray[np.bool_]:
     return found
 
 
-def _repair(survivors: Design, ring: Ring, now_min: int) -> tuple[Plan | None, str]:
+def _repair(survivors: Design, ring: Ring, now_min: int) -> tuple[RebalancePlan | None, str]:
     """The plan by which the survivors take over, or why there is none."""
     from ring.builder.memory import Memory
     from ring.builder.quota import QuotaError
@@ -176,7 +176,7 @@ def _repair(survivors: Design, ring: Ring, now_min: int) -> tuple[Plan | None, s
         return None, str(error)
 
 
-def _sources(plan: Plan) -> Table:
+def _sources(plan: RebalancePlan) -> Table:
     """For each entry of the table the device that the replica is copied from; NO_DEVICE if there is nothing to copy yet.
 
     A replica that moves is copied from where it was, one that is made again from the first that is alive.

@@ -17,7 +17,7 @@ from ringstead.processes.logs import load_structlog
 if TYPE_CHECKING:
     from proxy.monitoring.health.availability import DeviceState
     from proxy.monitoring.health.bodies import Census
-    from proxy.monitoring.health.verdict import Verdict
+    from proxy.monitoring.health.verdict import HealthVerdict
     from ring.ring import Ring
 
 
@@ -58,7 +58,7 @@ class Now:
         devices = {device.id: device for ring in reversed(self.rings) for device in ring.devices if device is not None}
         return list(Names(device for device in devices.values() if device.kind == "disk").largest(ids))
 
-    def verdict_without(self, ids: Collection[int]) -> Verdict:
+    def verdict_without(self, ids: Collection[int]) -> HealthVerdict:
         """What would be said of the cluster if these devices went away too."""
         from proxy.monitoring.health.bodies import NO_CENSUS
         from proxy.monitoring.health.verdict import judge

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from proxy.monitoring.health.clocks import clock_problem
 from proxy.monitoring.health.forecast import Forecast
 from proxy.monitoring.health.names import listed
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from proxy.sites.watch import LinkReport, trouble_text
 from ring.topology import Device
 from ringstead.node.pending import Pending
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from scheduler.lifecycle.health.report import Concern
 
 
-def store_findings(verdict: Verdict, clocks: ClockReport, forecast: Forecast | None) -> Iterator[Finding]:
+def store_findings(verdict: HealthVerdict, clocks: ClockReport, forecast: Forecast | None) -> Iterator[Finding]:
     """The verdict on the objects, the clocks and the forecast, each as a finding unless it is fine."""
     if verdict.level:
         yield Finding(
@@ -85,8 +85,8 @@ def of_maintenance(member: Member) -> Finding:
 
 
 def during_maintenance(
-    verdict: Verdict, devices: Iterable[tuple[Device, Statistics | None]], closed: Iterable[Member]
-) -> Verdict:
+    verdict: HealthVerdict, devices: Iterable[tuple[Device, Statistics | None]], closed: Iterable[Member]
+) -> HealthVerdict:
     """Where only nodes in maintenance are down, do not advise to remove them."""
     names = {member.place.address: member.name for member in closed}
     down = {device.node for device, figures in devices if figures is None}
@@ -121,7 +121,7 @@ def of_unknown_servers() -> Finding:
     return Finding(Level.ATTENTION, text, "see its log", "servers-unknown")
 
 
-def of_pending(pending: Pending, verdict: Verdict) -> Finding:
+def of_pending(pending: Pending, verdict: HealthVerdict) -> Finding:
     """Data that would have more copies after the approval has fewer than it should."""
     names = [*pending.nodes, *pending.disks]
     text = f"{listed(names, 'and')} {'holds' if len(names) == 1 else 'hold'} no data yet"

@@ -25,7 +25,7 @@ from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.clocks import with_clocks
 from proxy.monitoring.health.forecast import Forecast
 from proxy.monitoring.health.room_history import RoomHistory
-from proxy.monitoring.health.verdict import Level, Verdict, judge
+from proxy.monitoring.health.verdict import HealthVerdict, Level, judge
 from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.sites.watch import LinkReport, LinkWatch
@@ -76,7 +76,7 @@ _OF_NODES: Final = (
 class StoreFacts:
     """What the object store says of itself. `verdict` is on its devices alone."""
 
-    verdict: Verdict
+    verdict: HealthVerdict
     statistics: Mapping[int, Statistics | None]
     census: Census
     ring_problem: str
@@ -89,7 +89,7 @@ class StoreFacts:
 class Health:
     """One survey."""
 
-    verdict: Verdict
+    verdict: HealthVerdict
     """The worst of all, as the first line of `status`."""
     others: list[Finding]
     """What the verdict does not speak of."""
@@ -97,7 +97,7 @@ class Health:
     """All, the worst first."""
     unknown: frozenset[str]
     """Kinds, keys, and `KIND:ADDRESS` for the keys of one node, whose source did not answer."""
-    objects: Verdict
+    objects: HealthVerdict
     ring: RingHealth | None
     cloud: CloudHealth | None
     controllers: list[Controller]

@@ -22,7 +22,7 @@ from typing import Any, Final
 import structlog
 import trio
 
-from proxy.audit.log import WAITING_MAX, AuditLog, Entry
+from proxy.audit.log import WAITING_MAX, AuditEntry, AuditLog
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.processes.audit_spool import SOCKET_SUFFIX, SUFFIX, SpoolFile
@@ -43,7 +43,7 @@ class AuditCollector:
         self._woken = trio.Event()
         self._waiting_count = 0
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: AuditEntry) -> None:
         """Spool an entry of this process. If that is impossible, the entry goes to the process's log."""
         fields = asdict(entry.shortened())
         self._woken.set()
@@ -91,7 +91,7 @@ class AuditCollector:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 if os.fstat(file.fileno()).st_nlink:
                     *_, line, _incomplete = file.read().split(b"\n")
-                    await self._log.store(Entry.of(json.loads(line)), path.stem[-8:])
+                    await self._log.store(AuditEntry.of(json.loads(line)), path.stem[-8:])
                     path.unlink()  # noqa: ASYNC240 (quicker than a thread)
         except (PermissionError, IsADirectoryError, ValueError) as error:
             _set_aside(path, error)

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from ringstead.processes.liveness import SUPERVISOR, SilentService
 
 _OUTAGES: Final = {
@@ -100,7 +100,7 @@ def worst_first(findings: Sequence[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda finding: (-finding.level, ranks.get(finding.kind, len(ranks))))
 
 
-def with_findings(verdict: Verdict, findings: Sequence[Finding]) -> tuple[Verdict, list[Finding]]:
+def with_findings(verdict: HealthVerdict, findings: Sequence[Finding]) -> tuple[HealthVerdict, list[Finding]]:
     """The verdict on all of it, and the findings that its sentence leaves out, the worst first."""
     ordered = worst_first(findings)
     if not ordered or ordered[0].level <= verdict.level:

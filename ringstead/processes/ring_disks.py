@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
 from ringstead.processes.findings import Finding
@@ -100,7 +100,7 @@ def ring_findings(health: RingHealth | None) -> list[Finding]:
     ]
 
 
-def of_objects_only(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:
+def of_objects_only(verdict: HealthVerdict, findings: Sequence[Finding]) -> HealthVerdict:
     """The store's verdict, which must not say "all data" beside findings about the copies of disks."""
     if any(
         one.kind.startswith("single-copy") or (one.kind == "ring-disks" and one.level > Level.ATTENTION)

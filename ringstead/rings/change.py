@@ -246,7 +246,7 @@ class Progress:
 
 def progress(settings: ProxyConfig, generations: Generations, *, ask_replicator: bool = True) -> Progress:
     """As of now. Does not raise where the replicator does not answer; without `ask_replicator` it is not waited for."""
-    generations.look()
+    generations.poll()
     orders = generations.state.orders
     try:
         answer = ask(control_path(settings.socket_dir, "daemons"), "status", timeout_s=5.0) if ask_replicator else {}

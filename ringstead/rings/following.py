@@ -110,7 +110,7 @@ class RingFollower:
         return self.generations.problem or unwritable(self._folder)
 
     def _look(self, followers: Sequence[FollowsRings]) -> None:
-        changed = self.generations.look()
+        changed = self.generations.poll()
         local = self.local_devices()
         if changed or local != self._local:
             self._local = local

@@ -34,7 +34,7 @@ from proxy.monitoring.health.verdict import LOST_REMEDY
 from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.builder.memory import Memory
 from ring.builder.move_preview import preview
-from ring.builder.rebalance import Plan, Rebalance, make_plan, rebalance
+from ring.builder.rebalance import Rebalance, RebalancePlan, make_plan, rebalance
 from ring.builder.topology_file import Design
 from ring.device_classes import device_class, weight_of
 from ring.generations import GENERATIONS_MAX
@@ -252,7 +252,7 @@ def plan_step(
     now_min: int,
     epoch: int,
     seed: int | None = None,
-) -> tuple[Plan, Rebalance]:
+) -> tuple[RebalancePlan, Rebalance]:
     """The plan to a design, and the ring that starts it. `memory` is that of the newest ring. Raises as `make_plan`."""
     if start is Start.REPLACE:
         powers = rings[0].part_power, None

@@ -135,7 +135,7 @@ class StorageServer:
         """Of what runs for each device beside its committer."""
         self._ended: dict[str, trio.Event] = {}
         """Set when a device's committer has ended."""
-        self._looked_after: dict[str, trio.Event] = {}
+        self._maintenance_ended: dict[str, trio.Event] = {}
         """Set when a device's background work has ended."""
         self._engine: trio.Nursery | None = None
         self._front: trio.Nursery | None = None
@@ -187,7 +187,7 @@ class StorageServer:
             session.close()
         if name in self._scopes:
             self._scopes.pop(name).cancel()
-            await self._looked_after.pop(name).wait()
+            await self._maintenance_ended.pop(name).wait()
         committer = self._committers.pop(name)
         committer.stop()
         if name in self._ended:
@@ -274,10 +274,10 @@ class StorageServer:
     def _start_housekeeping(self, front: trio.Nursery, name: str) -> None:
         if self._housekeeping:
             scope = self._scopes[name] = trio.CancelScope()
-            ended = self._looked_after[name] = trio.Event()
-            front.start_soon(self._look_after, self._devices[name], self._committers[name], scope, ended)
+            ended = self._maintenance_ended[name] = trio.Event()
+            front.start_soon(self._maintain, self._devices[name], self._committers[name], scope, ended)
 
-    async def _look_after(
+    async def _maintain(
         self, device: Device, committer: GroupCommit, scope: trio.CancelScope, ended: trio.Event
     ) -> None:
         """A device's checkpoints and compaction, until it is removed."""

@@ -32,7 +32,7 @@ from storage_node.wire.connect import Opened, Peer, dial
 from storage_node.wire.fields import VALIDATORS, BeginWrite, OpenRead, PutBlobHeader, TransferEnd, wrong
 from storage_node.wire.frames import ANSWER_FRAME_BYTES_MAX, Buffer, FrameReader, ProtocolError, raw_header
 from storage_node.wire.handshake import HandshakeError, Purpose
-from storage_node.wire.operations import Entry, Found, Status, Written
+from storage_node.wire.operations import Found, ObjectEntry, Status, Written
 from storage_node.wire.settings import ClientSettings
 from storage_node.wire.transport import Transport, receive, send_all
 
@@ -158,13 +158,13 @@ class BulkPool:
             self._slow_count += 1
             self._places.release()
 
-    def look_after_paused(self) -> None:
+    def maintain_paused(self) -> None:
         """See to transfers that nobody goes on with. Called every moment."""
         for transfer in list(self.transfers):
             rested_s = trio.current_time() - transfer.rests_since_s
             if rested_s >= self.settings.bulk_slow_s:
                 transfer.make_way()
-            transfer.look_after(rested_s)
+            transfer.maintain(rested_s)
 
     def close_idle(self, older_than_s: float = 0.0) -> None:
         """Close what was not used for so long."""
@@ -181,7 +181,7 @@ class _Transfer:
         """When it last moved; infinity while it is at work."""
         self._use(connection)
 
-    def look_after(self, rested_s: float) -> None:
+    def maintain(self, rested_s: float) -> None:
         """Nobody has gone on with it for so long."""
 
     def make_way(self) -> None:
@@ -291,7 +291,7 @@ class BulkWrite(_Transfer):
         for block in blocks:
             self._unsent += block
         try:
-            self._look_for_failure()
+            self._check_for_failure()
             return self._push()
         except (OSError, ProtocolError) as error:
             self.failure = BulkFailed(Status.UNREACHABLE, f"{self._pool.peer.address}: {error}")
@@ -325,7 +325,7 @@ class BulkWrite(_Transfer):
                 break
         return not unsent and not transport.holds_output
 
-    def look_after(self, rested_s: float) -> None:
+    def maintain(self, rested_s: float) -> None:
         """Show the server that somebody is still there: with data of no length, which changes nothing."""
         if rested_s >= self._pool.settings.bulk_pause_s:
             if not self._unsent:
@@ -357,7 +357,7 @@ class BulkWrite(_Transfer):
         self._discard()
         await trio.lowlevel.checkpoint()
 
-    def _look_for_failure(self) -> None:
+    def _check_for_failure(self) -> None:
         """See, without waiting, whether the device has given up on the transfer."""
         data = self._transport.try_receive(_RECEIVE_BYTES)
         if data is not None:
@@ -387,7 +387,7 @@ class BulkRead(_Transfer):
         self._rest: OpenRead | None = None
         """What to ask for to go on, while it has no connection."""
         self._request: OpenRead | None = None
-        self.entry: Entry = _NOTHING
+        self.entry: ObjectEntry = _NOTHING
         """What is being read."""
 
     async def begin(self, request: OpenRead) -> Status:
@@ -409,7 +409,7 @@ class BulkRead(_Transfer):
             self._finish()
         return Status(found.status)
 
-    def look_after(self, rested_s: float) -> None:
+    def maintain(self, rested_s: float) -> None:
         """Give the connection back until the next `read`, which begins anew where this one stands."""
         if rested_s < self._pool.settings.bulk_pause_s or self._request is None:
             return
@@ -481,7 +481,7 @@ class BulkRead(_Transfer):
 
 
 _NO_DATA = raw_header(b"")
-_NOTHING = Entry(0, 0, True, 0, b"")
+_NOTHING = ObjectEntry(0, 0, True, 0, b"")
 
 
 async def open_write(pool: BulkPool) -> BulkWrite:

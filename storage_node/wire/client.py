@@ -19,12 +19,12 @@ each); direct sends in `submit` (a system call a request instead of one a turn);
 reconnect (the caller knows whether another device would do as well, and which writes may be repeated).
 
 Whether the device is *filled* (has all that it ever acknowledged) is known from the handshake on; while it is not, it is
-asked again every FILLING_LOOK_S. Answers come in order: what was answered before it was filled is heard before that.
+asked again every FILLING_POLL_S. Answers come in order: what was answered before it was filled is heard before that.
 The handshake does not say whether such a device is a replacement, so it counts as connected only after its first answer.
 
 What a device has may have been deleted where its directory was put back to an older state. So the first question on each
 connection is whether the device has come as far as is remembered of it (progress.py), and `old_copy` says what came of that;
-how far it is now is asked every PROGRESS_LOOK_S. Who knows more than this process can give it as `remembered`.
+how far it is now is asked every PROGRESS_POLL_S. Who knows more than this process can give it as `remembered`.
 
 Invariants: `on_answer` is called exactly once for each submit, with an answer of the operation's own type (see
 operations.py), possibly before submit returns; the bytes and the number of waiting requests are bounded.
@@ -102,8 +102,8 @@ from storage_node.wire.sockets import parse_address
 __all__ = ["BulkFailed", "BulkRead", "BulkWrite", "DeviceClient", "PutBlobHeader"]
 
 TIMEOUT_S = 5.0
-FILLING_LOOK_S = 1.0
-PROGRESS_LOOK_S = 10.0
+FILLING_POLL_S = 1.0
+PROGRESS_POLL_S = 10.0
 _ARRAY_OF_3 = b"\x93"
 _STEADY_S = 1.0
 """A connection that lasted this long was no failed attempt."""
@@ -194,7 +194,7 @@ class DeviceClient:
         """Of the device and of others that lay at its place before."""
         self._checked = False
         """The device has said whether it has come as far as that."""
-        self._look_tick = 0
+        self._poll_tick = 0
         """When to ask it again."""
         self.last_error = "not connected yet"
         """Why it is not connected, if it is not."""
@@ -459,7 +459,7 @@ class DeviceClient:
         self.version = opened.agreed.version
         self.filled = not opened.agreed.filling
         self.old_copy = opened.agreed.old_copy
-        self._look_tick = self._hub.ticks
+        self._poll_tick = self._hub.ticks
         self._heard_tick = self._hub.ticks
         self._pinged = False
         self._connection = Connection(
@@ -477,7 +477,7 @@ class DeviceClient:
         if self.version > 1 and self._connection is not None:  # start() may have found it closed
             self._check_progress(self._connection, opened.agreed.device_uuid)
         if opened.agreed.filling and self._connection is not None:
-            self._look_at_state(self._connection, self._hub.ticks)
+            self._poll_state(self._connection, self._hub.ticks)
 
     def _on_payload(self, payload: memoryview) -> None:
         self._heard_tick = self._hub.ticks
@@ -539,7 +539,7 @@ class DeviceClient:
             return
         silent_s = (now_tick - self._heard_tick) * TICK_S
         if self._usable is not None and self._waiting:
-            self._look_for_hang(connection, now_tick)
+            self._check_for_hang(connection, now_tick)
         if self._usable is None:
             if (now_tick - self._suspected_tick) * TICK_S > self._settings.suspect_s_max:
                 connection.close()
@@ -547,15 +547,15 @@ class DeviceClient:
         else:
             if silent_s > self._settings.ping_s - self._rest_s and not self._pinged:
                 self._ping(connection)
-            if self._looks(now_tick):
-                self._look_at_state(connection, now_tick)
-        self._pool.look_after_paused()
+            if self._poll_is_due(now_tick):
+                self._poll_state(connection, now_tick)
+        self._pool.maintain_paused()
         self._pool.close_idle(self._settings.bulk_idle_s)
 
-    def _looks(self, now_tick: int) -> bool:
+    def _poll_is_due(self, now_tick: int) -> bool:
         """Whether it is time to ask the device for its state."""
-        ago_s = (now_tick - self._look_tick) * TICK_S
-        return ago_s >= FILLING_LOOK_S and (not self.filled or (self.version > 1 and ago_s >= PROGRESS_LOOK_S))
+        ago_s = (now_tick - self._poll_tick) * TICK_S
+        return ago_s >= FILLING_POLL_S and (not self.filled or (self.version > 1 and ago_s >= PROGRESS_POLL_S))
 
     def _check_progress(self, connection: Connection, uuid: bytes) -> None:
         """Before anything else is asked: has the device come as far as is remembered of it?"""
@@ -576,7 +576,7 @@ class DeviceClient:
 
     def note_state(self, statistics: Statistics) -> None:
         """What the device has just said of itself. It need not be asked again so soon."""
-        self._look_tick = self._hub.ticks
+        self._poll_tick = self._hub.ticks
         self.filled = not statistics.filling
         self.old_copy = is_old_copy(statistics.filling)
         self._replacement_known = True
@@ -587,9 +587,9 @@ class DeviceClient:
         if self._checked:
             self.remembered.note(statistics.uuid, statistics.progress)
 
-    def _look_at_state(self, connection: Connection, now_tick: int) -> None:
+    def _poll_state(self, connection: Connection, now_tick: int) -> None:
         """Ask whether it is filled, and how far it has come."""
-        self._look_tick = now_tick
+        self._poll_tick = now_tick
 
         def on_answer(answer: FoundStatistics) -> None:
             found = answer.statistics
@@ -600,7 +600,7 @@ class DeviceClient:
         timeout_ticks = int(self._settings.ping_timeout_s / TICK_S) + 1
         self._send(connection, ROUTES[GetStatistics], GetStatistics(), on_answer, timeout_ticks)
 
-    def _look_for_hang(self, connection: Connection, now_tick: int) -> None:
+    def _check_for_hang(self, connection: Connection, now_tick: int) -> None:
         """Requests wait: has anything been heard since the oldest of them was sent?"""
         oldest = next(iter(self._waiting.values()))
         silent_s = (now_tick - max(self._heard_tick, oldest.sent_tick)) * TICK_S

@@ -50,7 +50,6 @@ from storage_node.wire.operations import (
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
-    Entry,
     ForgetCatalog,
     ForgetObject,
     ForgetRow,
@@ -76,6 +75,7 @@ from storage_node.wire.operations import (
     Locked,
     LockObject,
     MarkFilled,
+    ObjectEntry,
     Operation,
     PutCatalog,
     PutFragment,
@@ -182,11 +182,11 @@ pack: Callable[[object], bytes] = _packer.pack
 
 
 _PARTS: dict[type, tuple[type, ...]] = {
-    Locked: (Entry,),
-    Found: (Entry,),
+    Locked: (ObjectEntry,),
+    Found: (ObjectEntry,),
     FoundCatalog: (Catalog,),
     FoundRows: (Catalog, Row),
-    FoundEntries: (ListedEntry, Entry, Catalog),
+    FoundEntries: (ListedEntry, ObjectEntry, Catalog),
     FoundStatistics: (Statistics,),
 }
 """What messages are made of, where that is not plain values."""

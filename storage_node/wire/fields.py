@@ -43,7 +43,6 @@ from storage_node.wire.operations import (
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
-    Entry,
     ForgetCatalog,
     ForgetObject,
     ForgetRow,
@@ -70,6 +69,7 @@ from storage_node.wire.operations import (
     Locked,
     LockObject,
     MarkFilled,
+    ObjectEntry,
     PutCatalog,
     PutFragment,
     PutObject,
@@ -357,7 +357,7 @@ _FIELDS: dict[type, dict[str, str]] = {
         "stop": _optional(_COUNT),
     },
     TransferEnd: {"status": _STATUS, "detail": _DETAIL},
-    Entry: {
+    ObjectEntry: {
         "timestamp": _TIMESTAMP,
         "meta_timestamp": _TIMESTAMP,
         "deleted": _BOOL,
@@ -467,9 +467,9 @@ _ARRAYS: dict[type, type] = {PutRows: Row}
 
 _CONVERSIONS: dict[type, dict[str, str]] = {
     PutRows: {"rows": "tuple([new(Row, row) for row in {0}])"},
-    Locked: {"entry": "None if {0} is None else decode_Entry({0})"},
-    Found: {"entry": "None if {0} is None else decode_Entry({0})"},
-    FoundNewest: {"entry": "None if {0} is None else decode_Entry({0})"},
+    Locked: {"entry": "None if {0} is None else decode_ObjectEntry({0})"},
+    Found: {"entry": "None if {0} is None else decode_ObjectEntry({0})"},
+    FoundNewest: {"entry": "None if {0} is None else decode_ObjectEntry({0})"},
     FoundCatalog: {"catalog": "None if {0} is None else decode_Catalog({0})"},
     FoundRows: {
         "catalog": "None if {0} is None else decode_Catalog({0})",
@@ -528,10 +528,10 @@ def _decode_item(fields: object) -> Row | CommonPrefix:
     return DECODERS[Row](fields)  # type: ignore[no-any-return]
 
 
-def _decode_state(fields: object) -> Entry | Catalog:
+def _decode_state(fields: object) -> ObjectEntry | Catalog:
     if type(fields) is tuple and len(fields) == len(Catalog._fields):
         return DECODERS[Catalog](fields)  # type: ignore[no-any-return]
-    return DECODERS[Entry](fields)  # type: ignore[no-any-return]
+    return DECODERS[ObjectEntry](fields)  # type: ignore[no-any-return]
 
 
 def wrong(kind: str, fields: object) -> ProtocolError:

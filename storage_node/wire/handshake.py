@@ -73,7 +73,7 @@ class Purpose(IntEnum):
     """One transfer of object data at a time."""
 
 
-class Verdict(IntEnum):
+class HandshakeVerdict(IntEnum):
     """What the server says of a client's proof."""
 
     ACCEPTED = 0
@@ -270,10 +270,10 @@ class ClientHandshake:
         ):
             raise WrongKey("the server's verdict is not signed with this cluster's key")
         verdict, detail, device_uuid = decode_fields(signed, 3)
-        if type(detail) is not str or type(device_uuid) is not bytes or verdict not in list(Verdict):
+        if type(detail) is not str or type(device_uuid) is not bytes or verdict not in list(HandshakeVerdict):
             raise ProtocolError("a malformed verdict")
-        if verdict != Verdict.ACCEPTED:
-            raise _REFUSALS[Verdict(verdict)](detail)  # type: ignore[arg-type]
+        if verdict != HandshakeVerdict.ACCEPTED:
+            raise _REFUSALS[HandshakeVerdict(verdict)](detail)  # type: ignore[arg-type]
         if len(device_uuid) != UUID_BYTES:
             raise ProtocolError("a malformed verdict")
         self.agreed = Agreed(
@@ -292,10 +292,10 @@ _FILLING: Final = "filling"
 """The detail of a verdict that accepts, where the device is being filled."""
 _OLD_COPY: Final = "old copy"
 """The same where it was put back to an older state. Since version 2."""
-_REFUSALS: dict[Verdict, type[HandshakeError]] = {
-    Verdict.WRONG_KEY: WrongKey,
-    Verdict.UNKNOWN_DEVICE: UnknownDevice,
-    Verdict.BUSY: ServerBusy,
+_REFUSALS: dict[HandshakeVerdict, type[HandshakeError]] = {
+    HandshakeVerdict.WRONG_KEY: WrongKey,
+    HandshakeVerdict.UNKNOWN_DEVICE: UnknownDevice,
+    HandshakeVerdict.BUSY: ServerBusy,
 }
 
 
@@ -383,27 +383,29 @@ class ServerHandshake:
         if type(proof) is not bytes:
             raise ProtocolError("a malformed proof")
         if not hmac.compare_digest(proof, _proof(self._key, b"client", self._hello_bytes, self._challenge_bytes)):
-            return self._conclude(Verdict.WRONG_KEY, "the client does not have this cluster's key")
+            return self._conclude(HandshakeVerdict.WRONG_KEY, "the client does not have this cluster's key")
         name, uuid = hello.device_name, self._device_uuid(hello.device_name)
         if uuid is None:
-            return self._conclude(Verdict.UNKNOWN_DEVICE, f"no device {name!r} is served here")
+            return self._conclude(HandshakeVerdict.UNKNOWN_DEVICE, f"no device {name!r} is served here")
         if hello.device_uuid not in (b"", uuid):
             detail = f"device {name!r} has uuid {uuid.hex()} here, not {hello.device_uuid.hex()}"
-            return self._conclude(Verdict.UNKNOWN_DEVICE, detail)
+            return self._conclude(HandshakeVerdict.UNKNOWN_DEVICE, detail)
         if self._busy:
-            return self._conclude(Verdict.BUSY, self._busy)
+            return self._conclude(HandshakeVerdict.BUSY, self._busy)
         if not (self._version_min(name) or 0) <= self._version <= (self._version_max(name) or self._version):
-            return self._conclude(Verdict.BUSY, "the device was opened during the handshake")
+            return self._conclude(HandshakeVerdict.BUSY, "the device was opened during the handshake")
         filling, old_copy = self._filling(name), self._old_copy(name)
         if old_copy and self._version < 2:
-            return self._conclude(Verdict.BUSY, "the device was put back to an older state and is being compared")
+            return self._conclude(
+                HandshakeVerdict.BUSY, "the device was put back to an older state and is being compared"
+            )
         self.agreed = Agreed(
             self._version, name, uuid, Purpose(hello.purpose), hello.ring_epoch, filling, old_copy, hello.version_max
         )
-        return self._conclude(Verdict.ACCEPTED, _OLD_COPY if old_copy else _FILLING if filling else "", uuid)
+        return self._conclude(HandshakeVerdict.ACCEPTED, _OLD_COPY if old_copy else _FILLING if filling else "", uuid)
 
-    def _conclude(self, verdict: Verdict, detail: str, uuid: bytes = b"") -> bytes:
-        if verdict != Verdict.ACCEPTED:
+    def _conclude(self, verdict: HandshakeVerdict, detail: str, uuid: bytes = b"") -> bytes:
+        if verdict != HandshakeVerdict.ACCEPTED:
             self.error = _REFUSALS[verdict](detail)
         signed = pack((int(verdict), detail, uuid))
         return self._sign(b"verdict", signed, self._hello_bytes, self._challenge_bytes)

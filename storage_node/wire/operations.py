@@ -384,7 +384,7 @@ class Locked(NamedTuple):
     status: int
     """APPLIED (held; `entry` is there, `timestamp` is the wall clock in µs), LOCKED or NEWER (`timestamp`), or an error."""
     timestamp: int = 0
-    entry: Entry | None = None
+    entry: ObjectEntry | None = None
     detail: str = ""
 
 
@@ -494,7 +494,7 @@ ReadOperation: TypeAlias = (
 )
 
 
-class Entry(NamedTuple):
+class ObjectEntry(NamedTuple):
     """An object as one device has it."""
 
     timestamp: int
@@ -511,7 +511,7 @@ class Found(NamedTuple):
     """The answer to GetObject: FOUND (tombstones too: look at entry.deleted), MISSING, CORRUPT or an error."""
 
     status: int
-    entry: Entry | None = None
+    entry: ObjectEntry | None = None
     data: bytes | None = None
     """None unless asked for, and where the object is too large for a frame: then open a bulk read."""
     detail: str = ""
@@ -521,7 +521,7 @@ class FoundNewest(NamedTuple):
     """The answer to GetNewest: FOUND, MISSING, CORRUPT or an error."""
 
     status: int
-    entry: Entry | None = None
+    entry: ObjectEntry | None = None
     hash: bytes = b""
     """Of what was found: the object's own, or a version's; so is the key."""
     key: bytes = b""
@@ -603,7 +603,7 @@ class ListedEntry(NamedTuple):
 
     hash: bytes
     key: bytes
-    entry: Entry | Catalog
+    entry: ObjectEntry | Catalog
 
 
 class FoundEntries(NamedTuple):

@@ -6,12 +6,12 @@ from pathlib import Path
 
 from replicator.comparing.listing import HASH_LAST
 from storage_node.device.reads.reader import LocalReader
-from storage_node.wire.operations import HASH_BYTES, Catalog, Entry, FoundEntries, ListEntries, Space, Status
+from storage_node.wire.operations import HASH_BYTES, Catalog, FoundEntries, ListEntries, ObjectEntry, Space, Status
 
 
 def contents(
     path: Path, spaces: tuple[Space, ...] = (Space.OBJECT, Space.CONTAINER, Space.ACCOUNT)
-) -> dict[tuple[Space, bytes, bytes], Entry | Catalog]:
+) -> dict[tuple[Space, bytes, bytes], ObjectEntry | Catalog]:
     """A device's entries of these spaces, by space, hash and key."""
     reader = LocalReader(path)
     found = {}

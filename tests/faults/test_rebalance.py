@@ -20,7 +20,7 @@ from ringstead.processes.control import ask, control_path
 from ringstead.rings.change import Progress, progress
 from ringstead.rings.in_force import load_generations
 from storage_node.device.device import Device
-from storage_node.wire.operations import Entry, Space
+from storage_node.wire.operations import ObjectEntry, Space
 from tests.faults.devices import contents
 from tests.faults.workload import Worker, make_workers, until_acknowledged
 from tests.support.cluster import TestCluster
@@ -171,7 +171,7 @@ def misplaced(cluster: TestCluster) -> dict[bytes, dict[str, object]]:
     held: dict[tuple[Space, bytes, bytes], dict[str, object]] = {}
     for folder in (cluster.data / "devices").iterdir():
         for name, entry in contents(folder).items():
-            held.setdefault(name, {})[folder.name] = entry[:3] if isinstance(entry, Entry) else entry.digest
+            held.setdefault(name, {})[folder.name] = entry[:3] if isinstance(entry, ObjectEntry) else entry.digest
     return {
         key: states
         for (_, hash_, key), states in held.items()

@@ -21,9 +21,9 @@ from proxy.s3.signature import sigv4
 from storage_node.device.files import record
 from storage_node.wire import codec, frames
 from storage_node.wire.operations import (
-    Entry,
     Found,
     GetNewest,
+    ObjectEntry,
     PutObject,
     PutRow,
     PutRows,
@@ -144,7 +144,10 @@ _OPERATIONS = [
         GetNewest(bytes(16), b"/a/c/o", b"/a/v/o", True),
     )
 ]
-_ANSWERS = [Written(Status.APPLIED, 1 << 60, "größer"), Found(Status.FOUND, Entry(1, 1, False, 4, b"", False), b"data")]
+_ANSWERS = [
+    Written(Status.APPLIED, 1 << 60, "größer"),
+    Found(Status.FOUND, ObjectEntry(1, 1, False, 4, b"", False), b"data"),
+]
 
 TARGETS = {
     "head": Target(head, parse_head, _HEADS),

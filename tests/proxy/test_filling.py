@@ -30,7 +30,7 @@ from storage_node.wire.operations import ForgetObject, GetObject, GetStatistics,
 from tests.support.small_cluster import Node, SmallCluster, small_cluster
 
 ACCOUNT, CONTAINER, NAME = "a", b"c", b"n"
-LOOK_S = 10.0
+WAIT_S = 10.0
 
 
 @asynccontextmanager
@@ -56,7 +56,7 @@ async def emptied(*, local: bool) -> AsyncIterator[tuple[SmallCluster, Node, Nod
             gone, anew = (cluster.cluster.replicas[node.ring_device.id].reader for node in (whole, replaced))
             assert gone is not None
             assert anew is not None
-            with trio.fail_after(LOOK_S):
+            with trio.fail_after(WAIT_S):
                 while gone.opened or not anew.filling:
                     gone.read(GetStatistics())
                     anew.read(GetStatistics())
@@ -119,7 +119,7 @@ async def test_it_takes_writes_and_counts_once_it_is_filled(local: bool) -> None
         assert found is not None
         assert (await replica.client.call(MarkFilled("another"))).status == Status.NEWER
         assert (await replica.client.call(MarkFilled(found.filling))).status == Status.APPLIED
-        with trio.fail_after(LOOK_S):
+        with trio.fail_after(WAIT_S):
             while not (replica.filled and replica.client.filled):
                 await cluster.store.head_object(ACCOUNT, CONTAINER, NAME)
                 await trio.sleep(0.02)
@@ -160,7 +160,7 @@ async def test_a_device_that_was_put_back_shows_nothing_that_was_deleted(local: 
         await cluster.store.delete_object(ACCOUNT, CONTAINER, NAME)
         name_hash, key = cluster.cluster.ring.hash_key(b"/a/c/n"), b"/a/c/n"
         for replica in cluster.cluster.replicas.values():
-            with trio.fail_after(LOOK_S):  # a majority has taken the deletion: the third may still be about to
+            with trio.fail_after(WAIT_S):  # a majority has taken the deletion: the third may still be about to
                 while (found := await replica.client.call(GetObject(name_hash, key, False))).entry is None or (
                     not found.entry.deleted
                 ):
@@ -187,7 +187,7 @@ async def test_a_device_that_was_put_back_shows_nothing_that_was_deleted(local: 
             with pytest.raises(NoSuchObject):
                 await cluster.store.head_object(ACCOUNT, CONTAINER, NAME)
             assert await names(cluster) == ([], False)
-        with trio.fail_after(LOOK_S):  # the reads may have done without it, before it had answered anything
+        with trio.fail_after(WAIT_S):  # the reads may have done without it, before it had answered anything
             while not cluster.cluster.replicas[old.ring_device.id].old_copy:
                 await trio.sleep(0.01)
         assert not await put(cluster, Conditions(if_none_match=("*",)))

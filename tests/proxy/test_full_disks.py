@@ -186,7 +186,7 @@ async def test_a_lifecycle_rule_is_set_and_carried_out(fill):
         lifecycle = it.lifecycle()
         for day in (2, 4, 6):
             it.days_later(day)
-            await lifecycle.look()
+            await lifecycle.poll()
         assert (await names(it.store), lifecycle.statistics().failed) == ([], 0)
         await it.store.delete_container(ACCOUNT, b"c")
 

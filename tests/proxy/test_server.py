@@ -6,7 +6,7 @@ import pytest
 
 from proxy.http.message import Request, Response
 from proxy.identity.user_store import BytesBody
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from proxy.monitoring.metrics import Metrics
 from proxy.server import ProxyServer, host_of
 
@@ -122,7 +122,7 @@ def test_addresses_of_clients() -> None:
 )
 async def test_probes_for_minio(reason: str, level: Level, readable: bool, statuses: list[int]) -> None:
     """Each probe follows the worker or the cluster, and a bucket called minio keeps its other names."""
-    verdict = Verdict(level, "", "", "", 2, 3, None, readable)
+    verdict = HealthVerdict(level, "", "", "", 2, 3, None, readable)
     server = ProxyServer(swift, s3, Metrics("w1"), healthy=lambda: reason, cluster_health=lambda: verdict)
     probes = (b"live", b"ready", b"cluster", b"cluster/read", b"cluster?maintenance=true")
     assert [(await server.handle(request(b"/minio/health/" + probe))).status for probe in probes] == [*statuses, 501]

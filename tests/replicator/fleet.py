@@ -23,7 +23,6 @@ from storage_node.server.server import StorageServer
 from storage_node.timestamp import Clock, from_microseconds
 from storage_node.wire.operations import (
     Catalog,
-    Entry,
     Found,
     FoundCatalog,
     FoundDigests,
@@ -33,6 +32,7 @@ from storage_node.wire.operations import (
     GetObject,
     ListRows,
     Locked,
+    ObjectEntry,
     Row,
     Status,
     Written,
@@ -190,7 +190,7 @@ class Fleet:
         """Ids of the devices that are none."""
         return [number for number in self.served if number not in self.primaries(key)]
 
-    def entry(self, number: int, key: bytes) -> Entry | None:
+    def entry(self, number: int, key: bytes) -> ObjectEntry | None:
         """What a device holds of an object."""
         found = self.device(number).read(GetObject(self.hash(key), key, False))
         assert isinstance(found, Found)

@@ -11,7 +11,7 @@ from storage_node.wire.operations import (
     Catalog,
     DeleteCatalog,
     DeleteObject,
-    Entry,
+    ObjectEntry,
     PutCatalog,
     PutObject,
     PutRow,
@@ -72,7 +72,7 @@ def diverge(random: Random, fleet: Fleet) -> None:
             fleet.apply(number, update)
 
 
-def newest_objects(fleet: Fleet) -> dict[bytes, Entry]:
+def newest_objects(fleet: Fleet) -> dict[bytes, ObjectEntry]:
     """By the rule of reads: the latest data, of equal times the tombstone, then the latest metadata."""
     newest = {}
     for key in KEYS:
@@ -105,7 +105,7 @@ def latest_deletions(fleet: Fleet) -> dict[tuple[int, bytes], int]:
     return found
 
 
-def verify_objects(fleet: Fleet, wanted: dict[bytes, Entry]) -> None:
+def verify_objects(fleet: Fleet, wanted: dict[bytes, ObjectEntry]) -> None:
     """Every primary has exactly the newest, and can read it."""
     for key in KEYS:
         for number in fleet.primaries(key):
@@ -114,7 +114,7 @@ def verify_objects(fleet: Fleet, wanted: dict[bytes, Entry]) -> None:
             assert fleet.data(number, key) == (b"d" + entry_second(entry) if entry and not entry.deleted else None)
 
 
-def entry_second(entry: Entry) -> bytes:
+def entry_second(entry: ObjectEntry) -> bytes:
     """The number that the writer put into the data."""
     return b"%d" % (((entry.timestamp >> 12) - (at(0) >> 12)) // 1_000_000)
 

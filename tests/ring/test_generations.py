@@ -34,13 +34,13 @@ def test_a_new_ring_leaves_the_one_before_in_force(tmp_path: Path):
     install(path, ring_of(1))
     generations = Generations(path)
     assert epochs(generations) == [1]
-    assert not generations.look()
+    assert not generations.poll()
     install(path, ring_of(2, count=5))
-    assert generations.look()
+    assert generations.poll()
     assert generations.moving
     assert epochs(generations) == epochs(Generations(path)) == [2, 1]
     finish(path, 2)
-    assert generations.look()
+    assert generations.poll()
     assert epochs(generations) == [2]
     assert not generations.moving
 
@@ -51,7 +51,7 @@ def test_a_ring_that_was_copied_over_the_file_keeps_the_one_before(tmp_path: Pat
     install(path, ring_of(1))
     generations = Generations(path)
     save(path, ring_of(2))
-    assert generations.look()
+    assert generations.poll()
     assert epochs(generations) == [2, 1]
     assert epochs(Generations(path)) == [2, 1]
 
@@ -63,11 +63,11 @@ def test_what_is_no_newer_ring_of_this_cluster_changes_nothing(tmp_path: Path):
     generations = Generations(path)
     for wrong in (b"nonsense", ring_of(4, seed=2).dumps(), ring_of(2).dumps()):
         path.write_bytes(wrong)
-        assert not generations.look()
+        assert not generations.poll()
         assert generations.problem
         assert epochs(generations) == [3]
     save(path, ring_of(4))
-    assert generations.look()
+    assert generations.poll()
     assert generations.problem == ""
 
 
@@ -99,7 +99,7 @@ def test_what_is_settled_is_not_brought_back(tmp_path: Path):
     generations = Generations(path)
     finish(path, 3)  # another node's word: it has gone on to a third ring already
     save(path, ring_of(3))
-    assert generations.look()
+    assert generations.poll()
     assert epochs(generations) == [3]
     assert read_state(path).settled_epoch == 3
 

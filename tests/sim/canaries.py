@@ -17,7 +17,7 @@ from proxy.store.listings.containers import Containers
 from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import _Locks
 from ring.versions import SHARED_BYTES, VERSIONS_MARK
-from storage_node.wire.operations import Entry, ForgetObject, FoundEntries, ListedEntry, ListEntries, Space
+from storage_node.wire.operations import ForgetObject, FoundEntries, ListedEntry, ListEntries, ObjectEntry, Space
 from tests.sim.cluster import Machine, SimCluster
 from tests.sim.world import current
 
@@ -50,7 +50,7 @@ def one_is_enough() -> Iterator[None]:
         Placement.__init__ = original  # type: ignore[method-assign]
 
 
-def _each(machine: Machine, forgotten: Callable[[ListedEntry, Entry], bool]) -> None:
+def _each(machine: Machine, forgotten: Callable[[ListedEntry, ObjectEntry], bool]) -> None:
     """Forget objects of a device, as a janitor who asks nobody."""
     device = machine.device
     if device is None or device.fenced or device._batch is not None:
@@ -60,13 +60,13 @@ def _each(machine: Machine, forgotten: Callable[[ListedEntry, Entry], bool]) -> 
     chosen = [
         ForgetObject(listed.hash, listed.key, listed.entry.timestamp, listed.entry.meta_timestamp)
         for listed in found.entries
-        if isinstance(listed.entry, Entry) and forgotten(listed, listed.entry)
+        if isinstance(listed.entry, ObjectEntry) and forgotten(listed, listed.entry)
     ]
     if chosen:
         device.apply(chosen)
 
 
-def _janitor(cluster: SimCluster, machine: Machine, forgotten: Callable[[ListedEntry, Entry], bool]) -> None:
+def _janitor(cluster: SimCluster, machine: Machine, forgotten: Callable[[ListedEntry, ObjectEntry], bool]) -> None:
     async def clean_for_ever() -> None:
         while True:
             await trio.sleep(EVERY_S)
@@ -87,7 +87,7 @@ def forget_handoffs_early(cluster: SimCluster) -> None:
     """Each device forgets what does not belong on it, whether the primaries have it or not."""
     for machine in cluster.machines:
 
-        def astray(listed: ListedEntry, entry: Entry, number: int = machine.number) -> bool:
+        def astray(listed: ListedEntry, entry: ObjectEntry, number: int = machine.number) -> bool:
             partition = cluster.ring.partition(listed.hash)
             return number not in [device.id for device in cluster.ring.primaries(partition)]
 
@@ -125,7 +125,7 @@ def keep_the_newest_version_only(cluster: SimCluster) -> None:
     for machine in cluster.machines:
         newest: dict[bytes, bytes] = {}
 
-        def covered(listed: ListedEntry, entry: Entry, newest: dict[bytes, bytes] = newest) -> bool:
+        def covered(listed: ListedEntry, entry: ObjectEntry, newest: dict[bytes, bytes] = newest) -> bool:
             if VERSIONS_MARK not in listed.key or entry.deleted:
                 return False
             name = listed.hash[:SHARED_BYTES]

@@ -19,7 +19,6 @@ import trio
 from storage_node.device.device import Device
 from storage_node.errors import CorruptData
 from storage_node.wire.operations import (
-    Entry,
     ForgetObject,
     ForgetRow,
     FoundDigests,
@@ -29,6 +28,7 @@ from storage_node.wire.operations import (
     ListedEntry,
     ListEntries,
     ListRows,
+    ObjectEntry,
     Row,
     Space,
     Status,
@@ -211,7 +211,7 @@ def give_up_rotten(world: World, cluster: SimCluster) -> None:
         assert isinstance(found, FoundEntries)
         for listed in found.entries:
             entry = listed.entry
-            assert isinstance(entry, Entry)
+            assert isinstance(entry, ObjectEntry)
             if entry.deleted or _readable(machine.device, listed, entry):
                 continue
             for other in cluster.machines:
@@ -238,7 +238,7 @@ def unlist(cluster: SimCluster, key: bytes, timestamp: int) -> None:
                 machine.device.apply([ForgetRow(Space.CONTAINER, hash_, name, timestamp, row.sub_timestamp)])
 
 
-def _readable(device: Device, listed: ListedEntry, entry: Entry) -> bool:
+def _readable(device: Device, listed: ListedEntry, entry: ObjectEntry) -> bool:
     opened = device.open_read(listed.hash, listed.key, entry.timestamp)
     if isinstance(opened, Status):
         return False

@@ -14,7 +14,6 @@ from storage_node.wire.operations import (
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
-    Entry,
     ForgetCatalog,
     ForgetObject,
     ForgetRow,
@@ -39,6 +38,7 @@ from storage_node.wire.operations import (
     ListRows,
     Locked,
     LockObject,
+    ObjectEntry,
     PutCatalog,
     PutFragment,
     PutObject,
@@ -67,7 +67,7 @@ details = st.text(max_size=30)
 items = st.dictionaries(st.binary(max_size=20), st.tuples(st.binary(max_size=20), timestamps), max_size=4)
 locks = st.none() | timestamps
 
-entries = st.builds(Entry, timestamps, timestamps, st.booleans(), counts, blobs, st.booleans())
+entries = st.builds(ObjectEntry, timestamps, timestamps, st.booleans(), counts, blobs, st.booleans())
 catalogs = st.builds(Catalog, timestamps, timestamps, items, signed, signed, signed, hashes, timestamps, timestamps)
 rows = st.builds(Row, names, timestamps, timestamps, st.booleans(), counts, counts, blobs)
 statistics = st.builds(

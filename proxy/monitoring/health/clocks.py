@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from proxy.monitoring.health.names import listed
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from storage_node.cluster_time import ClockReport
 
 WRONG_S: Final = 5.0
@@ -45,7 +45,7 @@ def clock_problem(report: ClockReport) -> tuple[str, str]:
     return text, "set all clocks with NTP; until then deletion by age may be late and certificates are not renewed"
 
 
-def with_clocks(verdict: Verdict, report: ClockReport) -> Verdict:
+def with_clocks(verdict: HealthVerdict, report: ClockReport) -> HealthVerdict:
     """The verdict with the clocks' problem: as its first sentence if all else is well, else behind its detail."""
     text, remedy = clock_problem(report)
     details = [verdict.detail]

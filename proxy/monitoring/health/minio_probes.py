@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from proxy.http.message import Refusal, Request, Response
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 
 _LIVE: Final = b"/minio/health/live"
 _READY: Final = b"/minio/health/ready"
@@ -22,7 +22,7 @@ PATHS: Final = frozenset((_LIVE, _READY, _WRITES, _READS))
 _TEXT: Final = (b"Content-Type", b"text/plain; charset=utf-8")
 
 
-def answer(request: Request, worker_problem: str, verdict: Verdict | None) -> Response:
+def answer(request: Request, worker_problem: str, verdict: HealthVerdict | None) -> Response:
     """The answer to a request for one of PATHS. `worker_problem`: why this worker cannot serve; empty if it can."""
     if b"maintenance=true" in request.query:
         return Refusal(501, "maintenance=true is not supported; ask `ringstead status` before stopping a node", [_TEXT])
@@ -30,7 +30,7 @@ def answer(request: Request, worker_problem: str, verdict: Verdict | None) -> Re
     return Refusal(503, problem, [_TEXT]) if problem else Response(200, [])
 
 
-def _cluster_problem(path: bytes, verdict: Verdict | None) -> str:
+def _cluster_problem(path: bytes, verdict: HealthVerdict | None) -> str:
     if path == _READY:
         return ""
     if verdict is None:

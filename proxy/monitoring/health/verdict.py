@@ -51,7 +51,7 @@ PAIRS_OF_MAX: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HealthVerdict:
     """What there is to say of a cluster."""
 
     level: Level
@@ -94,7 +94,7 @@ def judge(
     unsettled: int = 0,
     problem: str = "",
     census: Census = NO_CENSUS,
-) -> Verdict:
+) -> HealthVerdict:
     """The verdict on a cluster with these rings in force (newest first) and its devices in these states.
 
     A device that is not in `devices` is down. `unsettled` counts partitions that the replicator knows to differ; `problem`
@@ -133,7 +133,7 @@ def judge(
         text = f"all data has {_copies(service)}{coded}" + (f", but {reason}" if reason else "")
     readable = not (service.silent or service.unsure or service.lost) and all(one.readable for one in layouts)
     room = room_of(rings[0], states)
-    return Verdict(
+    return HealthVerdict(
         level,
         text,
         remedy,

@@ -28,7 +28,7 @@ from proxy.monitoring.health.bodies import NO_CENSUS, BodyCounts, Census, Layout
 from proxy.monitoring.health.capacity import room_of
 from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.clocks import clock_problem, deletion_waits, with_clocks, wrong_clocks
-from proxy.monitoring.health.verdict import Verdict, judge
+from proxy.monitoring.health.verdict import HealthVerdict, judge
 from proxy.monitoring.node_metrics import GAUGE, Family, left_here
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
@@ -41,7 +41,7 @@ ASK_S: Final = 5.0
 """How often the devices are asked."""
 CENSUS_S: Final = 30.0
 """How often fragments are compared while all are there and no device changes."""
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 """How soon they are asked after a connection has come or gone."""
 
 
@@ -71,10 +71,10 @@ class HealthWatch:
         self._census = NO_CENSUS
         self._census_of: object = None
         self._census_s = -math.inf
-        self._of_devices: Verdict | None = None
+        self._of_devices: HealthVerdict | None = None
         """The verdict without the clocks."""
         self._logged_clocks: tuple[frozenset[str], bool] = frozenset(), False
-        self.verdict: Verdict | None = None
+        self.verdict: HealthVerdict | None = None
         """None until the devices were asked for the first time."""
 
     async def run(self, *, shown: bool = True) -> None:
@@ -82,12 +82,12 @@ class HealthWatch:
         while True:
             change = self._cluster.connectivity.upcoming
             try:
-                await self.look()
+                await self.poll()
             except Exception:  # a page that says less is no reason to serve nobody
                 log.exception("the cluster's state could not be judged")
-            await next_change(change, LOOK_S, ASK_S if shown else CENSUS_S)
+            await next_change(change, POLL_S, ASK_S if shown else CENSUS_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         rings = self._cluster.rings
         states = states_of(self._cluster, await ask_statistics(self._cluster))
         unsettled, problem = await trio.to_thread.run_sync(self._unsettled), self._problem()
@@ -137,7 +137,7 @@ class HealthWatch:
             log.info("deletion by age goes on")
 
     def families(self) -> list[Family]:
-        """The verdict as metrics; nothing before the first look."""
+        """The verdict as metrics; nothing before the first poll."""
         verdict = self.verdict
         if verdict is None:
             return []

@@ -248,9 +248,9 @@ class Expiration:
                 nursery.start_soon(settle, name, rule)
         return expired, failed
 
-    async def _settle(self, target: ObjectName, look_first: bool, until_us: int, take: Take) -> str | None:
+    async def _settle(self, target: ObjectName, check_first: bool, until_us: int, take: Take) -> str | None:
         """Delete an object if it has ended; -> by which rule. Raises StoreError, CorruptEntry."""
-        if look_first:
+        if check_first:
             newest = (
                 self._store.versions.newest(target)
                 if await self._keeps_versions(target)

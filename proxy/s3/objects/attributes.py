@@ -69,12 +69,12 @@ class Attributes:
         checksums: dict[int, Metadata] = {}
         if any(name.startswith("checksum:") for name in info.metadata):
 
-            async def look(pair: tuple[int, Segment]) -> None:
+            async def read_part(pair: tuple[int, Segment]) -> None:
                 number, segment = pair
                 part = await self._store.head_object(segment.account, segment.container, segment.name)
                 checksums[number] = unlocked(part, customer_key(call.headers)).metadata
 
-            await for_each(page, look, self._settings.part_concurrency)
+            await for_each(page, read_part, self._settings.part_concurrency)
         rows = "".join(
             f"<Part><PartNumber>{number}</PartNumber><Size>{segment.size_bytes}</Size>"
             f"{checksum_elements(checksums.get(number, {}), with_type=False)}</Part>"

@@ -212,11 +212,11 @@ class Multipart:
         found: dict[int, Metadata] = {}
         container = parts_container(upload.bucket)
 
-        async def look(part: Part) -> None:
+        async def fetch(part: Part) -> None:
             info = await self._store.head_object(upload.account, container, part.name)
             found[part.number] = (info if key is None else unlocked(info, key)).metadata
 
-        await for_each([part for part in parts if part.algorithm], look, self._settings.part_concurrency)
+        await for_each([part for part in parts if part.algorithm], fetch, self._settings.part_concurrency)
         return found
 
     # -------------------------------------------------------------------------------------------------------- listings
@@ -268,13 +268,13 @@ class Multipart:
         page = entries[: request.max_uploads]
         described: dict[bytes, ObjectInfo] = {}
 
-        async def look(entry: tuple[bytes, bytes] | bytes) -> None:
+        async def fetch(entry: tuple[bytes, bytes] | bytes) -> None:
             if not isinstance(entry, bytes):
                 upload = await self._uploads.find(call.account, call.bucket, *entry)
                 if upload is not None:
                     described[entry[1]] = upload.marker
 
-        await for_each(page, look, self._settings.part_concurrency)
+        await for_each(page, fetch, self._settings.part_concurrency)
         content = _render_uploads(call, request, page, len(entries) > len(page) > 0, described)
         return Response(200, [CONTENT_TYPE], document("ListMultipartUploadsResult", content))
 

@@ -103,7 +103,7 @@ class Unfinished:
         """Whether this machine has the first device of the bucket's markers that can be reached: it looks after them."""
         return lead_of(self._store, container_key(account, uploads_container(bucket))) is not None
 
-    async def tend(self, account: str, bucket: bytes, age_us: int, take: Take) -> Held:
+    async def maintain(self, account: str, bucket: bytes, age_us: int, take: Take) -> Held:
         """Abort what has had no new part for `age_us`, end what is complete, count the rest. Raises StoreError.
 
         Costs three reads where nothing has changed and nothing is due.
@@ -121,7 +121,7 @@ class Unfinished:
         if seen is not None and seen.state == state and self._now_us() - seen.idle_since_us < age_us:
             held = seen.held._replace(aborted=0)
         else:
-            found = await self._look(place, catalog, state, age_us, take)
+            found = await self._scan(place, catalog, state, age_us, take)
             held = found.held
             await self._record(account, bucket, stamp, held)
             self._seen.pop(place, None)
@@ -148,7 +148,7 @@ class Unfinished:
         ]
         return tuple(each and (each.row_count, each.size_bytes, each.newest_row_timestamp) for each in catalogs)
 
-    async def _look(
+    async def _scan(
         self, place: tuple[str, bytes], catalog: Catalog | None, state: tuple[object, ...], age_us: int, take: Take
     ) -> _Seen:
         """Look at every upload of a bucket."""

@@ -16,12 +16,12 @@ from ring.topology import Device
 from storage_node.fragments import BODY_ID_BYTES, PROTOCOL_OF_FRAGMENTS, fragment_key, record_key_of
 from storage_node.wire.operations import (
     Answer,
-    Entry,
     ForgetObject,
     FoundEntries,
     GetRings,
     ListedEntry,
     ListEntries,
+    ObjectEntry,
     Operation,
     Space,
     Status,
@@ -48,8 +48,8 @@ class Fragment(NamedTuple):
 def listed_fragment(replica: Replica, listed: ListedEntry) -> Fragment | None:
     """An entry of the space of fragments; None if it makes no sense."""
     entry = listed.entry
-    body = unpack_body(entry.meta) if isinstance(entry, Entry) else None
-    if not isinstance(entry, Entry) or body is None or body.id != listed.hash[:BODY_ID_BYTES]:
+    body = unpack_body(entry.meta) if isinstance(entry, ObjectEntry) else None
+    if not isinstance(entry, ObjectEntry) or body is None or body.id != listed.hash[:BODY_ID_BYTES]:
         return None
     if not body.is_valid or listed.hash[-1] >= width_of(body.group):
         return None

@@ -180,12 +180,12 @@ class GroupRepair:
                 if bodies is None:
                     spans += await self._surveyor.narrow(self._replicas, span)
                 for fragments in bodies or ():
-                    await self._tend(fragments, listed_s, redundancy_max, work, report)
+                    await self._maintain(fragments, listed_s, redundancy_max, work, report)
         except Unavailable:
             return None
         return report
 
-    async def _tend(
+    async def _maintain(
         self,
         fragments: Sequence[Fragment],
         listed_s: float,
@@ -203,7 +203,7 @@ class GroupRepair:
         due = plan.has_work and redundancy_max is not None and plan.redundancy <= redundancy_max and await work.step()
         if due and trio.current_time() - listed_s > STALE_S:
             for again in await list_bodies(self._replicas, Span.of_body(fragments[0].body.id)) or ():
-                await self._tend(again, float("inf"), redundancy_max, work, report)
+                await self._maintain(again, float("inf"), redundancy_max, work, report)
             return
         # What is left of a deleted body looks like a damaged one. A body that waits for its repair is checked then.
         suspicious = plan.redundancy < 0 or (not plan.has_work and (plan.vacant or plan.misplaced_count > 0))

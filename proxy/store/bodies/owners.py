@@ -30,7 +30,7 @@ from proxy.store.replicas.everyone import ANSWERED, UNLOCKED, ask_all
 from proxy.store.replicas.locking import version_of
 from proxy.store.replicas.newest import find_version
 from storage_node.fragments import body_id_of
-from storage_node.wire.operations import Entry, Found, FoundRings, GetObject, GetRings, Locked, LockObject, Status
+from storage_node.wire.operations import Found, FoundRings, GetObject, GetRings, Locked, LockObject, ObjectEntry, Status
 
 
 class Use(Enum):
@@ -88,11 +88,11 @@ async def _has_newest_ring(cluster: Cluster, replicas: Sequence[Replica]) -> boo
     return len(answers) == len(replicas) and all(ring.epoch <= cluster.ring.epoch for ring in held)
 
 
-def _names(entries: Sequence[Entry | None], fragment: Fragment) -> bool:
+def _names(entries: Sequence[ObjectEntry | None], fragment: Fragment) -> bool:
     return any(entry is not None and body_id_of(entry.meta) == fragment.body.id for entry in entries)
 
 
-async def _entries(cluster: Cluster, replicas: Sequence[Replica], fragment: Fragment) -> list[Entry | None]:
+async def _entries(cluster: Cluster, replicas: Sequence[Replica], fragment: Fragment) -> list[ObjectEntry | None]:
     question = GetObject(cluster.place(fragment.record_key).hash, fragment.record_key, False)
     return [answer.entry for _, answer in await ask_all(replicas, question, ANSWERED) if isinstance(answer, Found)]
 

@@ -25,7 +25,7 @@ from proxy.store.replicas.quorum import write_newest
 from proxy.store.version_names import is_version, null_row, position, versions_container
 from storage_node.wire.operations import PutRow, Row, Status
 
-_LOOKS_MAX = 16
+_READS_MAX = 16
 
 
 async def show_current(containers: Containers, target: ObjectName, unless_from: int = 0) -> bool:
@@ -37,7 +37,7 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
     cluster = containers.cluster
     placement = cluster.place(container_key(target.account, target.container))
     shown: tuple[bytes, int, int] | None = None
-    for _ in range(_LOOKS_MAX):
+    for _ in range(_READS_MAX):
         newest = await find_newest(cluster, target, data=False)
         entry = newest.entry
         state = _state(newest)

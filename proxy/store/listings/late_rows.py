@@ -34,7 +34,7 @@ from proxy.store.replicas.newest import Version, find_decided, find_version
 from proxy.store.replicas.quorum import WriteResult
 from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.version_names import is_version, own_name, without_null_row
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 NAMES_MAX: Final = 10_000
 RETRY_FIRST_S: Final = 1.0
@@ -222,7 +222,7 @@ def _entry_key(key: bytes) -> bytes:
     return without_null_row(ObjectName(*split_object_key(key))).key
 
 
-async def _list(store: Containers, version: Version, entry: Entry | None) -> bool:
+async def _list(store: Containers, version: Version, entry: ObjectEntry | None) -> bool:
     """Write the rows of `entry`, the newest or the replicated one of `version`."""
     if entry is None or version.degraded:
         return False

@@ -39,7 +39,7 @@ from proxy.store.replicas.quorum import read, shortage
 from proxy.store.replicas.upload import Upload
 from proxy.store.streams import EMPTY_BODY, VersionStream, looked_up_again, read_all
 from storage_node.wire.client import PutBlobHeader
-from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, Entry, Found, GetObject, PutObject, Status
+from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, Found, GetObject, ObjectEntry, PutObject, Status
 
 JSON: Final = "application/json"
 BYTES: Final = "application/octet-stream"
@@ -151,7 +151,7 @@ class StoredRecords:
         record = await self._fetch(version)
         content_type = object_info(entry).content_type if entry is not None and version.live else BYTES
 
-        def is_not_replaced(held: Entry | None) -> bool:
+        def is_not_replaced(held: ObjectEntry | None) -> bool:
             return _timestamp(held) <= record.timestamp or _etag(held) == record.etag
 
         return await self._write(name, record.data, content_type, is_not_replaced, record.timestamp)
@@ -182,7 +182,7 @@ class StoredRecords:
                 return choose(placement, newest.key, [pair for pair in same if pair[1].entry is not None], False)
         return None
 
-    async def _has_open_write(self, name: ObjectName, entry: Entry | None) -> bool:
+    async def _has_open_write(self, name: ObjectName, entry: ObjectEntry | None) -> bool:
         return await self._ballots.highest(name) > _timestamp(entry)
 
     async def _fetch(self, version: Version) -> Record:
@@ -225,7 +225,7 @@ class StoredRecords:
         name: ObjectName,
         data: bytes | None,
         content_type: str,
-        condition: Callable[[Entry | None], bool],
+        condition: Callable[[ObjectEntry | None], bool],
         above: int,
     ) -> Record:
         home = await self._container_timestamp(name)
@@ -252,10 +252,10 @@ class StoredRecords:
             await self._containers.create_container(name.account, name.container, {})
         return self._containers.container_timestamp(name.account, name.container)
 
-    async def _prepare(self, name: ObjectName, condition: Callable[[Entry | None], bool], timestamp: int) -> Hold:
+    async def _prepare(self, name: ObjectName, condition: Callable[[ObjectEntry | None], bool], timestamp: int) -> Hold:
         """Lock the record for a write that no earlier one can replace. Raises Contended, RecordChanged."""
 
-        def check(held: Entry | None) -> None:
+        def check(held: ObjectEntry | None) -> None:
             if not condition(held):
                 raise RecordChanged
 
@@ -293,9 +293,9 @@ class StoredRecords:
         return hold.timestamp
 
 
-def _etag(entry: Entry | None) -> str:
+def _etag(entry: ObjectEntry | None) -> str:
     return "" if entry is None or entry.deleted else object_info(entry).etag
 
 
-def _timestamp(entry: Entry | None) -> int:
+def _timestamp(entry: ObjectEntry | None) -> int:
     return 0 if entry is None else entry.timestamp

@@ -49,11 +49,11 @@ from storage_node.wire.operations import (
     DeleteByBallot,
     DeleteObject,
     DeleteReleased,
-    Entry,
     Found,
     GetObject,
     Locked,
     LockObject,
+    ObjectEntry,
     PutObject,
     Status,
     UnlockObject,
@@ -97,7 +97,7 @@ class Hold:
         """New metadata as they are written under this lock."""
         return with_ballot(meta) if self.by_ballot else meta
 
-    async def update(self, key: bytes, entry: Entry, meta: bytes) -> WriteResult:
+    async def update(self, key: bytes, entry: ObjectEntry, meta: bytes) -> WriteResult:
         """`commit` for new metadata of `entry`, which every holder had.
 
         A plain write does not wait for the lock. Where one has replaced the entry, the update counts as just before it.
@@ -180,7 +180,7 @@ class Busy(PreconditionFailed):
 async def hold_object(
     cluster: Cluster,
     key: bytes,
-    check: Callable[[Entry | None], None] | None,
+    check: Callable[[ObjectEntry | None], None] | None,
     draw: Callable[[], float] = random.random,
     time: DeviceTime | None = None,
     ballot: Ballot = Ballot.NONE,
@@ -227,7 +227,7 @@ async def hold_object(
     raise Busy
 
 
-async def _may_be_deleted(cluster: Cluster, key: bytes, newest: Entry | None) -> bool:
+async def _may_be_deleted(cluster: Cluster, key: bytes, newest: ObjectEntry | None) -> bool:
     """Whether a deletion has taken a ballot since this object last changed. Raises Unavailable."""
     if newest is None or newest.deleted:
         return False
@@ -248,7 +248,7 @@ class Contended(Exception):
         self.timestamp = timestamp
 
 
-async def try_hold(cluster: Cluster, key: bytes, timestamp: int, check: Callable[[Entry | None], None]) -> Hold:
+async def try_hold(cluster: Cluster, key: bytes, timestamp: int, check: Callable[[ObjectEntry | None], None]) -> Hold:
     """One attempt of `hold_object`, with the caller's timestamp. Raises what `check` raises, Contended, Unavailable.
 
     Primaries that lock too late are let go, so only those that were locked by now can take the write under the lock.
@@ -280,7 +280,7 @@ class _Locks:
         """Those of them that may have forgotten what they had: the lock holds there, what they say does not decide."""
         self.unheard = list(placement.primaries)
         """Those that have not answered."""
-        self._entries: list[tuple[Replica, Entry | None]] = []
+        self._entries: list[tuple[Replica, ObjectEntry | None]] = []
         self._clocks: list[int] = []
         self._needs_everyone = self._is_full = False
         self.newest_timestamp = 0
@@ -294,13 +294,13 @@ class _Locks:
         return self._placement.suffices(self.holders) and self._placement.informed(self.holders, self.filling)
 
     @property
-    def held(self) -> dict[Replica, Entry]:
+    def held(self) -> dict[Replica, ObjectEntry]:
         """What the holders have."""
         told = without_old_copies(self._placement, self._entries, self.filling)
         return {replica: entry for replica, entry in told if entry is not None}
 
     @property
-    def newest(self) -> Entry | None:
+    def newest(self) -> ObjectEntry | None:
         """The newest entry among the lock's holders."""
         return max(self.held.values(), key=version_of, default=None)
 

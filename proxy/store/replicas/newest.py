@@ -25,7 +25,7 @@ from proxy.store.replicas.quorum import Gather, read
 from proxy.store.replicas.write_back import NotReplicated, is_decided, version_of, write_back
 from storage_node.device.reads.reader import LocalReader
 from storage_node.fragments import body_id_of, same_data
-from storage_node.wire.operations import SMALL_BYTES_MAX, Answer, Entry, Found, GetObject, ReadOperation, Status
+from storage_node.wire.operations import SMALL_BYTES_MAX, Answer, Found, GetObject, ObjectEntry, ReadOperation, Status
 
 _FOUND = int(Status.FOUND)
 _WRITE_BACK_WAITS_S = (0.0, 0.02, 0.1)
@@ -38,16 +38,16 @@ class Version:
 
     placement: Placement
     key: bytes
-    entry: Entry | None
+    entry: ObjectEntry | None
     data: bytes | None
     sources: tuple[Replica, ...]
     degraded: bool
-    replicated: Entry | None = None
+    replicated: ObjectEntry | None = None
     """The newest entry that as many devices have reached as a write needs, handoffs included.
 
     Of the devices that were asked; it may be None if they all agree, except after a look with `newest`.
     """
-    undecided: Mapping[Replica, Entry] | None = None
+    undecided: Mapping[Replica, ObjectEntry] | None = None
     """What each device holds, if the result may rest on a failed write (write_back.py)."""
 
     @property

@@ -22,7 +22,7 @@ from proxy.store.replicas.upload import Upload
 from storage_node.device.writes.retention import refuses_copy, tombstone_copy
 from storage_node.fragments import same_data
 from storage_node.wire.client import BulkFailed, BulkRead, PutBlobHeader
-from storage_node.wire.operations import SMALL_BYTES_MAX, Entry, PutObject, Status, UpdateObject, WriteOperation
+from storage_node.wire.operations import SMALL_BYTES_MAX, ObjectEntry, PutObject, Status, UpdateObject, WriteOperation
 
 _TAKEN: Final = frozenset((Status.APPLIED, Status.MISSING, Status.NEWER))
 """A lock or a later write looks like a copy that is there already. The caller's next read tells them apart."""
@@ -36,12 +36,12 @@ class NotReplicated(Unavailable):
         self.key = key
 
 
-def version_of(entry: Entry) -> tuple[int, bool, int]:
+def version_of(entry: ObjectEntry) -> tuple[int, bool, int]:
     """What decides which of two entries is the newer."""
     return entry.timestamp, entry.deleted, entry.meta_timestamp
 
 
-def is_decided(placement: Placement, held: Mapping[Replica, Entry]) -> bool:
+def is_decided(placement: Placement, held: Mapping[Replica, ObjectEntry]) -> bool:
     """Whether a majority of the primaries holds the newest of these entries, or none of them is an object."""
     if all(entry.deleted for entry in held.values()):
         return True
@@ -49,7 +49,7 @@ def is_decided(placement: Placement, held: Mapping[Replica, Entry]) -> bool:
     return placement.suffices(replica for replica, entry in held.items() if version_of(entry) == newest)
 
 
-async def write_back(cluster: Cluster, placement: Placement, key: bytes, held: Mapping[Replica, Entry]) -> None:
+async def write_back(cluster: Cluster, placement: Placement, key: bytes, held: Mapping[Replica, ObjectEntry]) -> None:
     """Try to give the primaries the newest of these entries. The caller reads again to see whether that has worked.
 
     Raises InsufficientStorage if full devices refuse it.

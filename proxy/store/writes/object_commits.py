@@ -66,7 +66,7 @@ from proxy.store.replicas.write_back import NotReplicated
 from proxy.store.streams import EMPTY_BODY
 from proxy.store.version_names import is_version, own_name, position
 from storage_node.wire.client import PutBlobHeader
-from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, DeleteReleased, Entry, PutObject, Status
+from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, DeleteReleased, ObjectEntry, PutObject, Status
 
 HASH_IN_THREAD_BYTES: Final = 64 * 1024
 """MD5 of less than this takes less time than handing it to a thread and back."""
@@ -197,16 +197,16 @@ class Commits:
             hold.settle()
         return stamp, result
 
-    async def put_metadata(self, stored: ObjectName, pack: Callable[[ObjectInfo, int], bytes]) -> Entry | None:
+    async def put_metadata(self, stored: ObjectName, pack: Callable[[ObjectInfo, int], bytes]) -> ObjectEntry | None:
         """Give an object the metadata that `pack` makes under the lock; the new entry, whose row is not written.
 
         `pack` is also told the time by the devices' clocks. None: the object is deleted. Raises what `pack` raises,
         InsufficientStorage, Unavailable.
         """
         time, until_s = DeviceTime(), trio.current_time() + _CHANGE_PATIENCE_S
-        new: Entry | None = None
+        new: ObjectEntry | None = None
 
-        def check(entry: Entry | None) -> None:
+        def check(entry: ObjectEntry | None) -> None:
             nonlocal new
             if entry is not None and not entry.deleted and not (info := object_info(entry)).delete_marker:
                 new = entry._replace(meta=pack(info, time.now_us))
@@ -304,7 +304,7 @@ class Commits:
         return result
 
     async def put_held_tombstone(
-        self, target: ObjectName, check: Callable[[Entry | None, int], None]
+        self, target: ObjectName, check: Callable[[ObjectEntry | None, int], None]
     ) -> tuple[int, WriteResult]:
         """The same if `check` raises nothing about what is there, which nobody changes meanwhile.
 
@@ -411,7 +411,7 @@ class Commits:
             return await self._hold_versions(target, conditions)
         there: dict[int, bool] = {}
 
-        def check(entry: Entry | None) -> None:
+        def check(entry: ObjectEntry | None) -> None:
             info = _info_or_none(entry)
             if info is not None and not self._containers.is_home(target.account, target.container, _home_of(info)):
                 if info.timestamp not in there:
@@ -428,7 +428,7 @@ class Commits:
     async def _hold_versions(self, stored: ObjectName, conditions: Conditions) -> Hold:
         target = own_name(stored)
 
-        def check_null(entry: Entry | None) -> None:
+        def check_null(entry: ObjectEntry | None) -> None:
             check_write(Conditions(if_state=conditions.if_null_state), _info_or_none(entry))
 
         hold = await hold_object(self._cluster, target.key, None if conditions.if_null_state is None else check_null)
@@ -480,7 +480,7 @@ def _is_only_replica(conditions: Conditions) -> bool:
     )
 
 
-def _info_or_none(entry: Entry | None) -> ObjectInfo | None:
+def _info_or_none(entry: ObjectEntry | None) -> ObjectInfo | None:
     return None if entry is None or entry.deleted else object_info(entry)
 
 

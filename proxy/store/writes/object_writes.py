@@ -101,7 +101,7 @@ from proxy.store.writes.written_metadata import (
     with_times_of,
 )
 from storage_node.timestamp import wall_clock_us
-from storage_node.wire.operations import SMALL_BYTES_MAX, Entry
+from storage_node.wire.operations import SMALL_BYTES_MAX, ObjectEntry
 
 _CHANGE_ATTEMPTS = 4
 """At changing the metadata of an object that others delete and write meanwhile."""
@@ -395,7 +395,7 @@ class Writes:
         meta = pack_meta(UNLINKED if conditions.position else "", MARKER_TYPE, 0, metadata, home)
         noted = await self._leftover_segments.before_put(stored)
         timestamp, result = await self._commits.put_bytes(stored, b"", meta, conditions)
-        entry = Entry(timestamp, timestamp, False, 0, meta)
+        entry = ObjectEntry(timestamp, timestamp, False, 0, meta)
         degraded = await self._versions.list_written(stored, entry)
         await self._leftover_segments.after(stored.key, noted, result)
         info = replace(object_info(entry), version=version_id(stored))
@@ -429,7 +429,7 @@ class Writes:
         lockable = self._containers.last_settings(target).object_lock is not None
         if lockable or conditions or device_lock(info.metadata):
 
-            def check(entry: Entry | None, now_us: int) -> None:
+            def check(entry: ObjectEntry | None, now_us: int) -> None:
                 if entry is None or entry.deleted:  # only handoffs have it, or an earlier deletion has failed
                     check_deletion(info.metadata, now_us, bypass=bypass)
                 else:
@@ -576,7 +576,7 @@ class Writes:
     ) -> ObjectInfo:
         """List the object and forget what it replaced."""
         timestamp, result, noted, meta, manifest = written
-        entry = _new(Entry, (timestamp, timestamp, False, size_bytes, meta, manifest is not None))
+        entry = _new(ObjectEntry, (timestamp, timestamp, False, size_bytes, meta, manifest is not None))
         on_handoffs = (timestamp, 0) if result.degraded else None
         plain_row_sent = False
         try:

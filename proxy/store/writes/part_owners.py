@@ -38,12 +38,12 @@ from proxy.store.upload_names import UPLOAD_ID, etag_of_parts, initiated_us, mar
 from proxy.store.version_names import version_name, version_prefix, versions_container, without_null_row
 from storage_node.timestamp import TIMESTAMP_MAX, from_microseconds, microseconds
 from storage_node.wire.operations import (
-    Entry,
     Found,
     FoundNewest,
     GetNewest,
     GetObject,
     LockObject,
+    ObjectEntry,
     Status,
 )
 
@@ -140,11 +140,11 @@ class PartOwners:
             for key, entry in versions.items()
         }
 
-    async def _walk(self, target: ObjectName, before: int, since: int) -> dict[bytes, Entry]:
+    async def _walk(self, target: ObjectName, before: int, since: int) -> dict[bytes, ObjectEntry]:
         """The versions that any primary has with ids below `before`, down to the first one below `since`."""
         placement = self._cluster.place(target.key)
         behind, last = (self._cluster.place(version_name(target, bound).key).hash for bound in (before, since or 1))
-        versions: dict[bytes, Entry] = {}
+        versions: dict[bytes, ObjectEntry] = {}
         while behind <= last:
             question = GetNewest(placement.hash, target.key, version_prefix(target), False, behind)
             found = [

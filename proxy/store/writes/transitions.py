@@ -46,7 +46,7 @@ from proxy.store.version_names import version_id
 from proxy.store.writes.written_metadata import with_storage
 from storage_node.fragments import same_data
 from storage_node.wire.client import PutBlobHeader
-from storage_node.wire.operations import Entry, PutObject, Status
+from storage_node.wire.operations import ObjectEntry, PutObject, Status
 
 ATTEMPTS: Final = 3
 """At a version that others convert or lock meanwhile."""
@@ -162,7 +162,7 @@ class Transitions:
         if not all(map(stores_fragments, connected)):
             raise Unavailable("a device of this object has an older data format; run `ringstead upgrade finish`")
 
-    async def _relabel(self, order: _Order, entry: Entry, body: Body | None) -> None:
+    async def _relabel(self, order: _Order, entry: ObjectEntry, body: Body | None) -> None:
         hold, meta = await self._hold(order, entry, body)
         await _commit(hold.update(order.stored.key, entry, meta))
 
@@ -196,7 +196,7 @@ class Transitions:
             await upload.abort()
         return size_bytes
 
-    async def _commit_body(self, order: _Order, entry: Entry, upload: FragmentUpload) -> None:
+    async def _commit_body(self, order: _Order, entry: ObjectEntry, upload: FragmentUpload) -> None:
         key, policy = order.stored.key, upload.policy
         hold, meta = await self._hold(order, entry, upload.body)
         try:
@@ -211,7 +211,7 @@ class Transitions:
         record = PutObject(hold.placement.hash, key, entry.timestamp, meta, b"", False, hold.timestamp, hold.timestamp)
         await _commit(hold.commit(record))
 
-    async def _commit_replicas(self, order: _Order, entry: Entry, upload: Upload) -> None:
+    async def _commit_replicas(self, order: _Order, entry: ObjectEntry, upload: Upload) -> None:
         """A primary that misses this write still names the body, which then stays until the replicator has been there."""
         hold, meta = await self._hold(order, entry, None)
         placement = hold.placement
@@ -226,11 +226,11 @@ class Transitions:
                 raise _Changed
             raise shortage(result.statuses, result.detail, result.applied_primaries, placement.need)
 
-    async def _hold(self, order: _Order, entry: Entry, body: Body | None) -> tuple[Hold, bytes]:
+    async def _hold(self, order: _Order, entry: ObjectEntry, body: Body | None) -> tuple[Hold, bytes]:
         """Lock the record while it has the data of `entry`; the lock, and the new metadata. Raises _Changed."""
         newest, storage = entry, replace(order.storage, body=body)
 
-        def check(held: Entry | None) -> None:
+        def check(held: ObjectEntry | None) -> None:
             nonlocal newest
             if held is None or not same_data(held, entry) or not order.applies(info := object_info(held)):
                 raise _Changed

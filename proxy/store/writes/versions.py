@@ -46,7 +46,7 @@ from proxy.store.replicas.newest import Version, find_decided, find_version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.version_names import is_version, null_row, own_name, position, stored_name, version_name
 from storage_node.timestamp import from_microseconds
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 _PROMPT: Final = from_microseconds(60_000_000)
 _NULL_GAP: Final = from_microseconds(10)
@@ -104,7 +104,7 @@ class Versions:
             self._cluster, target, data=data, newest=certain, find=find_decided if certain else find_version
         )
 
-    async def list_written(self, stored: ObjectName, entry: Entry, *, current: bool = True) -> bool:
+    async def list_written(self, stored: ObjectName, entry: ObjectEntry, *, current: bool = True) -> bool:
         """List what was written under a name that `place` gave; whether handoffs were needed.
 
         Raises NoSuchContainer, Unavailable. `current`: it may be the newest version.

@@ -26,7 +26,7 @@ from starlette import routing
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from proxy.audit.log import Entry
+from proxy.audit.log import AuditEntry
 from proxy.identity.profiles import DEFAULT_PROJECT, ProjectRole
 from proxy.identity.scopes import in_role
 from proxy.identity.users import NotForProject, User
@@ -262,10 +262,10 @@ def dotted(version: Version) -> str:
     return f"{version[0]}.{version[1]}"
 
 
-def audit_entry(call: Call, api: str, status: int) -> Entry:
+def audit_entry(call: Call, api: str, status: int) -> AuditEntry:
     """What the audit log keeps of a request."""
     request = call.request
-    return Entry(
+    return AuditEntry(
         time_s=call.backend.clock(),
         user=call.user.full_name,
         project=call.project,

@@ -37,7 +37,7 @@ from storage_node.cluster_time import ClockReport
 
 if TYPE_CHECKING:
     from proxy.monitoring.health.capacity import Room
-    from proxy.monitoring.health.verdict import Verdict
+    from proxy.monitoring.health.verdict import HealthVerdict
     from proxy.sites.watch import LinkReport
     from ringstead.alerts.report import AlertReport
     from ringstead.health.controllers import Controller
@@ -71,7 +71,7 @@ class ClusterStatus:
     """What each daemon of this node tells of itself; empty when their process does not answer."""
     controller: dict[str, Any]
     """What the controller of servers and volumes does; empty where none answers."""
-    verdict: Verdict
+    verdict: HealthVerdict
     """What all this means for clients and data."""
     ring_problem: str
     """What keeps a node from following the ring; empty if nothing does."""
@@ -338,7 +338,7 @@ def _forecast_line(forecast: Forecast) -> str:
     return f"{forecast} ({growth}measured over {rough_duration(forecast.observed_s)})"
 
 
-def _verdict_json(verdict: Verdict) -> dict[str, Any]:
+def _verdict_json(verdict: HealthVerdict) -> dict[str, Any]:
     """For programs."""
     room = verdict.room
     return {

@@ -10,7 +10,7 @@ import click
 import numpy as np
 
 from ring.builder.files import State
-from ring.builder.rebalance import Plan, make_plan
+from ring.builder.rebalance import RebalancePlan, make_plan
 from ring.builder.topology_file import Design
 from ring.builder.what_if import Loss, Rates, Traffic, loss_of, traffic_of
 from ring.ring import NO_DEVICE, Ring
@@ -74,7 +74,7 @@ def plan(
     finish(EXIT_DONE if made.move_count or made.change.dropped else EXIT_WARNING)
 
 
-def _plan_json(made: Plan, traffic: Traffic, data: float) -> dict[str, Any]:
+def _plan_json(made: RebalancePlan, traffic: Traffic, data: float) -> dict[str, Any]:
     before = None if made.before is None else {"balance": made.before.balance, "dispersion": made.before.dispersion}
     return {
         "moves": traffic.moves,
@@ -98,7 +98,7 @@ def _plan_json(made: Plan, traffic: Traffic, data: float) -> dict[str, Any]:
     }
 
 
-def _print_plan(made: Plan, traffic: Traffic, data: float, rate: float, show_all: bool) -> None:
+def _print_plan(made: RebalancePlan, traffic: Traffic, data: float, rate: float, show_all: bool) -> None:
     total = made.design.settings.replica_total
     if made.before is None:
         click.echo(f"First placement: {count_text(total, 'replica')} get a device, no data moves.")

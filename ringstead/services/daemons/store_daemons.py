@@ -159,7 +159,7 @@ class StoreUploads:
         if not self._now_us():
             return None
         try:
-            return await self._unfinished.tend(*bucket, int(age_s * 1_000_000), take)
+            return await self._unfinished.maintain(*bucket, int(age_s * 1_000_000), take)
         except _NOT_NOW:
             return None
 

@@ -194,7 +194,7 @@ class _Following:
         known = self._any_addresses()
         if not known or any(name not in known for name in self._config.devices):
             await self._fetch_newer(EPOCH_MAX)
-            self._generations.look()
+            self._generations.poll()
         addresses = self.addresses()
         if not addresses:
             raise ConfigError(f"the ring has no device at node {self._config.node}")
@@ -214,7 +214,7 @@ class _Following:
             nursery.start_soon(self._fetch_for_ever)
             while True:
                 await next_poll(LOOK_S)
-                if self._generations.look() or self._failed:
+                if self._generations.poll() or self._failed:
                     await self._follow(server, devices, listeners, turn)
 
     async def _follow(

@@ -34,7 +34,7 @@ from storage_node.device.files.buffers import BufferPool
 from storage_node.device.files.disk import READ, WRITE_NEW, Disk, write_all
 from storage_node.device.files.log import PlaceGone
 from storage_node.errors import CorruptData, DeviceFull
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 CHUNK_BYTES = 256 * 1024
 READ_BYTES_MAX = 1024 * 1024
@@ -67,7 +67,7 @@ def chunk_count(size: int) -> int:
 class ObjectReader(Protocol):
     """One version of one object, open for reading. Stays readable while it is open, even when overwritten."""
 
-    entry: Entry
+    entry: ObjectEntry
 
     def read(self, start: int, stop: int) -> bytes | memoryview:
         """Bytes start <= i < stop (at most READ_BYTES_MAX of them, all inside the object), verified.
@@ -90,7 +90,7 @@ class InlineReader:
 
     __slots__ = ("_data", "entry")
 
-    def __init__(self, entry: Entry, data: bytes) -> None:
+    def __init__(self, entry: ObjectEntry, data: bytes) -> None:
         self.entry = entry
         self._data = data
 
@@ -116,7 +116,7 @@ class BlobReader:
         path: str,
         blob_id: bytes,
         checksum: int,
-        entry: Entry,
+        entry: ObjectEntry,
         on_rot: Callable[[OSError | None], None] = lambda _: None,
     ) -> None:
         """Open and verify the table; `on_rot` hears of bytes that turn out wrong later (and of the error, if they can't

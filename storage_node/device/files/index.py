@@ -45,7 +45,7 @@ import lmdb
 
 from storage_node.device.files.disk import overwrites_in_place
 from storage_node.device.files.record import BLOB, FLAG_DELETED, FLAG_MANIFEST, TOMBSTONE
-from storage_node.wire.operations import Catalog, Entry
+from storage_node.wire.operations import Catalog, ObjectEntry
 
 ROW_TAG = 0x10
 LONG_ROW_TAG = 0x18
@@ -119,9 +119,11 @@ class IndexedEntry(NamedTuple):
         """Whether the entry's data is a manifest."""
         return bool(self.flags & FLAG_MANIFEST)
 
-    def entry(self) -> Entry:
+    def entry(self) -> ObjectEntry:
         """What the outside is told of it."""
-        return Entry(self.timestamp, self.meta_timestamp, self.kind == TOMBSTONE, self.size, self.meta, self.manifest)
+        return ObjectEntry(
+            self.timestamp, self.meta_timestamp, self.kind == TOMBSTONE, self.size, self.meta, self.manifest
+        )
 
 
 def encode_entry(item: IndexedEntry) -> bytes:

@@ -31,7 +31,7 @@ from storage_node.device.files.index import (
 from storage_node.device.files.log import PlaceGone
 from storage_node.device.files.record import BLOB, CATALOG, ROW, SPACE_SHIFT, Record, decode
 from storage_node.errors import CorruptData
-from storage_node.wire.operations import Catalog, Entry, ListedEntry, Space
+from storage_node.wire.operations import Catalog, ListedEntry, ObjectEntry, Space
 
 if TYPE_CHECKING:
     from storage_node.device.reads.view import View
@@ -127,7 +127,7 @@ def audit_rows(view: View, operation: AuditRows) -> Audited:
     return Audited(count, read_bytes, tuple(findings), (), (), None)
 
 
-def _audit_object(view: View, hash_: bytes, value: bytes) -> tuple[bytes, Entry, str]:
+def _audit_object(view: View, hash_: bytes, value: bytes) -> tuple[bytes, ObjectEntry, str]:
     item = decode_entry(value)
     try:
         record = _record_of(view, value)

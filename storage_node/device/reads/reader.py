@@ -278,7 +278,7 @@ class LocalReader:
         recent: OpenEnvironment | None = None
         try:
             identity = read_identity(self._disk, layout.root)
-            self._look_whether_filled()
+            self._check_filled()
             recent = open_index(layout.recent_env, self._settings.recent_map_bytes, writable=False, durable=False)
             index = open_index(layout.index_env, self._settings.index_map_bytes, writable=False, durable=True)
         except (DeviceError, OSError, lmdb.Error) as error:
@@ -309,9 +309,9 @@ class LocalReader:
         if self._files() != self._parts.files:
             self.close()
         else:
-            self._look_whether_filled()
+            self._check_filled()
 
-    def _look_whether_filled(self) -> None:
+    def _check_filled(self) -> None:
         filling = read_filling(self._disk, self._layout.root)
         self.filling, self.old_copy, self.replacement = bool(filling), is_old_copy(filling), is_replacement(filling)
 

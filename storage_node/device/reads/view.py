@@ -56,7 +56,6 @@ from storage_node.wire.operations import (
     SMALL_BYTES_MAX,
     Answer,
     CommonPrefix,
-    Entry,
     Found,
     FoundCatalog,
     FoundDigests,
@@ -71,6 +70,7 @@ from storage_node.wire.operations import (
     ListedEntry,
     ListEntries,
     ListRows,
+    ObjectEntry,
     Row,
     Space,
     Status,
@@ -159,7 +159,8 @@ class View:
         if value[start:meta_start] != key:
             return Found(Status.REFUSED, detail=COLLISION)
         entry = _new(
-            Entry, (timestamp, meta_timestamp, kind == TOMBSTONE, size, value[meta_start:], flags & FLAG_MANIFEST != 0)
+            ObjectEntry,
+            (timestamp, meta_timestamp, kind == TOMBSTONE, size, value[meta_start:], flags & FLAG_MANIFEST != 0),
         )
         if not with_data or kind == TOMBSTONE or size > SMALL_BYTES_MAX:
             return _new(Found, (_FOUND, entry, None, ""))

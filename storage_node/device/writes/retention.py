@@ -28,7 +28,7 @@ from struct import Struct
 from typing import Final
 
 from storage_node.fragments import OBJECT_LOCK_BYTES, OBJECT_LOCK_MARK
-from storage_node.wire.operations import DeleteByBallot, DeleteObject, DeleteReleased, Entry
+from storage_node.wire.operations import DeleteByBallot, DeleteObject, DeleteReleased, ObjectEntry
 
 HOLD, COMPLIANCE = 1, 2
 BALLOT: Final = 4
@@ -102,7 +102,7 @@ def refuses_metadata(old: bytes, new: bytes, now_us: int, *, copy: bool) -> bool
     return is_weakened(old, new, now_us) and not (copy and lock_of(new)[0] & BALLOT)
 
 
-def refuses_copy(old: Entry, new: Entry, now_us: int) -> bool:
+def refuses_copy(old: ObjectEntry, new: ObjectEntry, now_us: int) -> bool:
     """Whether the object lock of `old` makes its device refuse a copy of the newer entry `new`."""
     if old.deleted or new.meta == BY_BALLOT:
         return False
@@ -111,7 +111,7 @@ def refuses_copy(old: Entry, new: Entry, now_us: int) -> bool:
     return is_kept(old.meta, now_us, released=is_released(new.meta, new.timestamp, old.meta_timestamp))
 
 
-def tombstone_copy(hash_: bytes, key: bytes, tombstone: Entry) -> DeleteObject | DeleteReleased | DeleteByBallot:
+def tombstone_copy(hash_: bytes, key: bytes, tombstone: ObjectEntry) -> DeleteObject | DeleteReleased | DeleteByBallot:
     """The operation that gives another device this tombstone."""
     if tombstone.meta == BY_BALLOT:
         return DeleteByBallot(hash_, key, tombstone.timestamp)

@@ -39,7 +39,7 @@ async def at_once(_):
     await trio.lowlevel.checkpoint()
 
 
-async def look(small, take=at_once):
+async def poll(small, take=at_once):
     """One look of a converter that has just started; its statistics."""
     converter = Converter(ConversionWork(small.store))
     for name in await converter.waiting():
@@ -69,7 +69,7 @@ async def test_objects_that_were_stored_during_an_outage_are_encoded_after_it(sm
         await put(small, name, DATA)
     await small.store.delete_object(ACCOUNT, BUCKET, names.pop())
     await put(small, b"small", b"x")
-    assert (await look(small)).converted == 0
+    assert (await poll(small)).converted == 0
     await small.start(*zone(small))
     converter = Converter(ConversionWork(small.store), ConverterSettings(interval_s=0.01))
     async with trio.open_nursery() as nursery:
@@ -95,9 +95,9 @@ async def test_the_sweep_finds_an_object_whose_writer_died_before_the_queue(smal
             await table.remove(row)
     async with running_peers(small) as peers:
         await Replicator(peers, small.cluster.clock, ReplicatorSettings(settle_s=0)).run_round()
-    assert (await look(small)).converted == 0
+    assert (await poll(small)).converted == 0
     assert await Converter(ConversionWork(small.store)).sweep()
-    assert (await look(small)).converted == 12
+    assert (await poll(small)).converted == 12
 
 
 async def test_a_bucket_converts_all_versions_but_those_with_a_class(small):
@@ -110,7 +110,7 @@ async def test_a_bucket_converts_all_versions_but_those_with_a_class(small):
     await small.store.delete_object(ACCOUNT, BUCKET, b"null")
     for policy in (CODED, None):
         await BucketConversions(small.store).start(ACCOUNT, BUCKET, policy)
-        assert (await look(small)).converted == 5
+        assert (await poll(small)).converted == 5
         done = await progress_of(small)
         assert (done.state(0), done.progress.checked_objects, done.progress.converted_bytes) == (
             "done",
@@ -135,14 +135,14 @@ async def test_a_paused_conversion_continues_on_another_converter(small, monkeyp
         if size_bytes and (await progress_of(small)).progress.checked_objects == 2:
             await conversions.steer(ACCOUNT, BUCKET, paused=True)
 
-    assert (await look(small, pause_after_two)).converted == 2
+    assert (await poll(small, pause_after_two)).converted == 2
     assert await Converter(ConversionWork(small.store)).sweep()
-    assert (await look(small)).converted == 0
+    assert (await poll(small)).converted == 0
     paused = await conversions.start(ACCOUNT, BUCKET, CODED)
     assert (paused.state(0), paused.share) == ("paused", 0.4)
     await conversions.steer(ACCOUNT, BUCKET, paused=False, bytes_per_s=10 * len(DATA))
     began_s = trio.current_time()
-    assert (await look(small)).converted == 3
+    assert (await poll(small)).converted == 3
     assert trio.current_time() - began_s >= 0.3
     done = await progress_of(small)
     assert (done.finished, done.progress.checked_objects, done.progress.converted_objects) == (True, 5, 5)
@@ -156,13 +156,13 @@ async def test_a_pass_with_failures_is_repeated(small):
     key = ObjectName(ACCOUNT, BUCKET, b"").key.rstrip(b"/")
     down = next(node for node in small.nodes.values() if node not in small.primaries(key))
     await small.stop(down)
-    await look(small)
+    await poll(small)
     failed = await progress_of(small)
     assert (failed.state(0), failed.progress.failed_passes) == ("retrying", 1)
     assert "a: too few devices are up for the storage policy coded" in failed.progress.problem
     await small.start(down)
     await conversions.steer(ACCOUNT, BUCKET, paused=False)
-    await look(small)
+    await poll(small)
     assert ((await progress_of(small)).state(0), await layout_of(small, b"a")) == ("done", CODED.layout)
 
 
@@ -176,7 +176,7 @@ async def test_uploads_that_outlast_a_conversion_are_not_left_behind(small):
         async def read(self):
             if not (piece := await super().read()):
                 await BucketConversions(small.store).start(ACCOUNT, BUCKET, CODED)
-                await look(small)
+                await poll(small)
             return piece
 
     slow = await small.store.put_object(ACCOUNT, BUCKET, b"slow", SlowBody(DATA), PutObjectRequest())
@@ -185,7 +185,7 @@ async def test_uploads_that_outlast_a_conversion_are_not_left_behind(small):
     await small.store.put_manifest(
         ACCOUNT, BUCKET, b"m", manifest, "e-1", len(DATA), PutObjectRequest(storage=REPLICATED)
     )
-    assert (await look(small)).converted == 2
+    assert (await poll(small)).converted == 2
     assert (await layout_of(small, b"slow"), await layout_of(small, b"1", container=PARTS)) == (CODED.layout,) * 2
 
 
@@ -198,9 +198,9 @@ async def test_a_stalled_converter_does_not_undo_a_later_conversion(small):
     async def stall(size_bytes):
         if size_bytes:
             await conversions.start(ACCOUNT, BUCKET, None)
-            await look(small)
+            await poll(small)
 
-    await look(small, stall)
+    await poll(small, stall)
     done = await progress_of(small)
     assert (done.finished, done.policy, await layout_of(small, b"a")) == (True, None, None)
 
@@ -211,5 +211,5 @@ async def test_the_conversion_of_a_deleted_bucket_is_forgotten(small):
     await small.store.delete_container(ACCOUNT, BUCKET)
     await make_bucket(small, None)
     assert await BucketConversions(small.store).all() == []
-    await look(small)
+    await poll(small)
     assert (await progress_of(small), (await small.store.settings(ACCOUNT, BUCKET)).storage_policy) == (None, None)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from proxy.store.entry import CorruptEntry, object_info, pack_manifest, pack_meta, unpack_manifest
 from proxy.store.model import Manifest, Segment
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 TEXT = st.text(max_size=20)
 SEGMENTS = st.builds(
@@ -42,14 +42,14 @@ def test_a_manifest_comes_back_as_it_was(segments: list[Segment], owned: bool) -
 @given(TEXT, TEXT, st.integers(0, 2**63), st.dictionaries(TEXT, TEXT, max_size=4))
 def test_metadata_comes_back_as_it_was(etag: str, kind: str, size: int, metadata: dict[str, str]) -> None:
     """Packing keeps etag, content type, size and every item."""
-    info = object_info(Entry(5, 7, False, 1, pack_meta(etag, kind, size, metadata)))
+    info = object_info(ObjectEntry(5, 7, False, 1, pack_meta(etag, kind, size, metadata)))
     assert (info.etag, info.content_type, info.size_bytes, info.metadata) == (etag, kind, size, metadata)
 
 
 def test_bytes_that_are_no_utf8_survive() -> None:
     """A header value in another encoding goes back to the client as it came."""
     value = b"\xe4\xff".decode("utf-8", "surrogateescape")
-    info = object_info(Entry(5, 7, False, 1, pack_meta("e", "t", 1, {"meta:x": value})))
+    info = object_info(ObjectEntry(5, 7, False, 1, pack_meta("e", "t", 1, {"meta:x": value})))
     assert info.metadata["meta:x"] == value
 
 
@@ -59,10 +59,10 @@ def test_garbage_is_told_as_such(data: bytes) -> None:
     with pytest.raises(CorruptEntry):
         unpack_manifest(data)
     with pytest.raises(CorruptEntry):
-        object_info(Entry(5, 7, False, 1, data))
+        object_info(ObjectEntry(5, 7, False, 1, data))
 
 
 def test_a_later_version_is_refused() -> None:
     """Metadata of a version that this proxy does not know is not guessed at."""
     with pytest.raises(CorruptEntry, match="version 9"):
-        object_info(Entry(5, 7, False, 1, b"\x95\x09\xa1e\xa1t\x01\x80"))
+        object_info(ObjectEntry(5, 7, False, 1, b"\x95\x09\xa1e\xa1t\x01\x80"))

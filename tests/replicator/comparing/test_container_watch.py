@@ -1,4 +1,4 @@
-"""Which containers changed since the last look."""
+"""Which containers changed since the last poll."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class DirectPeer(Peer):
 
 
 async def test_only_what_changed_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A look tells new and changed containers, once; with many of them it reads only the parts that changed."""
+    """A poll tells new and changed containers, once; with many of them it reads only the parts that changed."""
     monkeypatch.setattr(container_watch, "DIGESTS_FROM", 500)
     Device.create(tmp_path / "d", "d")
     device = Device.open(tmp_path / "d", settings=SMALL_DEVICE)
@@ -61,25 +61,25 @@ async def test_only_what_changed_is_told(tmp_path: Path, monkeypatch: pytest.Mon
         return key not in refuse
 
     watch = ContainerWatch(DirectPeer(device), Pace(1e6), note, 3600.0)
-    await watch.look()
+    await watch.poll()
     assert len(told) == len(set(told)) == 1000
     told.clear()
     for _ in range(3):
-        await watch.look()
+        await watch.poll()
     assert told == []
     before = watch.compared
-    await watch.look()
+    await watch.poll()
     assert watch.compared == before
 
     row = PutRow(Space.CONTAINER, hashes[7], b"x", clock.stamp(), 0, False, 1, 5, b"")
     assert device.apply([row])[0].status == Status.APPLIED
     refuse.add(b"/AUTH_a/7")
-    await watch.look()
+    await watch.poll()
     refuse.clear()
-    await watch.look()
+    await watch.poll()
     assert told == [b"/AUTH_a/7"] * 2
-    await watch.look()
-    await watch.look()
+    await watch.poll()
+    await watch.poll()
     assert told == [b"/AUTH_a/7"] * 2
     assert watch.compared - before < 100
     device.close()
@@ -103,14 +103,14 @@ async def test_every_container_is_told_again_in_time(
         return len(told) <= room
 
     watch = ContainerWatch(DirectPeer(device), Pace(1e9), note, 1000.0)
-    await watch.look()
+    await watch.poll()
     assert sorted(told) == sorted(keys)
     most = 0
     told.clear()
     for _ in range(100):
         await trio.sleep(10.0)
         before = len(told)
-        await watch.look()
+        await watch.poll()
         most = max(most, len(told) - before)
     assert set(told) == set(keys)
     assert len(told) <= 310, "hardly any twice"
@@ -119,10 +119,10 @@ async def test_every_container_is_told_again_in_time(
     told.clear()
     room = 0
     await trio.sleep(2000.0)
-    await watch.look()
+    await watch.poll()
     assert sorted(told) == sorted(keys)
     room = 1000
-    await watch.look()
+    await watch.poll()
     assert sorted(told) == sorted(keys * 2)
     device.close()
 
@@ -157,7 +157,7 @@ def test_parts_cover_what_changed_and_nothing_else(changes: list[tuple[bool, boo
 
 
 def test_without_an_earlier_look_everything_is_read() -> None:
-    """One look's digests say nothing of what changed before it."""
+    """One poll's digests say nothing of what changed before it."""
     digests = (bytes(16),) * 4
     assert changed_parts(digests, digests, ()) == [EVERYTHING]
     assert changed_parts(digests, digests, digests) == []

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replicator.copying.catalog_plan import (
-    Verdict,
+    CatalogVerdict,
     buried,
     is_live,
     join,
@@ -49,7 +49,7 @@ def test_agreement_wants_nothing():
     """Three equal replicas lack nothing."""
     plan = plan_catalog(dict.fromkeys(PRIMARIES, catalog(10, color=("red", 11))), PRIMARIES)
     assert plan is not None
-    assert (plan.verdict, plan.lacking, plan.rows_differ, plan.surplus) == (Verdict.JOIN, (), False, ())
+    assert (plan.verdict, plan.lacking, plan.rows_differ, plan.surplus) == (CatalogVerdict.JOIN, (), False, ())
     assert plan_catalog(dict.fromkeys(PRIMARIES, None), PRIMARIES) is None
 
 
@@ -74,7 +74,7 @@ def test_a_later_creation_wins_over_a_deletion():
     """Deleted and made anew: items of the former life do not come back."""
     plan = plan_catalog({0: catalog(10, 15), 1: catalog(20, 15), 2: catalog(10, old=("x", 11))}, PRIMARIES)
     assert plan is not None
-    assert plan.verdict is Verdict.JOIN
+    assert plan.verdict is CatalogVerdict.JOIN
     assert plan.joined == (Life(20, 15, 20), {})
     assert plan.lacking == (0, 2)
 
@@ -91,7 +91,7 @@ def test_a_deletion_that_a_majority_holds_stands():
     held = {0: catalog(10, 15), 1: catalog(10, 15), 2: catalog(10, rows=Rows(b"r" * 16, 1, 30))}
     plan = plan_catalog(held, PRIMARIES)
     assert plan is not None
-    assert (plan.verdict, plan.opponents) == (Verdict.DELETE, (2,))
+    assert (plan.verdict, plan.opponents) == (CatalogVerdict.DELETE, (2,))
 
 
 def test_a_deletion_that_only_one_holds_fails_where_it_was_used_since():
@@ -99,21 +99,21 @@ def test_a_deletion_that_only_one_holds_fails_where_it_was_used_since():
     for later in (catalog(10, rows=Rows(b"r" * 16, 1, 30)), catalog(10, item=("x", 16))):
         plan = plan_catalog({0: catalog(10, 15), 1: later, 2: catalog(10)}, PRIMARIES)
         assert plan is not None
-        assert plan.verdict is Verdict.RESTORE
+        assert plan.verdict is CatalogVerdict.RESTORE
 
 
 def test_a_deletion_in_doubt_waits_for_all_primaries():
     """With one of them away nothing is decided."""
     plan = plan_catalog({0: catalog(10, 15), 1: catalog(10, rows=ONE_ROW)}, PRIMARIES)
     assert plan is not None
-    assert plan.verdict is Verdict.WAIT
+    assert plan.verdict is CatalogVerdict.WAIT
 
 
 def test_a_deletion_in_doubt_is_decided_by_the_rows():
     """Nothing is later than it: what counts is whether a live row is left."""
     plan = plan_catalog({0: catalog(10, 15), 1: catalog(10, rows=ONE_ROW), 2: None}, PRIMARIES)
     assert plan is not None
-    assert plan.verdict is Verdict.ASK_ROWS
+    assert plan.verdict is CatalogVerdict.ASK_ROWS
     assert plan.rows_differ
 
 
@@ -125,7 +125,7 @@ def test_a_restored_catalog_keeps_its_metadata():
         {0: catalog(99, 15)._replace(meta=state.meta), 1: catalog(10, color=("red", 11)), 2: None}, PRIMARIES
     )
     assert after is not None
-    assert (after.verdict, after.joined) == (Verdict.JOIN, state)
+    assert (after.verdict, after.joined) == (CatalogVerdict.JOIN, state)
 
 
 def test_handoffs_that_hold_it_are_surplus():

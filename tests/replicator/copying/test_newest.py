@@ -6,19 +6,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replicator.copying.newest import Copy, Lack, plan_object, version_of
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 
 PRIMARIES = (0, 1, 2)
 
 
-def data(timestamp: int, meta_timestamp: int = 0) -> Entry:
+def data(timestamp: int, meta_timestamp: int = 0) -> ObjectEntry:
     """An object with that version."""
-    return Entry(timestamp, max(timestamp, meta_timestamp), False, 1, b"m")
+    return ObjectEntry(timestamp, max(timestamp, meta_timestamp), False, 1, b"m")
 
 
-def tombstone(timestamp: int) -> Entry:
+def tombstone(timestamp: int) -> ObjectEntry:
     """A deletion."""
-    return Entry(timestamp, timestamp, True, 0, b"")
+    return ObjectEntry(timestamp, timestamp, True, 0, b"")
 
 
 def test_agreement_is_settled():

@@ -109,16 +109,16 @@ async def test_an_upload_is_counted_until_it_is_finished() -> None:
     async with world() as it:
         upload_id = await begin(it.client)
         first = await send(it.client, upload_id, 1, FIRST)
-        await it.aborter.look()
+        await it.aborter.poll()
         assert await it.used() == (len(FIRST), 1, len(FIRST))
         last = await send(it.client, upload_id, 2, LAST)
-        await it.aborter.look()
+        await it.aborter.poll()
         size = len(FIRST + LAST)
         assert await it.used() == (size, 1, size)
         told = it.aborter.statistics()
         assert (told.uploads, told.upload_bytes, told.backlog) == (1, size, 0)
         assert (await finish(it.client, upload_id, [(1, first), (2, last)])).status == 200
-        await it.aborter.look()
+        await it.aborter.poll()
         assert (await it.used())[1:] == (0, 0)
         assert (it.aborter.statistics().uploads, it.aborter.statistics().aborted) == (0, 0)
         assert (await it.client("GET", "/bucket/key")).body == FIRST + LAST
@@ -131,13 +131,13 @@ async def test_only_what_got_no_part_for_seven_days_is_aborted() -> None:
         for key in (b"empty", b"key"):
             upload_id = await ago.create(it.account, b"bucket", key, "text/plain", {})
         await send(it.client, upload_id.decode(), 1, LAST)
-        await it.aborter.look()
+        await it.aborter.poll()
         assert (it.aborter.statistics().aborted, await it.uploads()) == (1, ["key"])
         it.time.ahead_us = 7 * DAY_US - 60_000_000
-        await it.aborter.look()
+        await it.aborter.poll()
         assert len(await it.parts()) == 1
         it.time.ahead_us = 7 * DAY_US
-        await it.aborter.look()
+        await it.aborter.poll()
         assert (it.aborter.statistics().aborted, await it.uploads()) == (2, [])
         assert await it.parts() == []
         assert (await it.used())[1:] == (0, 0)
@@ -157,7 +157,7 @@ async def test_what_a_deleted_bucket_leaves_is_removed() -> None:
                 assert (await it.on(store)("DELETE", "/bucket")).status == 204
 
             died = await dies_at_write(it.small, step, delete)
-            await it.aborter.look()
+            await it.aborter.poll()
             there = (await it.client("HEAD", "/bucket")).status == 200
             assert len(await it.parts()) == there, step
             assert (await it.used())[1] == there, step
@@ -182,7 +182,7 @@ async def test_who_dies_ending_an_upload_leaves_nothing(ends: str, monkeypatch: 
         it.time.ahead_us = 8 * DAY_US
         with trio.fail_after(30):
             while await it.uploads():
-                await it.aborter.look()
+                await it.aborter.poll()
         await StoreQueue(it.store, it.time).clear_leftovers(take)
         gets = [await it.client("GET", f"/bucket/key{number + 1}") for number in range(step)]
         objects = [answer.body for answer in gets if answer.status == 200]  # the auditor lists one whose row is missing

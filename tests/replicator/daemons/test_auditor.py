@@ -20,8 +20,8 @@ from storage_node.errors import NotADevice
 from storage_node.timestamp import from_microseconds
 from storage_node.wire.operations import (
     DeleteObject,
-    Entry,
     GetObject,
+    ObjectEntry,
     PutCatalog,
     PutObject,
     PutRow,
@@ -172,10 +172,10 @@ async def test_a_read_that_met_rot_has_it_mended_soon():
         rot(fleet, rotten, SMALL_DATA)
         assert fleet.device(rotten).read(GetObject(fleet.hash(KEY), KEY, True)).status == Status.CORRUPT
         auditor = auditor_of(fleet)
-        await auditor.look_at_suspects(peer_of(fleet, rotten))
+        await auditor.audit_suspects(peer_of(fleet, rotten))
         assert auditor.statistics().suspects == auditor.statistics().mended == 1
         assert fleet.data(rotten, KEY) == SMALL_DATA
-        await auditor.look_at_suspects(peer_of(fleet, rotten))
+        await auditor.audit_suspects(peer_of(fleet, rotten))
         assert auditor.statistics().suspects - auditor.statistics().rotten <= 1
 
 
@@ -187,7 +187,7 @@ async def test_false_alarms_change_nothing():
         with (fleet.served[number].path / "suspects").open("w") as file:
             file.write(f"{fleet.hash(KEY).hex()} {KEY.hex()}\n{bytes(16).hex()} {b'/gone/c/o'.hex()}\n")
         auditor = auditor_of(fleet)
-        await auditor.look_at_suspects(peer_of(fleet, number))
+        await auditor.audit_suspects(peer_of(fleet, number))
         assert (auditor.statistics().suspects, auditor.statistics().rotten) == (2, 0)
         assert fleet.digests(number) == before
 
@@ -317,7 +317,7 @@ async def test_what_a_client_wrote_before_it_was_gone_is_listed_at_once(monkeypa
         auditor = Auditor(fleet.peers, AuditorSettings(), relist=relist, now_us=lambda: NOW_US)
         fleet.device(primaries[-1]).note_last_writes([(fleet.hash(KEY), KEY), (fleet.hash(b"/a/c/x"), b"/a/c/x")])
         for _ in range(3):
-            await auditor.look_at_last_writes(peer_of(fleet, primaries[-1]))
+            await auditor.audit_last_writes(peer_of(fleet, primaries[-1]))
         assert asked == [KEY]
 
 
@@ -423,7 +423,7 @@ async def test_while_too_few_replicas_answer_nothing_is_listed():
 
 def test_rows_are_as_late_as_their_objects_or_not():
     """Data first, then metadata."""
-    entry = Entry(5, 7, False, 1, b"")
+    entry = ObjectEntry(5, 7, False, 1, b"")
     row = Row(b"o", 5, 0, False, 1, 1, b"")
     assert not lists(row, entry)
     assert lists(row._replace(sub_timestamp=7), entry)

@@ -46,7 +46,7 @@ async def test_replaced_and_deleted_bodies_are_freed_from_notes():
         await small.store.delete_object(ACCOUNT, BUCKET, b"deleted")
         with trio.fail_after(30):
             while len(places(small)) > 1 or node.collector.statistics().backlog:
-                await node.collector.look()
+                await node.collector.poll()
                 await trio.sleep(0.01)
         assert (node.collector.statistics().freed, node.collector.statistics().swept) == (2, 0)
         assert await get(small, b"kept") == some_bytes(MIB, 1)
@@ -79,7 +79,7 @@ async def test_no_fragment_remains_on_a_device_that_missed_the_deletion(holds_re
         await small.stop(away)
         await small.store.delete_object(ACCOUNT, BUCKET, b"o")
         async with daemon_node(small) as node:
-            await node.collector.look()
+            await node.collector.poll()
             await node.collector.sweep()
             await small.start(away)
             await node.notice(small)

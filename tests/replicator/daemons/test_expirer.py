@@ -86,12 +86,12 @@ def expirer_of(queue: Shards, clock: trio.testing.MockClock, **settings: float) 
 
 
 async def test_what_is_due_is_settled_and_nothing_else(autojump_clock: trio.testing.MockClock) -> None:
-    """More than a page of due rows in several shards are settled in one look; what is not due, and not here, stays."""
+    """More than a page of due rows in several shards are settled in one poll; what is not due, and not here, stays."""
     queue = Shards([0, 0, None])
     for shard in range(3):
         queue.rows[shard] = {item(NOW_S - number, f"{shard}/{number}") for number in range(-5, PAGE + 100)}
     expirer = expirer_of(queue, autojump_clock, objects_per_s_max=1e9)
-    await expirer.look()
+    await expirer.poll()
     assert [len(queue.rows[shard]) for shard in range(3)] == [5, 5, PAGE + 105]
     statistics = expirer.statistics()
     assert (statistics.deleted, statistics.backlog, statistics.looks) == (2 * (PAGE + 100), 0, 1)
@@ -101,7 +101,7 @@ async def test_a_delay_keeps_what_has_expired(autojump_clock: trio.testing.MockC
     """Such rows are no backlog."""
     queue = Shards([0], {0: {item(NOW_S - 99), item(NOW_S - 100)}})
     expirer = expirer_of(queue, autojump_clock, delay_s=100.0)
-    await expirer.look()
+    await expirer.poll()
     assert (queue.rows[0], expirer.statistics().backlog) == ({item(NOW_S - 99)}, 0)
 
 
@@ -157,22 +157,22 @@ async def test_what_another_node_settled_is_no_backlog(autojump_clock: trio.test
     row = item(NOW_S)
     queue = Shards([0], {0: {row}}, away={row})
     expirer = expirer_of(queue, autojump_clock)
-    await expirer.look()
+    await expirer.poll()
     assert expirer.statistics().backlog == 1
     queue.rows[0].clear()
-    await expirer.look()
+    await expirer.poll()
     assert expirer.statistics().backlog == 0
 
 
 async def test_most_looks_begin_a_little_before_now(autojump_clock: trio.testing.MockClock) -> None:
-    """The first look, and one every THOROUGH_S, begins at the beginning; one that can't read is made good."""
+    """The first poll, and one every THOROUGH_S, begins at the beginning; one that can't read is made good."""
     queue = Shards([0])
     expirer = expirer_of(queue, autojump_clock)
     queue.unreadable = True
-    await expirer.look()
+    await expirer.poll()
     queue.unreadable = False
     for _ in range(3):
-        await expirer.look()
+        await expirer.poll()
         await trio.sleep(THOROUGH_S / 2)
     assert [start_s for _, start_s, _ in queue.asked] == [0, NOW_S + int(THOROUGH_S / 2) - LOOK_BACK_S, 0]
 
@@ -203,15 +203,15 @@ async def test_early_rows_are_looked_at_again(autojump_clock: trio.testing.MockC
     row = item(NOW_S)
     queue = Shards([0], {0: {row}}, early={row})
     expirer = expirer_of(queue, autojump_clock)
-    await expirer.look()
+    await expirer.poll()
     assert (expirer.statistics().early, expirer.statistics().backlog) == (1, 0)
     queue.early.clear()
-    await expirer.look()
+    await expirer.poll()
     assert queue.rows[0] == set()
 
 
 async def test_empty_shards_of_other_nodes_are_seldom_read(autojump_clock: trio.testing.MockClock) -> None:
-    """A node's own are read at every look."""
+    """A node's own are read at every poll."""
     queue = Shards([0, 1])
     with trio.move_on_after(99):
         await expirer_of(queue, autojump_clock).run()

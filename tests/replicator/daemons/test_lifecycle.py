@@ -95,13 +95,13 @@ async def test_objects_that_were_there_before_the_rules_go() -> None:
             Rule("off", enabled=False, days=1),
         )
         lifecycle = it.lifecycle()
-        await lifecycle.look()
+        await lifecycle.poll()
         assert len(await names(it.store)) == 6
         it.days_later(1)
-        await lifecycle.look()
+        await lifecycle.poll()
         assert await names(it.store) == [b"keep", b"logs/1", b"logs/2", b"logs/large", b"tmp/b"]
         it.days_later(2)
-        await lifecycle.look()
+        await lifecycle.poll()
         assert await names(it.store) == [b"keep", b"logs/large", b"tmp/b"]
         told = lifecycle.statistics()
         assert told.expired == {f"{ACCOUNT}/c/scratch": 1, f"{ACCOUNT}/c/logs": 2}
@@ -124,26 +124,26 @@ async def test_versions_go_by_rules_of_their_own(monkeypatch: pytest.MonkeyPatch
                 if isinstance(item, ListedVersion)
             ]
 
-        async def look(days: int) -> None:
+        async def poll(days: int) -> None:
             it.days_later(days)
             it.store.cluster.clock.observe((it.time.now_us - MINUTE_US) << 12)
-            await lifecycle.look()
+            await lifecycle.poll()
 
         for size in (1, 2, 3):
             await put(it.store, b"a", PutObjectRequest(), b"x" * size)
         await put(it.store, b"b", PutObjectRequest(), b"x")
         await it.rule(Rule("old", days=1, noncurrent_days=2, newer_noncurrent_versions=1))
         lifecycle = it.lifecycle()
-        await look(1)
+        await poll(1)
         assert await names(it.store) == []
         assert await sizes() == [(b"a", -1), (b"a", 3), (b"a", 2), (b"a", 1), (b"b", -1), (b"b", 1)]
-        await look(2)
+        await poll(2)
         assert await sizes() == [(b"a", -1), (b"a", 3), (b"b", -1), (b"b", 1)]
-        await look(9)
+        await poll(9)
         assert await sizes() == [(b"a", -1), (b"a", 3), (b"b", -1), (b"b", 1)]
         await it.rule(Rule("all", noncurrent_days=2), Rule("markers", prefix="a", expired_delete_marker=True))
-        await look(10)
-        await look(11)
+        await poll(10)
+        await poll(11)
         assert await sizes() == [(b"b", -1)]
         told = lifecycle.statistics()
         assert told.expired == {f"{ACCOUNT}/c/old": 4, f"{ACCOUNT}/c/all": 2, f"{ACCOUNT}/c/markers": 1}
@@ -157,11 +157,11 @@ async def test_nothing_goes_early_by_a_clock_that_is_minutes_ahead() -> None:
         await it.rule(Rule("all", days=1))
         lifecycle = it.lifecycle()
         it.days_later(1, minutes=14)
-        await lifecycle.look()
+        await lifecycle.poll()
         assert await names(it.store) == [b"a"]
         it.days_later(1, minutes=15)
         assert lifecycle.statistics().backlog == 1
-        await lifecycle.look()
+        await lifecycle.poll()
         assert await names(it.store) == []
 
 
@@ -220,20 +220,20 @@ async def test_a_restart_goes_on_where_it_was(tmp_path: Path, monkeypatch: pytes
             await put(it.store, b"%d" % number, PutObjectRequest())
         await it.rule(Rule("all", days=9))
         first = it.lifecycle(path)
-        monkeypatch.setattr(first, "settings", LifecycleSettings(interval_s=0.0))  # a page a look
-        await first.look()
-        await first.look()
+        monkeypatch.setattr(first, "settings", LifecycleSettings(interval_s=0.0))  # a page a poll
+        await first.poll()
+        await first.poll()
         assert 0 < first.statistics().rows < 7
         second = it.lifecycle(path)
-        await second.look()
+        await second.poll()
         assert first.statistics().rows + second.statistics().rows == 7
         assert second.statistics().walks == 1
         third = it.lifecycle(path)
-        await third.look()
+        await third.poll()
         assert third.statistics().rows == 0
         path.write_text('{"version": 1, "walks": [[1]]}')
         fourth = it.lifecycle(path)
-        await fourth.look()
+        await fourth.poll()
         assert fourth.statistics().rows == 7
 
 
@@ -246,10 +246,10 @@ async def test_unfinished_uploads_end_by_their_rule() -> None:
             await send(s3, await begin(s3, key), 1, LAST, key)
         await it.store.update_container(account, b"bucket", {LIFECYCLE: pack((Rule("r", prefix="in/", abort_days=1),))})
         lifecycle = it.lifecycle()
-        await lifecycle.look()
+        await lifecycle.poll()
         assert lifecycle.statistics().aborted == {}
         it.days_later(1)
-        await lifecycle.look()
+        await lifecycle.poll()
         assert lifecycle.statistics().aborted == {f"{account}/bucket/r": 1}
         assert (await s3("GET", "/bucket", query="uploads")).texts("Upload/Key") == ["out/b"]
 

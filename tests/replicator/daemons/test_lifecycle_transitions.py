@@ -59,15 +59,15 @@ async def test_objects_move_on_their_day_and_still_expire_on_theirs(it):
         Rule("b", tags=(("kind", "cold"),), transitions=AFTER_A_DAY),
     )
     lifecycle = daemon(it)
-    await lifecycle.look()
+    await lifecycle.poll()
     assert await classes(it) == [""] * 4
     it.days_later(1)
-    await lifecycle.look()
+    await lifecycle.poll()
     assert await classes(it) == ["GLACIER", "", "", "GLACIER"]
     info, data = await it.store.read_object(ACCOUNT, b"c", b"a/large")
     assert (info.storage.body.layout, data) == (COLD.layout, DATA)
     it.days_later(2)
-    await lifecycle.look()
+    await lifecycle.poll()
     assert await names(it.store) == [b"b/other", b"b/tagged"]
     told = lifecycle.statistics()
     assert told.transitioned == {f"{ACCOUNT}/c/a": 1, f"{ACCOUNT}/c/b": 1}
@@ -84,7 +84,7 @@ async def test_the_newest_noncurrent_versions_stay(it, monkeypatch):
         await put(it.store, name, PutObjectRequest(), b"x")
     await it.rule(Rule("r", above_bytes=0, noncurrent_transitions=(Transition("GLACIER", 1, newer_versions=1),)))
     it.days_later(1)
-    await daemon(it).look()
+    await daemon(it).poll()
     assert await classes(it) == ["", "", "GLACIER", "GLACIER"] * 2
 
 

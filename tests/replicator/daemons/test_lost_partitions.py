@@ -87,7 +87,7 @@ async def test_no_write_slips_in_when_replacements_connect() -> None:
         lost: list[bool] = []
         notify = small.cluster.connectivity.notify
 
-        def look() -> None:
+        def poll() -> None:
             if placement.suffices(one for one in placement.primaries if one.reachable):
                 lost.append(placement.lost)
             notify()
@@ -95,7 +95,7 @@ async def test_no_write_slips_in_when_replacements_connect() -> None:
         for node in nodes:
             shutil.rmtree(node.path)
             Device.create(node.path, node.ring_device.name, replacement=True)
-        small.cluster.connectivity.notify = look
+        small.cluster.connectivity.notify = poll
         await small.start(*nodes)
         assert set(lost) == {True}
 

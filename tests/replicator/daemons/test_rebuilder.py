@@ -283,7 +283,7 @@ async def test_a_surplus_copy_stays_while_the_other_is_damaged(size_bytes):
         rot(small, first, 0)
         await node.rebuilder.run_round()
         assert len(all_fragments(small)) == 7
-        await node.auditor.look_at_suspects(node.peers.by_id[first.replica.device.id])
+        await node.auditor.audit_suspects(node.peers.by_id[first.replica.device.id])
         assert node.auditor.statistics().mended == 1
         async with daemon_node(small, writer=3) as again:
             await again.rebuilder.run_round()

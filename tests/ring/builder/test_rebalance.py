@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from ring.builder.check import CheckError
 from ring.builder.memory import Memory, MemoryFileError, dumps, loads
-from ring.builder.rebalance import Plan, RebalanceError, check_steps, make_plan, rebalance
+from ring.builder.rebalance import RebalanceError, RebalancePlan, check_steps, make_plan, rebalance
 from ring.builder.topology_file import Design
 from ring.ring import NO_DEVICE, Ring
 from ring.topology import Device, Topology
@@ -213,7 +213,7 @@ def test_a_plan_is_the_same_every_time():
     memory = first(design)
     grown = with_devices(design, devices(13))
 
-    def table(plan: Plan) -> bytes:
+    def table(plan: RebalancePlan) -> bytes:
         return plan.change.after.tobytes()
 
     assert table(make_plan(grown, memory, 0)) == table(make_plan(grown, memory, 0))

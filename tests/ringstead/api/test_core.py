@@ -14,7 +14,7 @@ import trustme
 from hypothesis import example, given, strategies
 from starlette.routing import Router
 
-from proxy.audit.log import Entry
+from proxy.audit.log import AuditEntry
 from proxy.http.listeners import open_listeners
 from proxy.store.listings.row_table import RowTable
 from ringstead.api.app import OPENSTACK_APIS
@@ -145,7 +145,9 @@ async def test_the_audit_log_does_not_search_for_old_entries_at_each_write(tmp_p
     monkeypatch.setattr(RowTable, "page", lambda *arguments: searches.append(arguments) or page(*arguments))
     async with served_api(tmp_path, with_cloud=False) as api:
         for later_s, count in ((0, 1), (1, 1), (59, 1), (60, 2)):
-            entry = Entry(time_s=2e9 + later_s, user="u", project="p", client="c", action="a", target="t", status=200)
+            entry = AuditEntry(
+                time_s=2e9 + later_s, user="u", project="p", client="c", action="a", target="t", status=200
+            )
             await api.backend.audit.record(entry)
             assert len(searches) == count
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import click
 import pytest
 
-from proxy.audit.log import Entry
+from proxy.audit.log import AuditEntry
 from ringstead.cli import cli
 from ringstead.commands.audit import kinds
 from ringstead.commands.audit.arguments import arguments_text
@@ -43,7 +43,9 @@ def spooled(tmp_path, monkeypatch):
     monkeypatch.setenv("SUDO_USER", "ann")
     (folder := tmp_path / "data/run").mkdir(parents=True)
     (tmp_path / "data/cluster.key").touch()
-    return lambda: [Entry.of(json.loads(path.read_text().splitlines()[-1])) for path in sorted(folder.glob("*.audit"))]
+    return lambda: [
+        AuditEntry.of(json.loads(path.read_text().splitlines()[-1])) for path in sorted(folder.glob("*.audit"))
+    ]
 
 
 def run_new_command(function):

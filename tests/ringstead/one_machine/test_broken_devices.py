@@ -12,7 +12,7 @@ import pytest
 
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
-from storage_node.wire.client import PROGRESS_LOOK_S
+from storage_node.wire.client import PROGRESS_POLL_S
 from tests.conftest import ClusterFactory
 from tests.ringstead.one_machine.test_up import swift
 from tests.support.cluster import TestCluster
@@ -121,7 +121,7 @@ def test_a_restored_device_brings_nothing_back(make_cluster: ClusterFactory) -> 
     wait_for(cluster, lambda: shown(cluster, "z1d1")["object_count"] != before)
     wait_for(cluster, lambda: not any(shown(cluster, name)["tombstone_count"] for name in names))
     # By then every proxy and daemon has asked how far the device has come. Tombstones are kept for weeks, not for a second.
-    asked_s = monotonic() + PROGRESS_LOOK_S + 2
+    asked_s = monotonic() + PROGRESS_POLL_S + 2
     wait_for(cluster, lambda: monotonic() > asked_s)
 
     cluster.kill("storage", hold=True)

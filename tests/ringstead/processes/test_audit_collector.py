@@ -10,17 +10,17 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from proxy.audit.log import AUDIT_LOG, AuditLog, Entry
+from proxy.audit.log import AUDIT_LOG, AuditEntry, AuditLog
 from proxy.store.listings.row_table import RowTable
 from ringstead.processes import audit_collector
 from ringstead.processes.audit_collector import AuditCollector
 from ringstead.processes.audit_spool import SpoolFile
 from tests.support.small_cluster import small_cluster
 
-ENTRY = Entry(time_s=4e9, user="ann", project="p", client="c", action="a", target="t", status=200)
+ENTRY = AuditEntry(time_s=4e9, user="ann", project="p", client="c", action="a", target="t", status=200)
 
 
-async def stored(small) -> list[Entry]:
+async def stored(small) -> list[AuditEntry]:
     return (await AuditLog(small.store).search("", "", 10))[0]
 
 

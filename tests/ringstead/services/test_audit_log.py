@@ -7,12 +7,12 @@ import httpx
 import pytest
 from botocore.exceptions import ClientError
 
-from proxy.audit.log import AuditLog, Entry
+from proxy.audit.log import AuditEntry, AuditLog
 from ringstead.commands.access import with_store
 from tests.support.waiting import until
 
 
-def entries(cluster, words: str) -> list[Entry]:
+def entries(cluster, words: str) -> list[AuditEntry]:
     """Oldest first."""
     until(lambda: not list(cluster.data.glob("run/*.audit")), "the spool is empty")
     return with_store(cluster.data, None, lambda store: AuditLog(store).search(words, "", 100))[0][::-1]

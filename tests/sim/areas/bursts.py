@@ -30,7 +30,16 @@ from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import ROW_SUCCESS
 from proxy.store.store import ObjectStore
-from storage_node.wire.operations import DeleteObject, Entry, GetObject, PutObject, PutRow, PutRows, Status, Written
+from storage_node.wire.operations import (
+    DeleteObject,
+    GetObject,
+    ObjectEntry,
+    PutObject,
+    PutRow,
+    PutRows,
+    Status,
+    Written,
+)
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.bodies import Body, content
 from tests.sim.clients import Action, Clients
@@ -268,9 +277,9 @@ def _shape(shape: Shape, random: Random) -> Shape:
 def _entries_are_believed() -> AbstractContextManager[object]:
     written_since = reader.PendingReader._written_since
 
-    async def believe(self: reader.PendingReader, key: bytes, timestamp: int) -> tuple[Entry, bool, bool]:
+    async def believe(self: reader.PendingReader, key: bytes, timestamp: int) -> tuple[ObjectEntry, bool, bool]:
         found, _, degraded = await written_since(self, key, timestamp)
-        return found or Entry(timestamp, timestamp, False, 1, pack_meta("0" * 32, "t", 1, {}, 0)), True, degraded
+        return found or ObjectEntry(timestamp, timestamp, False, 1, pack_meta("0" * 32, "t", 1, {}, 0)), True, degraded
 
     return patch.object(reader.PendingReader, "_written_since", believe)
 

@@ -29,7 +29,7 @@ from proxy.store.streams import BytesBody
 from replicator.copying.objects import Manner
 from storage_node.cluster_time import TOLERANCE_US, LocalTime, MajorityClock, MajorityTime
 from storage_node.timestamp import PULL_US_MAX, Clock, microseconds
-from storage_node.wire.operations import Entry, Found, GetObject
+from storage_node.wire.operations import Found, GetObject, ObjectEntry
 from tests.proxy.s3.client import Answer
 from tests.sim.area import MILD, SPLITS, Area, Canary, small
 from tests.sim.clients import Action
@@ -184,7 +184,7 @@ class Workload(WebClients):
         if isinstance(answer, Answer) and succeeded(answer):
             self._uploads.append((path, answer.texts("UploadId")[0]))
 
-    def _entries(self, key: bytes) -> list[Entry]:
+    def _entries(self, key: bytes) -> list[ObjectEntry]:
         """What the devices that run hold of an object."""
         question = GetObject(self._cluster.ring.hash_key(key), key, False)
         answers = [machine.device.read(question) for machine in self._cluster.machines if self._serves(machine)]

@@ -24,7 +24,7 @@ from ring.layouts import Groups
 from storage_node.device.writes.decide import Decider
 from storage_node.device.writes.retention import without_lock
 from storage_node.fragments import BODY_ID_BYTES, is_fragment
-from storage_node.wire.operations import Entry, FoundEntries, ListedEntry, ListEntries, Space, Status, Written
+from storage_node.wire.operations import FoundEntries, ListedEntry, ListEntries, ObjectEntry, Space, Status, Written
 from tests.sim.cluster import SimCluster
 from tests.sim.faults import DESTRUCTIVE
 from tests.sim.world import SMALL_BYTES_MAX, Unsettled, Violation, current
@@ -128,10 +128,10 @@ class Devices:
         for body_id, copies in self._fragments().items():
             raise Unsettled(f"everything is deleted, but not the fragments {sorted(copies)} of {body_id.hex()}")
 
-    def _records(self) -> dict[bytes, dict[int, Entry]]:
-        held: dict[bytes, dict[int, Entry]] = defaultdict(dict)
+    def _records(self) -> dict[bytes, dict[int, ObjectEntry]]:
+        held: dict[bytes, dict[int, ObjectEntry]] = defaultdict(dict)
         for machine, listed in self._listed(Space.OBJECT):
-            assert isinstance(listed.entry, Entry)
+            assert isinstance(listed.entry, ObjectEntry)
             held[listed.key][machine] = listed.entry
         return held
 
@@ -151,7 +151,7 @@ class Devices:
                 yield from ((machine.number, listed) for listed in found.entries)
 
 
-def _servable(entries: Mapping[int, Entry], down_count: int) -> Iterator[Entry]:
+def _servable(entries: Mapping[int, ObjectEntry], down_count: int) -> Iterator[ObjectEntry]:
     """The entries with bytes that fewer than two devices have replaced. A device that is down may have."""
     for entry in dict.fromkeys(entries.values()):
         later_count = sum(version_of(other) > version_of(entry) for other in entries.values())

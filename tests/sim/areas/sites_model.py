@@ -17,7 +17,7 @@ from proxy.store.model import TAGGING, ObjectInfo
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replica_marks import data_provenance
 from proxy.store.version_names import own_name, version_id
-from storage_node.wire.operations import Entry, FoundEntries, ListEntries, Space
+from storage_node.wire.operations import FoundEntries, ListEntries, ObjectEntry, Space
 from tests.sim.cluster import SimCluster
 from tests.sim.web import Credentials
 from tests.sim.world import Violation
@@ -106,7 +106,7 @@ class Site:
         """The oldest first."""
         return [held for held in self.live if held.key == key]
 
-    def look(self, entries: dict[bytes, Counter[Entry]]) -> None:
+    def look(self, entries: dict[bytes, Counter[ObjectEntry]]) -> None:
         """Note what the devices hold. Raises Violation if a lock has weakened that no client here has touched."""
         self.live = []
         for stored, counts in entries.items():
@@ -136,7 +136,7 @@ class Site:
 
 def look_at_devices(cluster: SimCluster, sites: list[Site]) -> bool:
     """Bring the sites up to date; whether every device could be read."""
-    entries: dict[bytes, Counter[Entry]] = {}
+    entries: dict[bytes, Counter[ObjectEntry]] = {}
     read_count = 0
     for machine in cluster.machines:
         process = machine.processes.get("storage")
@@ -146,7 +146,7 @@ def look_at_devices(cluster: SimCluster, sites: list[Site]) -> bool:
         assert isinstance(found, FoundEntries)
         read_count += 1
         for listed in found.entries:
-            assert isinstance(listed.entry, Entry)
+            assert isinstance(listed.entry, ObjectEntry)
             entries.setdefault(listed.key, Counter())[listed.entry] += 1
     for site in sites:
         site.look(entries)

@@ -13,7 +13,7 @@ from math import inf
 from proxy.store.entry import unpack_manifest
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.upload_names import parts_container, uploads_container
-from storage_node.wire.operations import Entry, FoundEntries, GetObject, ListEntries, Space
+from storage_node.wire.operations import FoundEntries, GetObject, ListEntries, ObjectEntry, Space
 from tests.sim.cluster import SimCluster
 from tests.sim.world import Unsettled, Violation
 
@@ -72,20 +72,20 @@ class Devices:
             if of_uploads and key not in named and not all(entry.deleted for entry in entries.values()):
                 raise Unsettled(f"nothing needs {key!r}")
 
-    def _entries(self) -> dict[bytes, dict[int, Entry]]:
+    def _entries(self) -> dict[bytes, dict[int, ObjectEntry]]:
         """Each key's entry on each device that runs."""
-        held: dict[bytes, dict[int, Entry]] = {}
+        held: dict[bytes, dict[int, ObjectEntry]] = {}
         for machine in self._cluster.machines:
             if machine.device is not None:
                 found = machine.device.read(ListEntries(Space.OBJECT, bytes(16), None, 10_000))
                 assert isinstance(found, FoundEntries)
                 assert not found.truncated
                 for _, key, entry in found.entries:
-                    assert isinstance(entry, Entry)
+                    assert isinstance(entry, ObjectEntry)
                     held.setdefault(key, {})[machine.number] = entry
         return held
 
-    def _manifests(self, held: dict[bytes, dict[int, Entry]]) -> Iterator[tuple[bytes, int, list[bytes]]]:
+    def _manifests(self, held: dict[bytes, dict[int, ObjectEntry]]) -> Iterator[tuple[bytes, int, list[bytes]]]:
         """Key, timestamp and parts of the manifests that a majority has not replaced. A device that is down may have."""
         ring, machines = self._cluster.ring, self._cluster.machines
         for key, entries in held.items():

@@ -41,12 +41,12 @@ from storage_node.wire.operations import (
     NAMED_ROWS_MAX,
     PENDING_PREFIX,
     Catalog,
-    Entry,
     Found,
     FoundRows,
     GetObject,
     GetRows,
     ListRows,
+    ObjectEntry,
     PutRow,
     Row,
 )
@@ -197,7 +197,7 @@ class PendingReader:
         ]
         return resolved
 
-    async def _written_since(self, key: bytes, timestamp: int) -> tuple[Entry | None, bool, bool]:
+    async def _written_since(self, key: bytes, timestamp: int) -> tuple[ObjectEntry | None, bool, bool]:
         """Find the object's newest write from `timestamp` on that may have been acknowledged.
 
         Returns that write or None, whether a majority has it, and whether too few replicas answered.
@@ -230,7 +230,7 @@ def _has_versions(pages: Iterable[FoundRows]) -> bool:
     return bool(versioning_of({decode_text(name): decode_text(value) for name, (value, _) in items if value}))
 
 
-def _row_of(name: bytes, entry: Entry) -> Row:
+def _row_of(name: bytes, entry: ObjectEntry) -> Row:
     if entry.deleted or (info := object_info(entry)).delete_marker:
         return Row(name, entry.timestamp, 0, True, 1, 0, b"")
     return Row(name, entry.timestamp, info.changed_timestamp, False, 1, info.size_bytes, payload_of(info))

@@ -8,7 +8,7 @@ from typing import Final
 import orjson
 from starlette.responses import Response, StreamingResponse
 
-from proxy.audit.log import KEPT_DAYS, Entry
+from proxy.audit.log import KEPT_DAYS, AuditEntry
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.tables import PAGE_ROWS
 from ringstead.api.console.frame.view import Badge, Button, Code, Page, Table, Time, Tone
@@ -46,7 +46,7 @@ async def audit_log(visit: Visit) -> Page:
 async def export(visit: Visit) -> Response:
     words, log = visit.text("q", ""), visit.backend.audit
 
-    async def lines(entries: list[Entry], marker: str) -> AsyncIterator[bytes]:
+    async def lines(entries: list[AuditEntry], marker: str) -> AsyncIterator[bytes]:
         while True:
             yield b"".join(orjson.dumps(entry) + b"\n" for entry in entries)
             if not marker:

@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from ringstead.api.console.cluster.survey import FRESH_S, sentence
 from ringstead.api.console.frame.site import explained
 from ringstead.api.console.frame.view import Badge, Cell, Facts, Link
@@ -90,7 +90,7 @@ def finding_cell(finding: Finding) -> Cell:
     return Link(sentence(finding.text), path, {"all": "1"}), sentence(finding.remedy)
 
 
-def health_facts(health: Health, objects: Verdict) -> Facts:
+def health_facts(health: Health, objects: HealthVerdict) -> Facts:
     """One line for each part of a cluster with servers."""
 
     def state(*kinds: str) -> Badge:

@@ -18,7 +18,7 @@ import trio
 
 from proxy.monitoring.health.forecast import rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from proxy.sites.watch import trouble_text
 from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, quota_of
 from proxy.store.model import NoSuchAccount, StoreError
@@ -150,7 +150,7 @@ async def _add(what: str, part: Callable[[Visit, _Parts], Awaitable[None]], visi
         parts.concerns.append(f"{what} can't be shown in full: {str(error) or 'no answer in time'}.")
 
 
-def headline(verdict: Verdict, *, has_concerns: bool) -> Notice:
+def headline(verdict: HealthVerdict, *, has_concerns: bool) -> Notice:
     """Green only if nothing below it says otherwise."""
     if verdict.lost and verdict.level != Level.FAILING:
         return Notice("Some objects are lost", "bad", buttons=[Button("/services")])
@@ -161,7 +161,7 @@ def headline(verdict: Verdict, *, has_concerns: bool) -> Notice:
     return Notice(HEADLINES[verdict.level], TONES[verdict.level], buttons=[Button("/topology")])
 
 
-def _ring_headline(ring: RingHealth | None, findings: Sequence[Finding], verdict: Verdict) -> Notice | None:
+def _ring_headline(ring: RingHealth | None, findings: Sequence[Finding], verdict: HealthVerdict) -> Notice | None:
     """If the disks on the ring are worse off than the objects."""
     states = {trouble.state for trouble in ring.troubles} if ring else set()
     text = next((text for state, text in ring_disks.HEADLINES.items() if state in states), "")

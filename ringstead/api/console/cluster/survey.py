@@ -16,7 +16,7 @@ from proxy.monitoring.health.bodies import NO_CENSUS, BodyCounts, Census, Held
 from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.clocks import with_clocks
 from proxy.monitoring.health.names import Names
-from proxy.monitoring.health.verdict import Level, Verdict, judge
+from proxy.monitoring.health.verdict import HealthVerdict, Level, judge
 from proxy.store.cache import Cache
 from ring.ring import Ring
 from ring.topology import Device, tier_name
@@ -87,7 +87,7 @@ class Survey:
     rings: Sequence[Ring]
     disks: Sequence[Disk]
     states: Mapping[int, DeviceState]
-    verdict: Verdict
+    verdict: HealthVerdict
     daemons: Mapping[str, Any]
     processes: Sequence[Mapping[str, Any]]
     census: Census = NO_CENSUS

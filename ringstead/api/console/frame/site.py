@@ -24,7 +24,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from proxy.audit.log import Entry
+from proxy.audit.log import AuditEntry
 from proxy.iam.protocol import IamError
 from proxy.identity.users import IdentityError
 from proxy.s3.errors import S3Error
@@ -197,7 +197,7 @@ async def _audited(route: Route, visit: Visit) -> Answer:
         raise refused from None
     finally:
         if visit.signed_in or status == 403:
-            entry = Entry(
+            entry = AuditEntry(
                 time_s=visit.backend.clock(),
                 user=visit.user.full_name if visit.signed_in else visit.text("user", ""),
                 project=visit.project if visit.signed_in else "",

@@ -10,7 +10,7 @@ from proxy.monitoring.health.asking import ask_statistics, states_of
 from proxy.monitoring.health.bodies import BodyCounts, Census
 from proxy.monitoring.health.body_loss import UNKNOWN, loss_texts, removal_warnings
 from proxy.monitoring.health.census import CensusTaker
-from proxy.monitoring.health.verdict import Level, Verdict, judge
+from proxy.monitoring.health.verdict import HealthVerdict, Level, judge
 from proxy.monitoring.health.watch import HealthWatch
 from proxy.store.bodies.fragments import remove_fragments
 from proxy.store.bodies.presence import is_gone
@@ -40,7 +40,7 @@ async def states(small: SmallCluster):
     return states_of(small.cluster, await ask_statistics(small.cluster))
 
 
-async def verdict(small: SmallCluster) -> Verdict:
+async def verdict(small: SmallCluster) -> HealthVerdict:
     return judge(small.cluster.rings, await states(small), census=await CensusTaker(small.store).take())
 
 
@@ -62,9 +62,9 @@ async def test_the_auditor_finds_a_record_whose_body_is_gone(left: int) -> None:
     async with small_cluster(local=False) as small, daemon_node(small) as node:
         await fill(small)
 
-        async def audited() -> Verdict:
+        async def audited() -> HealthVerdict:
             await node.notice(small)
-            await node.auditor.bodies.look()
+            await node.auditor.bodies.poll()
             counts = BodyCounts.of_daemons({"auditor": {"statistics": node.auditor.statistics()._asdict()}})
             return judge(small.cluster.rings, await states(small), census=Census(spreads, (CODED,), counts=counts))
 
@@ -80,7 +80,7 @@ async def test_the_auditor_finds_a_record_whose_body_is_gone(left: int) -> None:
         async with daemon_node(small) as restarted:
             with trio.CancelScope() as before_the_walk:
                 before_the_walk.cancel()
-                await restarted.auditor.bodies.look()
+                await restarted.auditor.bodies.poll()
             assert restarted.auditor.statistics().lost_bodies == 1
         await small.store.delete_object(ACCOUNT, BUCKET, b"o0")
         assert not (await audited()).lost
@@ -234,7 +234,7 @@ async def test_the_metrics_name_each_layout() -> None:
         watch = HealthWatch(small.cluster, store=small.store)
 
         async def figures() -> list[float]:
-            await watch.look()
+            await watch.poll()
             found = {family.name: family.samples for family in watch.families()}
             names = ("fragments", "spare_fragments", "diverted", "lost")
             return [value for name in names for _, value in found[f"ringstead_layout_{name}"]]

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from proxy.monitoring.health.clocks import with_clocks
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from storage_node.cluster_time import ClockReport
 
-WELL = Verdict(Level.WELL, "all data has 3 copies", "", "", 3, 3, None)
-FEWER = Verdict(Level.FEWER_COPIES, "2 of 3 copies", "", "c is down", 2, 3, None)
+WELL = HealthVerdict(Level.WELL, "all data has 3 copies", "", "", 3, 3, None)
+FEWER = HealthVerdict(Level.FEWER_COPIES, "2 of 3 copies", "", "c is down", 2, 3, None)
 
 
 @pytest.mark.parametrize(

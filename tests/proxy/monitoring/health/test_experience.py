@@ -19,7 +19,7 @@ import trio
 
 from proxy.monitoring.health.asking import ask_statistics, states_of
 from proxy.monitoring.health.names import Names
-from proxy.monitoring.health.verdict import Level, Verdict, judge
+from proxy.monitoring.health.verdict import HealthVerdict, Level, judge
 from proxy.store.model import NO_CONDITIONS, Conditions, ListQuery, NoSuchObject, PutObjectRequest, StoreError
 from proxy.store.names import ObjectName, container_key
 from proxy.store.replicas.cluster import Cluster
@@ -208,10 +208,10 @@ class Experience:
     """Conditional writes, complete listings, and answers that something is not there."""
 
 
-async def experience(cluster: Cluster, look: int) -> Experience:
+async def experience(cluster: Cluster, observe: int) -> Experience:
     """What a client of a new proxy experiences. The names that it writes are those of this look."""
     store = ObjectStore(cluster)
-    new, never = names_in_every_partition(b"new%d-" % look), names_in_every_partition(b"never%d-" % look)
+    new, never = names_in_every_partition(b"new%d-" % observe), names_in_every_partition(b"never%d-" % observe)
     create = Conditions(if_none_match=("*",))
 
     async def failures(request: Callable[..., Awaitable[None]], names: Iterable[tuple[bytes, bytes]]) -> int:
@@ -232,7 +232,7 @@ async def experience(cluster: Cluster, look: int) -> Experience:
     )
 
 
-async def look(stage: Stage, states: Sequence[str], rings: tuple[Ring, ...]) -> tuple[Verdict, Experience]:
+async def observe(stage: Stage, states: Sequence[str], rings: tuple[Ring, ...]) -> tuple[HealthVerdict, Experience]:
     """What is said of a situation, and what it is like."""
     await stage.put_into(states)
     stage.looks += 1
@@ -240,7 +240,7 @@ async def look(stage: Stage, states: Sequence[str], rings: tuple[Ring, ...]) -> 
         return judge(rings, states_of(cluster, await ask_statistics(cluster))), await experience(cluster, stage.looks)
 
 
-def agree(verdict: Verdict, found: Experience) -> bool:
+def agree(verdict: HealthVerdict, found: Experience) -> bool:
     """Whether what is said is what it is like.
 
     A write needs two partitions, the object's and its container's. Where data can't be read, a container may be out of
@@ -264,7 +264,7 @@ async def test_the_verdict_is_what_clients_experience(first: int) -> None:
     async with stage() as devices:
         for seed in range(first, first + 10):
             drawn = situation(seed)
-            verdict, found = await look(devices, drawn.states, drawn.rings)
+            verdict, found = await observe(devices, drawn.states, drawn.rings)
             if not agree(verdict, found):
                 wrong.append(f"situation {seed} ({drawn}): {verdict.text!r}, but {found}")
     assert wrong == []
@@ -278,10 +278,10 @@ async def test_only_what_must_not_be_stopped_is_named(ill: Mapping[int, str]) ->
     up = {number for number in range(6) if states[number] != DOWN}
     wrong = []
     async with stage() as devices:
-        verdict, found = await look(devices, states, (OLD,))
+        verdict, found = await observe(devices, states, (OLD,))
         for zone, ids in Names(ring_devices(6)).domains(up).items():
             stopped = [DOWN if number in ids else state for number, state in enumerate(states)]
-            after, then = await look(devices, stopped, (OLD,))
+            after, then = await observe(devices, stopped, (OLD,))
             if (zone in verdict.text) != (then != Experience(0, 0, 0)) or not agree(after, then):
                 wrong.append(f"{verdict.text!r}, but without {zone} {after.text!r} and {then}")
     assert (verdict.level, found) == (Level.FEWER_COPIES, Experience(0, 0, 0))

@@ -24,13 +24,13 @@ async def test_a_dead_device_is_in_the_metrics_of_those_that_live() -> None:
     async with small_cluster(3, local=False) as cluster:
         watch = HealthWatch(cluster.cluster)
         assert watch.families() == []
-        await watch.look()
+        await watch.poll()
         assert str(watch.verdict) == "all data has 3 copies"
         assert values(watch, "ringstead_cluster_status") == {"": 0}
         dead = cluster.nodes[1]
         await dead.stop()
         await cluster.until_connected(connected=False, nodes=[dead])
-        await watch.look()
+        await watch.poll()
         assert str(watch.verdict) == "2 of 3 copies: do not stop z1 or z3"
         assert values(watch, "ringstead_cluster_device_up") == {"d0": 1, "d1": 0, "d2": 1}
         assert values(watch, "ringstead_cluster_status") == {"": 2}
@@ -47,11 +47,11 @@ async def test_what_the_node_knows_beside_its_devices_is_part_of_it(tmp_path: Pa
     problem = ""
     async with small_cluster(3) as cluster:
         watch = HealthWatch(cluster.cluster, lambda: replicator_backlog(tmp_path, lambda: 1_001.0), lambda: problem)
-        await watch.look()
+        await watch.poll()
         assert "7 partitions are still being brought up to date" in str(watch.verdict)
         assert values(watch, "ringstead_ring_followed") == {"": 1}
         problem = "/etc is read-only"
-        await watch.look()
+        await watch.poll()
         assert problem in str(watch.verdict)
         assert values(watch, "ringstead_ring_followed") == {"": 0}
 
@@ -59,7 +59,7 @@ async def test_what_the_node_knows_beside_its_devices_is_part_of_it(tmp_path: Pa
 async def test_a_lost_connection_renews_the_verdict_without_a_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     """The cluster's signal wakes the watch."""
     monkeypatch.setattr("proxy.monitoring.health.watch.ASK_S", float("inf"))
-    monkeypatch.setattr("proxy.monitoring.health.watch.LOOK_S", 0)
+    monkeypatch.setattr("proxy.monitoring.health.watch.POLL_S", 0)
     async with small_cluster(3, local=False) as cluster, trio.open_nursery() as nursery:
         watch = HealthWatch(cluster.cluster)
         nursery.start_soon(watch.run)

@@ -13,7 +13,7 @@ from proxy.store.model import ContainerNotEmpty, NameInvalid, PutObjectRequest, 
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas import quorum
 from proxy.store.streams import BytesBody
-from replicator.copying.catalog_plan import Verdict, plan_catalog, restored
+from replicator.copying.catalog_plan import CatalogVerdict, plan_catalog, restored
 from storage_node.wire.operations import DeleteCatalog, GetCatalog, JoinCatalog, PutCatalog
 from tests.proxy.s3.cut_site import ACCOUNT
 from tests.proxy.s3.objects.test_part_safety import WEEK_US, once_before
@@ -57,15 +57,15 @@ async def undo_deletion(store):
     """What the replicator does about a deletion on one device of a bucket that is in use."""
     clients, name_hash = store.cluster.replicas, store.cluster.place(BUCKET).hash
     held = {one: (await clients[one].client.call(GetCatalog(CONTAINER, name_hash, BUCKET))).catalog for one in clients}
-    assert plan_catalog(held, (A, B, C)).verdict in (Verdict.RESTORE, Verdict.ASK_ROWS)
+    assert plan_catalog(held, (A, B, C)).verdict in (CatalogVerdict.RESTORE, CatalogVerdict.ASK_ROWS)
     state = restored(held.values(), store.cluster.stamp(BUCKET))
     for replica in clients.values():
         await replica.client.call(JoinCatalog(CONTAINER, name_hash, BUCKET, *state.life, state.meta))
 
 
-async def tend(store):
+async def maintain(store):
     with suppress(Unavailable):
-        await Unfinished(store, store.now_us).tend(ACCOUNT, b"bucket", 10_000 * WEEK_US, unpaced)
+        await Unfinished(store, store.now_us).maintain(ACCOUNT, b"bucket", 10_000 * WEEK_US, unpaced)
 
 
 async def is_public(site):
@@ -86,12 +86,12 @@ async def test_a_deletion_on_one_replica_ends_no_upload(looks):
         complete = await begin_upload(first.s3, "/bucket/large", b"part")
         await fail_to_delete(first)
         if looks == "before":
-            await tend(await site.proxy(A, B))
-            await tend(first.store)
+            await maintain(await site.proxy(A, B))
+            await maintain(first.store)
         assert (await (await site.front(without=[A])).s3("PUT", "/bucket/key", b"lives on")).status == 200
         await undo_deletion(first.store)
         if looks == "after":
-            await tend(first.store)
+            await maintain(first.store)
         site.elapsed_s += LATER_S
         assert (await complete()).status == 200
         assert (await first.s3("GET", "/bucket/large")).body == b"part"

@@ -342,7 +342,7 @@ async def test_an_upload_ends_with_a_container_that_swift_deletes(world: World) 
     await store.create_container(ACCOUNT, b"bucket", {})
     assert (await main("GET", "/bucket", query="uploads")).texts("Upload/UploadId") == []
     assert (await finish(main, upload_id, parts)).code == "NoSuchUpload"
-    await Unfinished(store, store.now_us).tend(ACCOUNT, b"bucket", WEEK_US, take)
+    await Unfinished(store, store.now_us).maintain(ACCOUNT, b"bucket", WEEK_US, take)
     assert await world.parts() == 0
 
 
@@ -353,14 +353,14 @@ async def test_deleting_a_bucket_reads_no_parts_while_a_device_is_away(world: Wo
     await cut("DELETE", "/bucket/key")
     looks: list[None] = []
 
-    async def look() -> None:
+    async def poll() -> None:
         looks.append(None)
 
-    once_before(cut.store.leftover_segments.owners, "in_use", look)
+    once_before(cut.store.leftover_segments.owners, "in_use", poll)
     assert (await cut("DELETE", "/bucket")).status == 204
     assert not looks
     assert len(await certain_rows(store.containers, ACCOUNT, PARTS, b"")) == 1
-    await Unfinished(store, store.now_us).tend(ACCOUNT, b"bucket", WEEK_US, take)
+    await Unfinished(store, store.now_us).maintain(ACCOUNT, b"bucket", WEEK_US, take)
     assert not await certain_rows(store.containers, ACCOUNT, PARTS, b"")
 
 
@@ -410,9 +410,9 @@ async def test_the_aborter_deletes_only_stray_parts(world: World, monkeypatch: p
     await started(main)
     stray = part_name(b"key", upload_id.encode(), 2, 0, bytes(4))
     await store.put_object(ACCOUNT, PARTS, stray, BytesBody(b"late"), PutObjectRequest())
-    for tender, left in ((await world.site.proxy(A, B), 3), (store, 2)):
-        unfinished = Unfinished(tender, store.now_us)
-        while (await unfinished.tend(ACCOUNT, b"bucket", WEEK_US, take)).sweeping:
+    for maintainer, left in ((await world.site.proxy(A, B), 3), (store, 2)):
+        unfinished = Unfinished(maintainer, store.now_us)
+        while (await unfinished.maintain(ACCOUNT, b"bucket", WEEK_US, take)).sweeping:
             pass
         assert await world.parts() == left
     assert (await main("GET", "/bucket/key")).body == b"new"
@@ -424,5 +424,5 @@ async def test_a_part_that_arrives_during_the_look_saves_its_upload(world: World
     late = await world.proxy(ahead_s=8 * 86_400)
     unfinished = Unfinished(late.store, late.store.now_us)
     once_before(unfinished._uploads, "claim", lambda: send(late, upload_id, 2, b"more"))
-    held = await unfinished.tend(ACCOUNT, b"bucket", WEEK_US, take)
+    held = await unfinished.maintain(ACCOUNT, b"bucket", WEEK_US, take)
     assert (held.aborted, held.upload_count, await world.parts()) == (0, 1, 2)

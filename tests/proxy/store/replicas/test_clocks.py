@@ -69,7 +69,7 @@ async def test_clocks_are_read_over_the_wire(older_servers: bool) -> None:
         async with proxy(small, MajorityClock(2, lambda: AHEAD_US, lambda: 0)) as store:
             assert store.now_us() == store.reached_us() == NOW_US
             watch = HealthWatch(store.cluster)
-            await watch.look()
+            await watch.poll()
             assert "the clock of 127.0.0.1 is 400 days ahead" in str(watch.verdict)
             (offsets,) = [one for one in watch.families() if one.name == "ringstead_cluster_clock_offset_seconds"]
             assert ({"node": "127.0.0.1"}, 400 * 86_400) in offsets.samples

@@ -8,11 +8,11 @@ import pytest
 
 from proxy.store.replicas.cluster import Replica
 from proxy.store.replicas.newest import find_version
-from storage_node.wire.operations import Entry, Found, GetObject, Status
+from storage_node.wire.operations import Found, GetObject, ObjectEntry, Status
 from tests.support.small_cluster import small_cluster
 
 KEY = b"/a/c/o"
-ENTRY = Entry(1, 1, False, 3, b"", False)
+ENTRY = ObjectEntry(1, 1, False, 3, b"", False)
 
 
 @pytest.mark.parametrize(

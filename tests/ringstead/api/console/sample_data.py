@@ -12,7 +12,7 @@ import boto3
 import trio
 from click.testing import CliRunner
 
-from proxy.audit.log import AuditLog, Entry
+from proxy.audit.log import AuditEntry, AuditLog
 from proxy.concurrency import for_each
 from proxy.identity.identity import Identity
 from proxy.identity.members import Members
@@ -108,7 +108,7 @@ def add_many(cluster: TestCluster) -> None:
             user = User("shop", f"user-{number}", created_us=time.time_ns() // 1000, stamp=identity.new_stamp())
             await identity.users.create(UserRecord(user, (), b"", b""))
             who = {"user": user.full_name, "project": "shop", "client": "192.0.2.1"}
-            await audit.record(Entry(time_s=time.time(), action="session", target="", status=200, **who))
+            await audit.record(AuditEntry(time_s=time.time(), action="session", target="", status=200, **who))
 
     async def add() -> None:
         projects = {f"team-{number}": Project(f"team-{number}") for number in range(MANY)}

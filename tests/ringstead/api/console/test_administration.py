@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from proxy.audit.log import KEPT_DAYS, Entry
+from proxy.audit.log import KEPT_DAYS, AuditEntry
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.directory_store import read_directory
 from proxy.identity.profiles import ProjectRole
@@ -144,7 +144,10 @@ async def test_without_a_cloud(api):
 
 async def test_the_audit_log_pages_and_forgets(api):
     """Markers go through all matches, newest first, and old entries give way."""
-    log, entry = api.backend.audit, Entry(time_s=1, user="old", project="", client="", action="", target="", status=200)
+    log, entry = (
+        api.backend.audit,
+        AuditEntry(time_s=1, user="old", project="", client="", action="", target="", status=200),
+    )
     await log.record(entry)
     for number in range(7):
         await log.record(

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from proxy.monitoring.health.verdict import Level, Verdict
+from proxy.monitoring.health.verdict import HealthVerdict, Level
 from ringstead.commands.cloud.servers import server
 from ringstead.commands.cloud.volumes import volume
 from ringstead.node.maintenance import Permission, with_ring_disks
@@ -37,7 +37,7 @@ from tests.scheduler.ring_copies import change_disk, ring_cloud, set_copies, sil
 from tests.scheduler.spanning import SpanningCloud
 from tests.support.command_line import call
 
-WELL = Verdict(Level.WELL, "all data has 3 copies", "", "", 3, 3, None)
+WELL = HealthVerdict(Level.WELL, "all data has 3 copies", "", "", 3, 3, None)
 OBJECTS = Permission(True, "all data keeps 2 of 3 copies")
 
 
@@ -51,7 +51,7 @@ async def at_socket(data: Path) -> AsyncIterator[SpanningCloud]:
         nursery.cancel_scope.cancel()
 
 
-def status(health: RingHealth | None) -> Verdict:
+def status(health: RingHealth | None) -> HealthVerdict:
     findings = ring_findings(health)
     return with_findings(of_objects_only(WELL, findings), findings)[0]
 

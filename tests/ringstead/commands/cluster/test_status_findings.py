@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proxy.monitoring.health.availability import DeviceState
-from proxy.monitoring.health.verdict import Level, Verdict, judge
+from proxy.monitoring.health.verdict import HealthVerdict, Level, judge
 from ring.ring import Ring
 from ringstead.health.findings import of_held_tasks, of_pending, of_pools_down
 from ringstead.node.pending import pending_changes
@@ -23,7 +23,7 @@ def nodes(count: int) -> Record:
     return record
 
 
-def verdict_on(ring: Ring, down: int = -1) -> Verdict:
+def verdict_on(ring: Ring, down: int = -1) -> HealthVerdict:
     """With all devices up but one."""
     return judge([ring], {device.id: DeviceState() for device in ring.disks if device.id != down})
 

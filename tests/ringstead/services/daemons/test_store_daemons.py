@@ -77,7 +77,7 @@ async def test_a_random_walk_beside_a_dictionary(cluster: SmallCluster, seed: in
         elif action < 0.8:
             time.now_us += random.randrange(60_000_000)
         elif action < 0.95:
-            await expirer.look()
+            await expirer.poll()
         elif down is None:
             down = random.choice(list(cluster.nodes.values()))
             await down.stop()
@@ -91,13 +91,13 @@ async def test_a_random_walk_beside_a_dictionary(cluster: SmallCluster, seed: in
         await cluster.until_connected(connected=True, nodes=[down])
     now_s = time.now_us // 1_000_000
     again = Expirer(StoreQueue(store, time), FAST, now_us=time)
-    await again.look()
+    await again.poll()
     assert await contents(store) == {
         name: size for name, (size, due_s) in expected.items() if due_s is None or due_s > now_s
     }
     time.at(began_s + 100_000)
     again = Expirer(StoreQueue(store, time), FAST, now_us=time)
-    await again.look()
+    await again.poll()
     assert await contents(store) == {name: size for name, (size, due_s) in expected.items() if due_s is None}
     assert await queued(store) == []
     assert again.statistics().backlog == 0
@@ -117,7 +117,7 @@ async def test_expirers_do_not_hinder_each_other(cluster: SmallCluster) -> None:
         while await names(store) != [b"kept"] or await queued(store):
             async with trio.open_nursery() as nursery:
                 for expirer in expirers:
-                    nursery.start_soon(expirer.look)
+                    nursery.start_soon(expirer.poll)
     assert sum(expirer.statistics().deleted for expirer in expirers) >= 20
 
 
@@ -140,14 +140,14 @@ async def test_a_note_of_parts_is_cleared_by_the_next_look(
 
     monkeypatch.setattr(stopped.pace, "take", take_four)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(stopped.look)
+        nursery.start_soon(stopped.poll)
         await amid.wait()
         nursery.cancel_scope.cancel()
     parts = parts_container(b"c")
     left = len(await names(store, parts))
     assert 0 < left < 8
     expirer = Expirer(StoreQueue(store, time), FAST, now_us=time)
-    await expirer.look()
+    await expirer.poll()
     assert (await names(store, parts), expirer.statistics().leavings) == ([], 0)
     assert await queued(store) == []
 
@@ -194,11 +194,11 @@ async def test_a_deleted_account_is_removed_whole(cluster: SmallCluster) -> None
         await store.ensure_account("AUTH_gone")
     settings = ReaperSettings(delay_s=3600.0, objects_per_s_max=1e6)
     reaper = Reaper(StoreDeletedAccounts(store, time), settings, now_us=time)
-    await reaper.look()
+    await reaper.poll()
     assert not await is_empty(store, "AUTH_gone")
     assert reaper.statistics().delayed == 1
     time.now_us += 3_700_000_000
-    await reaper.look()
+    await reaper.poll()
     assert await is_empty(store, "AUTH_gone")
     with pytest.raises(NoSuchAccount):
         await store.head_account("AUTH_gone")

@@ -12,7 +12,7 @@ import trio
 from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
 from proxy.monitoring.health.bodies import BodyCounts
 from proxy.monitoring.health.census import CensusTaker
-from proxy.monitoring.health.verdict import Level, Verdict, judge
+from proxy.monitoring.health.verdict import HealthVerdict, Level, judge
 from proxy.sites.errors import RemoteError, SiteError
 from proxy.store.model import PolicyRefused, StoreError
 from proxy.store.store import ObjectStore
@@ -44,7 +44,7 @@ class Console:
         self.clients = clients
         self.world = cluster.world
         self.random = random
-        self.verdict: Verdict | None = None
+        self.verdict: HealthVerdict | None = None
         """The last that `status` gave."""
         self._asked_s = -1.0
         self._overlooked_since_s: dict[bytes, float] = {}
@@ -119,7 +119,7 @@ class Console:
 
     # ------------------------------------------------------------------------------------------------------------ status
 
-    async def status(self) -> Verdict | None:
+    async def status(self) -> HealthVerdict | None:
         """Ask for the verdict, and check it. None if the proxy died meanwhile."""
         if self._asked_s == self.world.now_s:
             return self.verdict
@@ -132,7 +132,7 @@ class Console:
         self._check(verdict, [item for item in self.clients.kept() if item in items and not item.upload_id])
         return verdict
 
-    async def _verdict(self, store: ObjectStore) -> Verdict:
+    async def _verdict(self, store: ObjectStore) -> HealthVerdict:
         """The inputs of `ringstead status`. Only the daemons' figures are fetched without their sockets."""
         cluster, keepers = store.cluster, self.cluster.keepers
         states = states_of(cluster, await ask_statistics(cluster))
@@ -141,7 +141,7 @@ class Console:
         unsettled = keepers[0].replicator.statistics().backlog
         return judge(cluster.rings, states, unsettled=unsettled, census=replace(census, counts=counts))
 
-    def _check(self, verdict: Verdict, items: list[Item]) -> None:
+    def _check(self, verdict: HealthVerdict, items: list[Item]) -> None:
         """A verdict that begins "all data has" allows no lost object. One without a "but" allows no missing copy."""
         overlooked, self._overlooked_since_s = self._overlooked_since_s, {}
         if verdict.level > Level.ATTENTION or not (holdings := Holdings(self.cluster)).complete:

@@ -14,7 +14,7 @@ from proxy.store.version_names import own_name, version_id
 from storage_node.device.device import Device
 from storage_node.device.writes.retention import without_lock
 from storage_node.fragments import BODY_ID_BYTES
-from storage_node.wire.operations import Entry, Found, FoundEntries, GetObject, ListedEntry, ListEntries, Space
+from storage_node.wire.operations import Found, FoundEntries, GetObject, ListedEntry, ListEntries, ObjectEntry, Space
 from tests.sim.cluster import Machine, SimCluster
 
 
@@ -119,6 +119,6 @@ def _entries(device: Device, space: Space) -> Iterator[ListedEntry]:
     yield from found.entries
 
 
-def _entry(listed: ListedEntry) -> Entry:
-    assert isinstance(listed.entry, Entry)
+def _entry(listed: ListedEntry) -> ObjectEntry:
+    assert isinstance(listed.entry, ObjectEntry)
     return listed.entry

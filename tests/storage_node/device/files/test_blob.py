@@ -27,7 +27,7 @@ from storage_node.device.files.buffers import BUFFER_BYTES, BufferPool
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.log import PlaceGone
 from storage_node.errors import CorruptData, DeviceFull
-from storage_node.wire.operations import Entry
+from storage_node.wire.operations import ObjectEntry
 from tests.storage_node.devices import flip_byte
 
 BLOB_ID = bytes(range(16))
@@ -71,7 +71,7 @@ def store(path: Path, data: bytes, pieces: list[int] | None = None) -> BlobWrite
 
 def open_blob(path: Path, writer: BlobWriter, size: int) -> BlobReader:
     """Open what was stored."""
-    entry = Entry(1, 1, False, size, b"")
+    entry = ObjectEntry(1, 1, False, size, b"")
     return BlobReader(RealDisk(), blob_path(str(path / "blobs"), BLOB_ID), BLOB_ID, writer.table_checksum, entry)
 
 
@@ -178,7 +178,7 @@ def test_small_objects_stay_in_memory(memory_path: Path) -> None:
     assert writer.in_memory
     writer.finish()
     assert writer.take_data() == b"a" * 60 + b"b" * 40
-    reader = InlineReader(Entry(1, 1, False, 100, b""), writer.take_data())
+    reader = InlineReader(ObjectEntry(1, 1, False, 100, b""), writer.take_data())
     assert read(reader, 0, 100) == writer.take_data()
     assert read(reader, 50, 70) == b"a" * 10 + b"b" * 10
     with pytest.raises(ValueError, match="outside"):

@@ -20,13 +20,13 @@ from storage_node.wire.operations import (
     DeleteCatalog,
     DeleteObject,
     DeleteReleased,
-    Entry,
     Found,
     FoundCatalog,
     GetCatalog,
     GetObject,
     Locked,
     LockObject,
+    ObjectEntry,
     PutCatalog,
     PutObject,
     PutRow,
@@ -109,7 +109,7 @@ def test_deleting_what_was_never_there_leaves_a_tombstone(device: Device) -> Non
     assert do(device, DeleteObject(HASH, KEY, 5)) == Written(Status.MISSING)
     assert do(device, put(4)) == Written(Status.NEWER, 5)
     assert do(device, DeleteObject(HASH, KEY, 6)) == Written(Status.MISSING)
-    assert get(device).entry == Entry(6, 6, True, 0, b"")
+    assert get(device).entry == ObjectEntry(6, 6, True, 0, b"")
     assert device.statistics().tombstone_count == 1
 
 
@@ -120,10 +120,10 @@ def test_metadata_belong_to_the_version_that_they_were_written_for(device: Devic
     assert do(device, UpdateObject(HASH, KEY, 5, 7, b"seven")) == Written(Status.APPLIED, 5)
     assert do(device, UpdateObject(HASH, KEY, 5, 6, b"six")) == Written(Status.NEWER, 7)
     assert do(device, UpdateObject(HASH, KEY, 4, 8, b"other")) == Written(Status.MISSING, 5)
-    assert get(device).entry == Entry(5, 7, False, 4, b"seven")
+    assert get(device).entry == ObjectEntry(5, 7, False, 4, b"seven")
     assert get(device).data == b"data"
     assert do(device, put(6)) == Written(Status.APPLIED, 5)
-    assert get(device).entry == Entry(6, 6, False, 4, b"meta")
+    assert get(device).entry == ObjectEntry(6, 6, False, 4, b"meta")
     do(device, DeleteObject(HASH, KEY, 9))
     assert do(device, UpdateObject(HASH, KEY, 6, 10, b"late")) == Written(Status.MISSING, 9)
 
