@@ -25,7 +25,7 @@ RESPELLED = {
     "proxy.monitoring.health.watch": {"LOOK_S": "POLL_S", "look": "poll"},
     "proxy.removal.deleted_accounts": {"grave": "deleted"},
     "proxy.s3.objects.unfinished": {"tend": "maintain"},
-    "proxy.store.leftover_segments": {"leaving": "leftover"},
+    "proxy.store.writes.leftover_segments": {"leaving": "leftover"},
     "replicator.comparing.container_watch": {"look": "poll", "looked_s": "polled_s"},
     "replicator.copying.catalog_plan": {"Verdict": "CatalogVerdict"},
     "replicator.copying.objects": {"errands": "jobs"},
