@@ -305,6 +305,7 @@ MOVED = {
 }
 
 RENAMED = {
+    "scheduler.service.service": {"InProject": "scheduler.requests.base.InProject"},
     "proxy.http.client_socket": {"Wire": "proxy.http.client_socket.ClientSocket"},
     "proxy.http.leaders": {
         "RESTING_MAX": "proxy.http.leaders.IDLE_MAX",

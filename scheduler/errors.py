@@ -6,6 +6,7 @@ They carry the offending values, so that whoever meets one (the command line, a 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import Enum
 
 
 class SchedulerError(Exception):
@@ -72,3 +73,30 @@ class KeySpent(SchedulerError):
 
 class ClaimStateError(SchedulerError):
     """The caller's: a step that the claim is not ready for, such as a second move while one is under way."""
+
+
+class ErrorKind(Enum):
+    """What a caller can do about it."""
+
+    INVALID = "invalid"
+    """The request makes no sense, whatever state the cloud is in."""
+    NOT_FOUND = "not found"
+    CONFLICT = "conflict"
+    """The name is taken, the thing is in another state, or something depends on it."""
+    QUOTA = "quota"
+    """The project would have more than it may."""
+    CAPACITY = "capacity"
+    """No host or storage has room, or what else was asked for."""
+    FORBIDDEN = "forbidden"
+    BUSY = "busy"
+    """Something else is at work on it: the same request may succeed later."""
+    UNAVAILABLE = "unavailable"
+    """A pool, the object store or the database does not answer, or refuses."""
+
+
+class ServiceError(Exception):
+    """An operation that was not carried out. The message is for people and complete in itself."""
+
+    def __init__(self, kind: ErrorKind, message: str) -> None:
+        super().__init__(message)
+        self.kind = kind

@@ -29,9 +29,9 @@ from scheduler.libvirt.network.taps import veth_name
 from scheduler.libvirt.wire import UNIX, Access, Agent
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewSubnet
-from scheduler.service.networks import CreateNetwork
-from scheduler.service.ports import CreatePort, ListPorts
-from scheduler.service.security_groups import AddRule, CreateSecurityGroup
+from scheduler.requests.networks import CreateNetwork
+from scheduler.requests.ports import CreatePort, ListPorts
+from scheduler.requests.security_groups import AddRule, CreateSecurityGroup
 
 PROJECT: Final = "default"
 GROUP: Final = "fleet"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from ringstead.api.compute.creation import new_card
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
+from scheduler.errors import ServiceError
 from scheduler.networks.ports import NewCard
+from scheduler.requests.networks import ListNetworks
 from scheduler.service.defaults import usual_networks
-from scheduler.service.errors import ServiceError
-from scheduler.service.networks import ListNetworks
 
 
 async def usual_cards(call: Call) -> list[NewCard]:

@@ -6,8 +6,7 @@ The socket's operations turn errors into answers. These methods raise them, as t
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from old_imports.members import extension
 from ringstead.processes.control import Answer
@@ -16,10 +15,12 @@ from ringstead.services.controller.answers import WRITERS
 from ringstead.services.controller.old_messages.reading import Message
 from ringstead.services.controller.old_messages.table import READERS
 from ringstead.services.controller.released import CloudDesk, ServerDesk
+from scheduler.errors import ServiceError
 from scheduler.records.types import PoolRecord
-from scheduler.service.errors import ServiceError
-from scheduler.service.pools import AddPool
-from scheduler.service.service import CloudService, Context, Request
+from scheduler.requests.base import Request
+from scheduler.requests.pools import AddPool
+from scheduler.service.pools import connect_and_record
+from scheduler.service.service import CloudService, Context, handles
 
 _OF_SERVER_DESK: Final = {
     "server": "create list show delete power migrate snapshot snapshot-delete revert console place",
@@ -68,16 +69,16 @@ _add_methods(ServerDesk, _OF_SERVER_DESK)
 _add_methods(CloudDesk, _OF_CLOUD_DESK)
 
 
-@dataclass(frozen=True)
-class _AddRecord(Request[None]):
+class _AddRecord(Request[None], action=AddPool.action):
     """Add a pool whose record, and so whose id, the caller has made."""
 
-    action: ClassVar[str] = AddPool.action
     record: PoolRecord
     request: AddPool
 
-    async def perform(self, context: Context) -> None:
-        await self.request._add(context, self.record)
+
+@handles(_AddRecord)
+async def _add_record(asked: _AddRecord, context: Context) -> None:
+    await connect_and_record(asked.request, context, asked.record)
 
 
 @extension

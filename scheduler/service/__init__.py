@@ -1,1 +1,1 @@
-"""The cloud's typed API: what commands and HTTP APIs ask for servers, volumes, images and networks."""
+"""The handlers that carry out `scheduler.requests`, and the one way to reach them (`service.py`)."""

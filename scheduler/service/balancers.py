@@ -8,10 +8,10 @@ Parts are named as `Editor.find` and `Editor.pool` describe. A change of a part 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
-from typing import ClassVar, TypeVar
+from dataclasses import replace
+from typing import TypeVar
 
 from sqlalchemy import Connection
 
@@ -28,57 +28,39 @@ from scheduler.networks.balancers import rules
 from scheduler.networks.balancers.configuration import Configuration, read_configuration, read_configurations
 from scheduler.networks.balancers.status import COUNTERS, Operating, Provisioning, operating_states
 from scheduler.networks.balancers.wanted import (
-    ListenerSettings,
-    MemberSettings,
-    MonitorSettings,
-    NewListener,
-    NewMember,
-    NewMonitor,
-    NewPool,
-    PoolSettings,
     Settings,
-    Vip,
 )
 from scheduler.networks.errors import Unenforceable
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord, ListenerRecord
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
 from scheduler.records.types import HostRecord
+from scheduler.requests.answers.networks import BalancerDetails
+from scheduler.requests.balancers import (
+    AddListener,
+    AddMemberPool,
+    AddMembers,
+    AddMonitor,
+    CreateBalancer,
+    DeleteBalancer,
+    ListBalancers,
+    RemoveListener,
+    RemoveMember,
+    RemoveMemberPool,
+    RemoveMonitor,
+    SetMembers,
+    ShowBalancer,
+    UpdateBalancer,
+    UpdateListener,
+    UpdateMember,
+    UpdateMemberPool,
+    UpdateMonitor,
+)
+from scheduler.requests.base import InProject
 from scheduler.service.routers import HOST_PROBLEM
-from scheduler.service.service import Context, InProject, Request
+from scheduler.service.service import Context, handles
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class BalancerDetails:
-    """A load balancer, and what its host reports.
-
-    subnet, network   their names
-    floating          the floating address that points at it, if any
-    host              the name of the host that runs it, for callers who may see hosts
-    problem           why it is not ACTIVE
-    states            by the id of the load balancer and of each part
-    counters          by listener id, then by the names in COUNTERS; they restart when it moves to another host
-    reasons           why members are down, by id
-    """
-
-    configuration: Configuration
-    subnet: str
-    network: str
-    floating: str
-    group_ids: tuple[str, ...]
-    host: str
-    provisioning: Provisioning
-    problem: str
-    states: Mapping[str, Operating]
-    counters: Mapping[str, Mapping[str, int]]
-    reasons: Mapping[str, str] = field(default_factory=dict)
-
-    @property
-    def record(self) -> BalancerRecord:
-        """The load balancer's own."""
-        return self.configuration.record
 
 
 def _details(
@@ -114,42 +96,29 @@ def _details(
     )
 
 
-@dataclass(frozen=True)
-class ListBalancers(Request[tuple[BalancerDetails, ...]]):
-    """All, or those of a project."""
+@handles(ListBalancers)
+async def list_balancers(request: ListBalancers, context: Context) -> tuple[BalancerDetails, ...]:
+    fabric, project = fabric_status(context.controller.tools.pools), context.searched(request.project)
 
-    action: ClassVar[str] = "load-balancer.list"
-    project: str = ""
+    def read(connection: Connection) -> tuple[BalancerDetails, ...]:
+        found = read_configurations(connection, **({"project": project} if project else {}))
+        seen = (each for each in found if context.visible("load-balancer", [each.record]))
+        return tuple(_details(context, connection, each, fabric) for each in seen)
 
-    async def perform(self, context: Context) -> tuple[BalancerDetails, ...]:
-        fabric, project = fabric_status(context.controller.tools.pools), context.searched(self.project)
-
-        def read(connection: Connection) -> tuple[BalancerDetails, ...]:
-            found = read_configurations(connection, **({"project": project} if project else {}))
-            seen = (each for each in found if context.visible("load-balancer", [each.record]))
-            return tuple(_details(context, connection, each, fabric) for each in seen)
-
-        return await context.controller.read(read)
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class ShowBalancer(Request[BalancerDetails]):
-    """One."""
+@handles(ShowBalancer)
+async def show_balancer(request: ShowBalancer, context: Context) -> BalancerDetails:
+    fabric = fabric_status(context.controller.tools.pools)
 
-    action: ClassVar[str] = "load-balancer.show"
-    name: str
-    project: str = ""
+    def read(connection: Connection) -> BalancerDetails:
+        ports.lock(connection)
+        record = references.owned(connection, BalancerRecord, request.name, context.searched(request.project))
+        context.require("load-balancer", record.name, record.project)
+        return _details(context, connection, read_configuration(connection, record), fabric)
 
-    async def perform(self, context: Context) -> BalancerDetails:
-        fabric = fabric_status(context.controller.tools.pools)
-
-        def read(connection: Connection) -> BalancerDetails:
-            ports.lock(connection)
-            record = references.owned(connection, BalancerRecord, self.name, context.searched(self.project))
-            context.require("load-balancer", record.name, record.project)
-            return _details(context, connection, read_configuration(connection, record), fabric)
-
-        return await context.controller.read(read)
+    return await context.controller.read(read)
 
 
 async def _require_carried(pools: Pools, network: NetworkRecord) -> None:
@@ -181,280 +150,169 @@ async def _edit(context: Context, request: InProject[T], edit: Callable[[Editor]
     return await _change(context, work)
 
 
-@dataclass(frozen=True)
-class CreateBalancer(InProject[BalancerRecord]):
-    """A load balancer with all its parts, or nothing. A listener may name one of `pools`.
+@handles(CreateBalancer)
+async def create_balancer(request: CreateBalancer, context: Context) -> BalancerRecord:
+    provider = request.provider or rules.PROVIDERS[0]
+    rules.check_choice("provider", provider, rules.PROVIDERS)
+    wanted = await context.controller.read(lambda c: balancers.network_of(c, request.vip, request.project))
+    await _require_carried(context.controller.tools.pools, wanted)
+    hosts = host_count(context.controller.tools.pools)
 
-    Without `security_groups`, a new port is not filtered, and a port that exists keeps its groups.
-    """
+    def create(transaction: TransactionContext) -> tuple[BalancerRecord, BalancerRecord]:
+        connection = transaction.connection
+        network = balancers.network_of(connection, request.vip, request.project)
+        if not request.vip.port:
+            context.check_addresses(connection, network.id, request.project, request.vip.address)
+        record = with_settings(balancers.draft(transaction, request.project, network, request.vip), request.settings)
+        record = balancers.named(
+            connection, replace(record, provider=provider), request.name, any_name=request.any_name
+        )
+        store.add(connection, record)
+        quotas.check(connection, request.project, "load_balancers")
+        host_limits.check(connection, request.project, "load_balancers")
+        host_limits.check_leases(connection, hosts)
+        if request.security_groups:
+            balancers.set_groups(connection, record, request.security_groups)
+        editor = Editor(transaction, record)
+        for pool in request.pools:
+            editor.add_pool(pool)
+        for listener in request.listeners:
+            editor.add_listener(listener)
+        editor.commit()
+        return record, record
 
-    action: ClassVar[str] = "load-balancer.create"
-    vip: Vip
-    listeners: tuple[NewListener, ...] = ()
-    pools: tuple[NewPool, ...] = ()
-    security_groups: tuple[str, ...] = ()
-    settings: Settings = field(default_factory=Settings)
-    provider: str = ""
-    any_name: bool = False
-
-    async def perform(self, context: Context) -> BalancerRecord:
-        provider = self.provider or rules.PROVIDERS[0]
-        rules.check_choice("provider", provider, rules.PROVIDERS)
-        wanted = await context.controller.read(lambda c: balancers.network_of(c, self.vip, self.project))
-        await _require_carried(context.controller.tools.pools, wanted)
-        hosts = host_count(context.controller.tools.pools)
-
-        def create(transaction: TransactionContext) -> tuple[BalancerRecord, BalancerRecord]:
-            connection = transaction.connection
-            network = balancers.network_of(connection, self.vip, self.project)
-            if not self.vip.port:
-                context.check_addresses(connection, network.id, self.project, self.vip.address)
-            record = with_settings(balancers.draft(transaction, self.project, network, self.vip), self.settings)
-            record = balancers.named(connection, replace(record, provider=provider), self.name, any_name=self.any_name)
-            store.add(connection, record)
-            quotas.check(connection, self.project, "load_balancers")
-            host_limits.check(connection, self.project, "load_balancers")
-            host_limits.check_leases(connection, hosts)
-            if self.security_groups:
-                balancers.set_groups(connection, record, self.security_groups)
-            editor = Editor(transaction, record)
-            for pool in self.pools:
-                editor.add_pool(pool)
-            for listener in self.listeners:
-                editor.add_listener(listener)
-            editor.commit()
-            return record, record
-
-        return await _change(context, create)
+    return await _change(context, create)
 
 
-@dataclass(frozen=True)
-class UpdateBalancer(InProject[BalancerRecord]):
-    """A disabled load balancer keeps its address and closes its listeners. None stays as it is."""
+@handles(UpdateBalancer)
+async def update_balancer(request: UpdateBalancer, context: Context) -> BalancerRecord:
+    def update(transaction: TransactionContext) -> tuple[BalancerRecord, BalancerRecord]:
+        record = references.owned(transaction.connection, BalancerRecord, request.name, request.project)
+        if request.security_groups is not None:
+            balancers.set_groups(transaction.connection, record, request.security_groups)
+        return record, balancers.update(transaction, record, request.settings)
 
-    action: ClassVar[str] = "load-balancer.update"
-    settings: Settings = field(default_factory=Settings)
-    security_groups: tuple[str, ...] | None = None
-
-    async def perform(self, context: Context) -> BalancerRecord:
-        def update(transaction: TransactionContext) -> tuple[BalancerRecord, BalancerRecord]:
-            record = references.owned(transaction.connection, BalancerRecord, self.name, self.project)
-            if self.security_groups is not None:
-                balancers.set_groups(transaction.connection, record, self.security_groups)
-            return record, balancers.update(transaction, record, self.settings)
-
-        return await _change(context, update)
+    return await _change(context, update)
 
 
-@dataclass(frozen=True)
-class DeleteBalancer(InProject[BalancerRecord]):
-    """With its parts, unless `cascade` is off. Its floating address and certificates stay with the project."""
-
-    action: ClassVar[str] = "load-balancer.delete"
-    cascade: bool = True
-
-    async def perform(self, context: Context) -> BalancerRecord:
-        def delete(transaction: TransactionContext) -> BalancerRecord:
-            ports.lock(transaction.connection)
-            record = references.owned(transaction.connection, BalancerRecord, self.name, self.project)
-            balancers.delete(transaction, record, cascade=self.cascade)
-            return record
-
-        record = await context.request(delete)
-        await keeper.apply_for(context.controller.tools, [record.id])
+@handles(DeleteBalancer)
+async def delete_balancer(request: DeleteBalancer, context: Context) -> BalancerRecord:
+    def delete(transaction: TransactionContext) -> BalancerRecord:
+        ports.lock(transaction.connection)
+        record = references.owned(transaction.connection, BalancerRecord, request.name, request.project)
+        balancers.delete(transaction, record, cascade=request.cascade)
         return record
+
+    record = await context.request(delete)
+    await keeper.apply_for(context.controller.tools, [record.id])
+    return record
 
 
 # ------------------------------------------------------------------------------------------------------------- listeners
 
 
-@dataclass(frozen=True)
-class AddListener(InProject[str]):
-    """On another port."""
-
-    action: ClassVar[str] = "load-balancer.listener-add"
-    wanted: NewListener
-
-    async def perform(self, context: Context) -> str:
-        return await _edit(context, self, lambda editor: editor.add_listener(self.wanted))
+@handles(AddListener)
+async def add_listener(request: AddListener, context: Context) -> str:
+    return await _edit(context, request, lambda editor: editor.add_listener(request.wanted))
 
 
-@dataclass(frozen=True)
-class UpdateListener(InProject[str]):
-    """Anything but its protocol and port."""
-
-    action: ClassVar[str] = "load-balancer.listener-update"
-    listener: str
-    settings: ListenerSettings = field(default_factory=ListenerSettings)
-
-    async def perform(self, context: Context) -> str:
-        return await _edit(
-            context,
-            self,
-            lambda editor: editor.change_listener(editor.find(ListenerRecord, self.listener), self.settings),
-        )
+@handles(UpdateListener)
+async def update_listener(request: UpdateListener, context: Context) -> str:
+    return await _edit(
+        context,
+        request,
+        lambda editor: editor.change_listener(editor.find(ListenerRecord, request.listener), request.settings),
+    )
 
 
-@dataclass(frozen=True)
-class RemoveListener(InProject[str]):
-    """With `with_pool`, its pool goes too, unless another listener uses it."""
+@handles(RemoveListener)
+async def remove_listener(request: RemoveListener, context: Context) -> str:
+    def remove(editor: Editor) -> str:
+        return editor.remove_listener(editor.find(ListenerRecord, request.listener), with_pool=request.with_pool)
 
-    action: ClassVar[str] = "load-balancer.listener-remove"
-    listener: str
-    with_pool: bool = False
-
-    async def perform(self, context: Context) -> str:
-        def remove(editor: Editor) -> str:
-            return editor.remove_listener(editor.find(ListenerRecord, self.listener), with_pool=self.with_pool)
-
-        return await _edit(context, self, remove)
+    return await _edit(context, request, remove)
 
 
 # ---------------------------------------------------------------------------------------------------- pools and monitors
 
 
-@dataclass(frozen=True)
-class AddMemberPool(InProject[str]):
-    """For a listener that has none, or for none yet."""
-
-    action: ClassVar[str] = "load-balancer.pool-add"
-    wanted: NewPool
-    listener: str = ""
-
-    async def perform(self, context: Context) -> str:
-        def add(editor: Editor) -> str:
-            return editor.add_pool(self.wanted, editor.find(ListenerRecord, self.listener) if self.listener else None)
-
-        return await _edit(context, self, add)
-
-
-@dataclass(frozen=True)
-class UpdateMemberPool(InProject[str]):
-    """Anything but its protocol."""
-
-    action: ClassVar[str] = "load-balancer.pool-update"
-    member_pool: str = ""
-    settings: PoolSettings = field(default_factory=PoolSettings)
-
-    async def perform(self, context: Context) -> str:
-        return await _edit(
-            context, self, lambda editor: editor.change_pool(editor.pool(self.member_pool), self.settings)
+@handles(AddMemberPool)
+async def add_member_pool(request: AddMemberPool, context: Context) -> str:
+    def add(editor: Editor) -> str:
+        return editor.add_pool(
+            request.wanted, editor.find(ListenerRecord, request.listener) if request.listener else None
         )
 
-
-@dataclass(frozen=True)
-class RemoveMemberPool(InProject[str]):
-    """With its members and monitor."""
-
-    action: ClassVar[str] = "load-balancer.pool-remove"
-    member_pool: str = ""
-
-    async def perform(self, context: Context) -> str:
-        return await _edit(context, self, lambda editor: editor.remove(editor.pool(self.member_pool)))
+    return await _edit(context, request, add)
 
 
-@dataclass(frozen=True)
-class AddMonitor(InProject[str]):
-    """For a pool that has none; with `replaces`, for any."""
-
-    action: ClassVar[str] = "load-balancer.monitor-add"
-    member_pool: str = ""
-    wanted: NewMonitor = field(default_factory=NewMonitor)
-    replaces: bool = False
-
-    async def perform(self, context: Context) -> str:
-        def add(editor: Editor) -> str:
-            pool = editor.pool(self.member_pool)
-            if self.replaces:
-                with suppress(store.NoSuchRecord):
-                    editor.remove(editor.monitor(pool))
-            return editor.add_monitor(pool, self.wanted)
-
-        return await _edit(context, self, add)
+@handles(UpdateMemberPool)
+async def update_member_pool(request: UpdateMemberPool, context: Context) -> str:
+    return await _edit(
+        context, request, lambda editor: editor.change_pool(editor.pool(request.member_pool), request.settings)
+    )
 
 
-@dataclass(frozen=True)
-class UpdateMonitor(InProject[str]):
-    """Anything but its kind."""
-
-    action: ClassVar[str] = "load-balancer.monitor-update"
-    member_pool: str = ""
-    settings: MonitorSettings = field(default_factory=MonitorSettings)
-
-    async def perform(self, context: Context) -> str:
-        return await _edit(
-            context, self, lambda editor: editor.change(editor.monitor(editor.pool(self.member_pool)), self.settings)
-        )
+@handles(RemoveMemberPool)
+async def remove_member_pool(request: RemoveMemberPool, context: Context) -> str:
+    return await _edit(context, request, lambda editor: editor.remove(editor.pool(request.member_pool)))
 
 
-@dataclass(frozen=True)
-class RemoveMonitor(InProject[str]):
-    """All of the pool's members then get connections, whether they answer or not."""
+@handles(AddMonitor)
+async def add_monitor(request: AddMonitor, context: Context) -> str:
+    def add(editor: Editor) -> str:
+        pool = editor.pool(request.member_pool)
+        if request.replaces:
+            with suppress(store.NoSuchRecord):
+                editor.remove(editor.monitor(pool))
+        return editor.add_monitor(pool, request.wanted)
 
-    action: ClassVar[str] = "load-balancer.monitor-remove"
-    member_pool: str = ""
+    return await _edit(context, request, add)
 
-    async def perform(self, context: Context) -> str:
-        return await _edit(context, self, lambda editor: editor.remove(editor.monitor(editor.pool(self.member_pool))))
+
+@handles(UpdateMonitor)
+async def update_monitor(request: UpdateMonitor, context: Context) -> str:
+    return await _edit(
+        context,
+        request,
+        lambda editor: editor.change(editor.monitor(editor.pool(request.member_pool)), request.settings),
+    )
+
+
+@handles(RemoveMonitor)
+async def remove_monitor(request: RemoveMonitor, context: Context) -> str:
+    return await _edit(context, request, lambda editor: editor.remove(editor.monitor(editor.pool(request.member_pool))))
 
 
 # --------------------------------------------------------------------------------------------------------------- members
 
 
-@dataclass(frozen=True)
-class AddMembers(InProject[tuple[str, ...]]):
-    """All of them or none."""
-
-    action: ClassVar[str] = "load-balancer.member-add"
-    members: tuple[NewMember, ...]
-    member_pool: str = ""
-
-    async def perform(self, context: Context) -> tuple[str, ...]:
-        return await _edit(
-            context, self, lambda editor: editor.add_members(editor.pool(self.member_pool), self.members)
-        )
+@handles(AddMembers)
+async def add_members(request: AddMembers, context: Context) -> tuple[str, ...]:
+    return await _edit(
+        context, request, lambda editor: editor.add_members(editor.pool(request.member_pool), request.members)
+    )
 
 
-@dataclass(frozen=True)
-class SetMembers(InProject[tuple[str, ...]]):
-    """Make these the pool's members, in one step. With `additive`, the others stay."""
+@handles(SetMembers)
+async def set_members(request: SetMembers, context: Context) -> tuple[str, ...]:
+    def edit(editor: Editor) -> tuple[str, ...]:
+        return editor.set_members(editor.pool(request.member_pool), request.members, additive=request.additive)
 
-    action: ClassVar[str] = "load-balancer.member-set"
-    members: tuple[NewMember, ...]
-    member_pool: str = ""
-    additive: bool = False
-
-    async def perform(self, context: Context) -> tuple[str, ...]:
-        def edit(editor: Editor) -> tuple[str, ...]:
-            return editor.set_members(editor.pool(self.member_pool), self.members, additive=self.additive)
-
-        return await _edit(context, self, edit)
+    return await _edit(context, request, edit)
 
 
-@dataclass(frozen=True)
-class UpdateMember(InProject[str]):
-    """Anything but its address and port. Without `member_pool`, it is looked for in all pools."""
-
-    action: ClassVar[str] = "load-balancer.member-update"
-    member: str
-    member_pool: str = ""
-    settings: MemberSettings = field(default_factory=MemberSettings)
-
-    async def perform(self, context: Context) -> str:
-        return await _edit(
-            context,
-            self,
-            lambda editor: editor.change_member(editor.member(self.member, self.member_pool), self.settings),
-        )
+@handles(UpdateMember)
+async def update_member(request: UpdateMember, context: Context) -> str:
+    return await _edit(
+        context,
+        request,
+        lambda editor: editor.change_member(editor.member(request.member, request.member_pool), request.settings),
+    )
 
 
-@dataclass(frozen=True)
-class RemoveMember(InProject[str]):
-    """Without `member_pool`, it is looked for in all pools."""
-
-    action: ClassVar[str] = "load-balancer.member-remove"
-    member: str
-    member_pool: str = ""
-
-    async def perform(self, context: Context) -> str:
-        return await _edit(context, self, lambda editor: editor.remove(editor.member(self.member, self.member_pool)))
+@handles(RemoveMember)
+async def remove_member(request: RemoveMember, context: Context) -> str:
+    return await _edit(
+        context, request, lambda editor: editor.remove(editor.member(request.member, request.member_pool))
+    )

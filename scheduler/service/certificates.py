@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import ClassVar, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
 import trio
@@ -19,7 +18,9 @@ from scheduler.networks.balancers.certificates import BadCertificate, parse_apar
 from scheduler.networks.balancers.configuration import read_configurations
 from scheduler.records import store
 from scheduler.records.balancers import CertificateRecord
-from scheduler.service.service import Context, InProject, Request
+from scheduler.requests.answers.networks import CertificateDetails
+from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.service.service import Context, handles
 
 CERTIFICATES_MAX: Final = 1000
 """For one project."""
@@ -27,14 +28,6 @@ _PARSING: Final = trio.Lock()
 """One file is read at a time, so that many uploads can't fill the machine with processes."""
 _TURNS: Final[WeakValueDictionary[str, trio.Lock]] = WeakValueDictionary()
 """By project. Each has one file in the queue for `_PARSING`, so its slow files delay another project's by one."""
-
-
-@dataclass(frozen=True, slots=True)
-class CertificateDetails:
-    """A certificate, and the names of the load balancers that use it."""
-
-    record: CertificateRecord
-    balancers: tuple[str, ...]
 
 
 def _details(connection: Connection, records: list[CertificateRecord], **where: str) -> tuple[CertificateDetails, ...]:
@@ -47,83 +40,64 @@ def _details(connection: Connection, records: list[CertificateRecord], **where: 
     return tuple(CertificateDetails(r, tuple(sorted(name for key, name in used if key == r.id))) for r in records)
 
 
-@dataclass(frozen=True)
-class CreateCertificate(InProject[CertificateRecord]):
-    """`content` is PKCS#12, or PEM with the certificate, its private key and its chain in any order."""
+@handles(CreateCertificate)
+async def create_certificate(request: CreateCertificate, context: Context) -> CertificateRecord:
+    try:
+        async with _TURNS.setdefault(request.project, trio.Lock()), _PARSING:
+            bundle = await parse_apart(request.content, request.passphrase)
+    except BadCertificate as error:
+        raise RequestError(str(error)) from None
 
-    action: ClassVar[str] = "certificate.create"
-    content: bytes = field(default=b"", repr=False)
-    passphrase: str = field(default="", repr=False)
-    any_name: bool = False
+    def create(transaction: TransactionContext) -> CertificateRecord:
+        connection, key = transaction.connection, transaction.new_id()
+        ports.lock(connection)
+        if bundle.expires_s < transaction.now_s:
+            raise RequestError(f"the certificate expired on {datetime.fromtimestamp(bundle.expires_s, UTC):%F}")
+        if store.count_of(connection, CertificateRecord, project=request.project) >= CERTIFICATES_MAX:
+            raise InUse(f"project {request.project} has {CERTIFICATES_MAX} certificates; delete the expired ones")
+        names = (
+            names_for(connection, CertificateRecord, key, request.name, project=request.project)
+            if request.any_name
+            else {"name": check_name("certificate", request.name)}
+        )
+        record = CertificateRecord(
+            id=key,
+            project=check_name("project", request.project),
+            domains=bundle.domains,
+            issuer=bundle.issuer,
+            fingerprint=bundle.fingerprint,
+            expires_s=bundle.expires_s,
+            created_s=transaction.now_s,
+            **names,
+        )
+        store.add(connection, record)
+        context.secrets.seal_certificate(connection, key, bundle.pem)
+        return record
 
-    async def perform(self, context: Context) -> CertificateRecord:
-        try:
-            async with _TURNS.setdefault(self.project, trio.Lock()), _PARSING:
-                bundle = await parse_apart(self.content, self.passphrase)
-        except BadCertificate as error:
-            raise RequestError(str(error)) from None
-
-        def create(transaction: TransactionContext) -> CertificateRecord:
-            connection, key = transaction.connection, transaction.new_id()
-            ports.lock(connection)
-            if bundle.expires_s < transaction.now_s:
-                raise RequestError(f"the certificate expired on {datetime.fromtimestamp(bundle.expires_s, UTC):%F}")
-            if store.count_of(connection, CertificateRecord, project=self.project) >= CERTIFICATES_MAX:
-                raise InUse(f"project {self.project} has {CERTIFICATES_MAX} certificates; delete the expired ones")
-            names = (
-                names_for(connection, CertificateRecord, key, self.name, project=self.project)
-                if self.any_name
-                else {"name": check_name("certificate", self.name)}
-            )
-            record = CertificateRecord(
-                id=key,
-                project=check_name("project", self.project),
-                domains=bundle.domains,
-                issuer=bundle.issuer,
-                fingerprint=bundle.fingerprint,
-                expires_s=bundle.expires_s,
-                created_s=transaction.now_s,
-                **names,
-            )
-            store.add(connection, record)
-            context.secrets.seal_certificate(connection, key, bundle.pem)
-            return record
-
-        return await context.request(create)
+    return await context.request(create)
 
 
-@dataclass(frozen=True)
-class ListCertificates(Request[tuple[CertificateDetails, ...]]):
-    """All, or those of a project."""
+@handles(ListCertificates)
+async def list_certificates(request: ListCertificates, context: Context) -> tuple[CertificateDetails, ...]:
+    where = {"project": project} if (project := context.searched(request.project)) else {}
 
-    action: ClassVar[str] = "certificate.list"
-    project: str = ""
+    def read(connection: Connection) -> tuple[CertificateDetails, ...]:
+        records = context.visible("certificate", store.all_of(connection, CertificateRecord, **where))
+        return _details(connection, list(records), **where)
 
-    async def perform(self, context: Context) -> tuple[CertificateDetails, ...]:
-        where = {"project": project} if (project := context.searched(self.project)) else {}
-
-        def read(connection: Connection) -> tuple[CertificateDetails, ...]:
-            records = context.visible("certificate", store.all_of(connection, CertificateRecord, **where))
-            return _details(connection, list(records), **where)
-
-        return await context.controller.read(read)
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class DeleteCertificate(InProject[CertificateRecord]):
-    """One that no listener uses, with its key."""
+@handles(DeleteCertificate)
+async def delete_certificate(request: DeleteCertificate, context: Context) -> CertificateRecord:
+    def delete(transaction: TransactionContext) -> CertificateRecord:
+        connection = transaction.connection
+        ports.lock(connection)
+        record = references.owned(connection, CertificateRecord, request.name, request.project)
+        if users := _details(connection, [record], project=request.project)[0].balancers:
+            raise InUse(f"load balancer {users[0]} uses certificate {record.name}; give it another one first")
+        store.remove(connection, CertificateRecord, record.id)
+        context.secrets.forget_certificate(connection, record.id)
+        return record
 
-    action: ClassVar[str] = "certificate.delete"
-
-    async def perform(self, context: Context) -> CertificateRecord:
-        def delete(transaction: TransactionContext) -> CertificateRecord:
-            connection = transaction.connection
-            ports.lock(connection)
-            record = references.owned(connection, CertificateRecord, self.name, self.project)
-            if users := _details(connection, [record], project=self.project)[0].balancers:
-                raise InUse(f"load balancer {users[0]} uses certificate {record.name}; give it another one first")
-            store.remove(connection, CertificateRecord, record.id)
-            context.secrets.forget_certificate(connection, record.id)
-            return record
-
-        return await context.request(delete)
+    return await context.request(delete)

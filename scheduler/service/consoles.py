@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from dataclasses import dataclass, field
-from typing import ClassVar, Final
+from typing import Final
 
 import structlog
 import trio
@@ -19,14 +18,16 @@ from sqlalchemy import Connection, delete
 from scheduler import references
 from scheduler.drivers.capabilities import SerialVerbs, console_verbs, serial_verbs
 from scheduler.drivers.hypervisor import Gone
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.requests.answers.servers import ConsoleToken
+from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
 from scheduler.service.guest_text import plain_text
-from scheduler.service.service import Context, InProject
+from scheduler.service.service import Context, handles
 
 log = structlog.get_logger("scheduler.consoles")
 
@@ -38,64 +39,39 @@ class NoSerialPort(ServiceError):
     """The server's pool offers neither a serial console nor its log."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConsoleToken:
-    """For `open_console`."""
+@handles(CreateConsoleToken)
+async def create_console_token(request: CreateConsoleToken, context: Context) -> ConsoleToken:
+    def create(desk: TransactionContext) -> ConsoleToken:
+        server = references.owned(desk.connection, ServerRecord, request.name, request.project)
+        if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or not server.pool_id:
+            raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
+        if request.serial:
+            _serial_ports(context.controller.tools, server)
+        desk.connection.execute(delete(CONSOLE_TOKENS).where(CONSOLE_TOKENS.c.expires_s < desk.now_s))
+        made = ConsoleToken(_SERIAL * request.serial + secrets.token_urlsafe(32), desk.now_s + TOKEN_S)
+        store.add(
+            desk.connection, ConsoleTokenRecord(_id_of(made.token), server.id, context.caller.user, made.expires_s)
+        )
+        return made
 
-    token: str = field(repr=False)
-    expires_s: float
-
-
-@dataclass(frozen=True)
-class CreateConsoleToken(InProject[ConsoleToken]):
-    """For the screen of a server that runs, or for its serial console."""
-
-    action: ClassVar[str] = "server.console-token"
-
-    serial: bool = False
-
-    async def perform(self, context: Context) -> ConsoleToken:
-        def create(desk: TransactionContext) -> ConsoleToken:
-            server = references.owned(desk.connection, ServerRecord, self.name, self.project)
-            if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or not server.pool_id:
-                raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
-            if self.serial:
-                _serial_ports(context.controller.tools, server)
-            desk.connection.execute(delete(CONSOLE_TOKENS).where(CONSOLE_TOKENS.c.expires_s < desk.now_s))
-            made = ConsoleToken(_SERIAL * self.serial + secrets.token_urlsafe(32), desk.now_s + TOKEN_S)
-            store.add(
-                desk.connection, ConsoleTokenRecord(_id_of(made.token), server.id, context.caller.user, made.expires_s)
-            )
-            return made
-
-        return await context.controller.request(create)
+    return await context.controller.request(create)
 
 
-@dataclass(frozen=True)
-class ShowConsoleLog(InProject[str]):
-    """What a server wrote to its serial port, as plain text: all that is kept, or the last `lines`.
-
-    Readers may not see it: guests print passwords there.
-    """
-
-    action: ClassVar[str] = "server.console-log"
-
-    lines: int | None = None
-
-    async def perform(self, context: Context) -> str:
-        if self.lines is not None and self.lines < 0:
-            raise ServiceError(ErrorKind.INVALID, "the number of lines cannot be negative")
-        server = await context.controller.read(lambda c: references.owned(c, ServerRecord, self.name, self.project))
-        if not server.pool_id:
-            raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console log")
-        try:
-            text = plain_text(await _serial_ports(context.controller.tools, server).log(server.id))
-        except Gone:
-            if server.state is ServerState.BUILDING:
-                return ""
-            raise WrongStateForThis(f"server {server.name} has no VM, and so no console log") from None
-        lines = text.splitlines(keepends=True)
-        return text if self.lines is None else "".join(lines[max(0, len(lines) - self.lines) :])
+@handles(ShowConsoleLog)
+async def show_console_log(request: ShowConsoleLog, context: Context) -> str:
+    if request.lines is not None and request.lines < 0:
+        raise ServiceError(ErrorKind.INVALID, "the number of lines cannot be negative")
+    server = await context.controller.read(lambda c: references.owned(c, ServerRecord, request.name, request.project))
+    if not server.pool_id:
+        raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console log")
+    try:
+        text = plain_text(await _serial_ports(context.controller.tools, server).log(server.id))
+    except Gone:
+        if server.state is ServerState.BUILDING:
+            return ""
+        raise WrongStateForThis(f"server {server.name} has no VM, and so no console log") from None
+    lines = text.splitlines(keepends=True)
+    return text if request.lines is None else "".join(lines[max(0, len(lines) - request.lines) :])
 
 
 def _serial_ports(tools: Tools, server: ServerRecord) -> SerialVerbs:

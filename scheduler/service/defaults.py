@@ -15,12 +15,12 @@ from dataclasses import replace
 from sqlalchemy import Connection
 
 from scheduler import references
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.lifecycle.operations import DefaultNetwork, NewServer
 from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord
-from scheduler.service.errors import ErrorKind, ServiceError
 
 
 def with_defaults(connection: Connection, wanted: NewServer, *, operator: bool) -> NewServer:

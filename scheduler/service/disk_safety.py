@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, replace
-from typing import ClassVar
+from dataclasses import replace
 
 from sqlalchemy import Connection, select
 
@@ -21,7 +20,8 @@ from scheduler.lifecycle.safety.ring import (
 from scheduler.lifecycle.safety.words import NAMES_MAX
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.records.types import ServerRecord, VolumeRecord
-from scheduler.service.service import Context, Request
+from scheduler.requests.storage import ShowRingHealth
+from scheduler.service.service import Context, handles
 
 
 class SafetyView:
@@ -48,24 +48,19 @@ class SafetyView:
         return safety if self._sees_hosts else safety.without_hosts()
 
 
-@dataclass(frozen=True)
-class ShowRingHealth(Request[RingHealth | None]):
-    """Of all disks on the ring; None if no host has reported the ring."""
-
-    action: ClassVar[str] = "storage.health-show"
-
-    async def perform(self, context: Context) -> RingHealth | None:
-        found = await _ring(context)
-        if found is None:
-            return None
-        health, links = found.health, context.controller.tools.pools.links.values()
-        remedy = "the controller keeps trying; see `ringstead volume ring show`"
-        failed = (
-            Trouble(Safety.SAFE, each, remedy, each.partition(":")[0])
-            for link in links
-            for each in link.ring_problems[:NAMES_MAX]
-        )
-        return replace(health, troubles=(*health.troubles, *failed))
+@handles(ShowRingHealth)
+async def show_ring_health(request: ShowRingHealth, context: Context) -> RingHealth | None:
+    found = await _ring(context)
+    if found is None:
+        return None
+    health, links = found.health, context.controller.tools.pools.links.values()
+    remedy = "the controller keeps trying; see `ringstead volume ring show`"
+    failed = (
+        Trouble(Safety.SAFE, each, remedy, each.partition(":")[0])
+        for link in links
+        for each in link.ring_problems[:NAMES_MAX]
+    )
+    return replace(health, troubles=(*health.troubles, *failed))
 
 
 async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:

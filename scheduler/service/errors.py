@@ -8,14 +8,13 @@ exception that it was.
 
 from __future__ import annotations
 
-from enum import Enum
 from typing import Final
 
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as NoFreeConnection
 
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, NextSr, TryAgain, WrongState
-from scheduler.errors import NoValidHost, QuotaExceeded, RequestError, SchedulerError
+from scheduler.errors import ErrorKind, NoValidHost, QuotaExceeded, RequestError, SchedulerError, ServiceError
 from scheduler.images.library import ImageUnreadable
 from scheduler.lifecycle.operations import Busy, NoPlace
 from scheduler.lifecycle.tools import CAPACITY, QUOTA
@@ -24,34 +23,6 @@ from scheduler.postgresql import TIMEOUT_SQLSTATES
 from scheduler.records.schema import DatabaseUnusable
 from scheduler.records.secrets import SecretUnreadable
 from scheduler.records.store import AmbiguousName, NoSuchName, NoSuchRecord
-
-
-class ErrorKind(Enum):
-    """What a caller can do about it."""
-
-    INVALID = "invalid"
-    """The request makes no sense, whatever state the cloud is in."""
-    NOT_FOUND = "not found"
-    CONFLICT = "conflict"
-    """The name is taken, the thing is in another state, or something depends on it."""
-    QUOTA = "quota"
-    """The project would have more than it may."""
-    CAPACITY = "capacity"
-    """No host or storage has room, or what else was asked for."""
-    FORBIDDEN = "forbidden"
-    BUSY = "busy"
-    """Something else is at work on it: the same request may succeed later."""
-    UNAVAILABLE = "unavailable"
-    """A pool, the object store or the database does not answer, or refuses."""
-
-
-class ServiceError(Exception):
-    """An operation that was not carried out. The message is for people and complete in itself."""
-
-    def __init__(self, kind: ErrorKind, message: str) -> None:
-        super().__init__(message)
-        self.kind = kind
-
 
 _KINDS: Final[tuple[tuple[type[Exception], ErrorKind], ...]] = (
     (RequestError, ErrorKind.INVALID),

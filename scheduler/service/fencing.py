@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
-from typing import ClassVar, Final
+from dataclasses import replace
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -14,19 +14,21 @@ from scheduler.drivers.hypervisor import Gone, Unreachable, WrongState
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.actions.move import needs_fence, require_fenced, servers_on_ring
-from scheduler.lifecycle.failover.history import Failover, failovers
+from scheduler.lifecycle.failover.history import failovers
 from scheduler.lifecycle.failover.rejoining import KEPT_OUT, after_failure, note_failure
 from scheduler.lifecycle.fencing import fence, forget_bmc, stored_login, submit_restarts
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.recovery import Recovery, recovery_of
+from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.task_data import MoveData
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.types import HostRecord, ServerRecord, TaskRecord
-from scheduler.service.hosts import Drain
-from scheduler.service.servers import ServerWork, begin_work
-from scheduler.service.service import Context, InProject, Request
+from scheduler.requests.answers.hosts import Drain, HostFencing, StrandedServer
+from scheduler.requests.answers.servers import ServerWork
+from scheduler.requests.hosts import EvacuateServer, FenceHost, ForceHostDown, SetHostBmc, ShowHostFencing
+from scheduler.service.servers import begin_work
+from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
 
 FENCE_AFTER_S_MIN: Final = 30.0
@@ -34,62 +36,28 @@ FENCE_AFTER_S_MAX: Final = 7 * 86400.0
 FAILOVERS_SHOWN_S: Final = 86400.0
 
 
-@dataclass(frozen=True, slots=True)
-class StrandedServer:
-    """A server with a disk on a dead host."""
+@handles(ShowHostFencing)
+async def show_host_fencing(request: ShowHostFencing, context: Context) -> HostFencing:
+    controller = context.controller
 
-    id: str
-    name: str
-    project: str
-    recovery: Recovery
+    def read(connection: Connection) -> HostFencing:
+        host = store.named(connection, HostRecord, request.name)
+        silence = controller.fencer.silences.get(host.id) if controller.fencer else None
+        pools, servers = controller.tools.pools, store.all_of(connection, ServerRecord, host_id=host.id)
+        stranded = [
+            StrandedServer(server.id, server.name, server.project, recovery)
+            for server in context.visible("server", servers)
+            if (recovery := recovery_of(connection, pools, server))
+        ]
+        bmc = store.find(connection, BmcRecord, host.id)
+        found = HostFencing(host.id, host.name, bmc, silence.obstacle if silence else "", tuple(stranded))
+        found = _with_failover(context, connection, found, servers)
+        with suppress(Gone, Unreachable):
+            if needs_fence(pools, host.id) and servers_on_ring(pools, host.id) & {each.id for each in servers}:
+                return replace(found, can_evacuate=True)
+        return found
 
-
-@dataclass(frozen=True, slots=True)
-class HostFencing:
-    """How a host is fenced. `obstacle` says why the controller does not fence it by itself, although it is silent."""
-
-    host_id: str
-    host: str
-    bmc: BmcRecord | None
-    obstacle: str = ""
-    stranded: tuple[StrandedServer, ...] = ()
-    can_evacuate: bool = False
-    """It is silent, and has servers on the ring, which can restart elsewhere without a fence."""
-    failover_notes: tuple[str, ...] = ()
-    """Why its servers do not restart elsewhere by themselves, or why it does not rejoin."""
-    failovers: tuple[Failover, ...] = ()
-    """The last one of each server that has left it within a day."""
-    next_failure_disables: bool = False
-
-
-@dataclass(frozen=True)
-class ShowHostFencing(Request[HostFencing]):
-    """A host's BMC, and what its failure has left. The BMC is not asked."""
-
-    action: ClassVar[str] = "host.show-fencing"
-    name: str
-
-    async def perform(self, context: Context) -> HostFencing:
-        controller = context.controller
-
-        def read(connection: Connection) -> HostFencing:
-            host = store.named(connection, HostRecord, self.name)
-            silence = controller.fencer.silences.get(host.id) if controller.fencer else None
-            pools, servers = controller.tools.pools, store.all_of(connection, ServerRecord, host_id=host.id)
-            stranded = [
-                StrandedServer(server.id, server.name, server.project, recovery)
-                for server in context.visible("server", servers)
-                if (recovery := recovery_of(connection, pools, server))
-            ]
-            bmc = store.find(connection, BmcRecord, host.id)
-            found = HostFencing(host.id, host.name, bmc, silence.obstacle if silence else "", tuple(stranded))
-            found = _with_failover(context, connection, found, servers)
-            with suppress(Gone, Unreachable):
-                if needs_fence(pools, host.id) and servers_on_ring(pools, host.id) & {each.id for each in servers}:
-                    return replace(found, can_evacuate=True)
-            return found
-
-        return await controller.read(read)
+    return await controller.read(read)
 
 
 def _with_failover(
@@ -109,66 +77,54 @@ def _with_failover(
     return replace(found, failover_notes=tuple(notes), failovers=shown, next_failure_disables=disables)
 
 
-@dataclass(frozen=True)
-class SetHostBmc(Request[HostFencing]):
-    """Record a host's BMC, after a login to it has worked. None leaves a setting as it is; an empty `url` removes the BMC.
+@handles(SetHostBmc)
+async def set_host_bmc(request: SetHostBmc, context: Context) -> HostFencing:
+    context.require_operator("set a host's BMC")
+    host = await _host(context, request.name)
+    if request.url == "":
+        await context.controller.read(lambda connection: forget_bmc(connection, context.secrets, host.id))
+        return HostFencing(host.id, host.name, None)
+    old = await context.controller.read(lambda connection: store.find(connection, BmcRecord, host.id))
+    after_s = _fence_after_s(request, context, host, old)
+    login = None
+    if old is not None and (request.url, request.user, request.password, request.verify) == (None,) * 4:
+        new = replace(old, fence_after_s=after_s)
+    else:
+        login = await _tried(context, host, _login(request, host, old))
+        new = BmcRecord(host.id, str(login.address), login.user, login.verify, after_s)
 
-    Any change of the login needs the password again, so that the stored one is never sent to another address.
-    """
+    def save(connection: Connection) -> None:
+        store.get(connection, HostRecord, host.id, lock=True)
+        if login is None:
+            store.change(connection, BmcRecord, host.id, fence_after_s=after_s)
+            return
+        _check_unused(connection, host, login.address)
+        store.remove(connection, BmcRecord, host.id)
+        store.add(connection, new)
+        context.secrets.seal_bmc(connection, host.id, login.password)
 
-    action: ClassVar[str] = "host.set-bmc"
-    name: str
-    url: str | None = None
-    user: str | None = None
-    password: str | None = field(default=None, repr=False)
-    verify: str | None = None
-    fence_after_s: float | None = None
+    await context.controller.read(save)
+    return HostFencing(host.id, host.name, new)
 
-    async def perform(self, context: Context) -> HostFencing:
-        context.require_operator("set a host's BMC")
-        host = await _host(context, self.name)
-        if self.url == "":
-            await context.controller.read(lambda connection: forget_bmc(connection, context.secrets, host.id))
-            return HostFencing(host.id, host.name, None)
-        old = await context.controller.read(lambda connection: store.find(connection, BmcRecord, host.id))
-        after_s = self._fence_after_s(context, host, old)
-        login = None
-        if old is not None and (self.url, self.user, self.password, self.verify) == (None,) * 4:
-            new = replace(old, fence_after_s=after_s)
-        else:
-            login = await _tried(context, host, self._login(host, old))
-            new = BmcRecord(host.id, str(login.address), login.user, login.verify, after_s)
 
-        def save(connection: Connection) -> None:
-            store.get(connection, HostRecord, host.id, lock=True)
-            if login is None:
-                store.change(connection, BmcRecord, host.id, fence_after_s=after_s)
-                return
-            _check_unused(connection, host, login.address)
-            store.remove(connection, BmcRecord, host.id)
-            store.add(connection, new)
-            context.secrets.seal_bmc(connection, host.id, login.password)
+def _fence_after_s(request: SetHostBmc, context: Context, host: HostRecord, old: BmcRecord | None) -> float:
+    after_s = request.fence_after_s
+    if after_s is None:
+        return old.fence_after_s if old else 0.0
+    if after_s and not FENCE_AFTER_S_MIN <= after_s <= FENCE_AFTER_S_MAX:
+        raise RequestError(f"a host can be fenced after {FENCE_AFTER_S_MIN:g} seconds to a week of silence")
+    if after_s and fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
+        raise RequestError(f"only libvirt hosts are fenced automatically; use the HA of {host.name}'s pool")
+    return after_s
 
-        await context.controller.read(save)
-        return HostFencing(host.id, host.name, new)
 
-    def _fence_after_s(self, context: Context, host: HostRecord, old: BmcRecord | None) -> float:
-        after_s = self.fence_after_s
-        if after_s is None:
-            return old.fence_after_s if old else 0.0
-        if after_s and not FENCE_AFTER_S_MIN <= after_s <= FENCE_AFTER_S_MAX:
-            raise RequestError(f"a host can be fenced after {FENCE_AFTER_S_MIN:g} seconds to a week of silence")
-        if after_s and fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
-            raise RequestError(f"only libvirt hosts are fenced automatically; use the HA of {host.name}'s pool")
-        return after_s
-
-    def _login(self, host: HostRecord, old: BmcRecord | None) -> BmcLogin:
-        url = self.url or (old.url if old else "")
-        if not url:
-            raise RequestError(f"host {host.name} has no BMC; give its URL, user and password")
-        address = BmcAddress.parse(url)
-        verify = self.verify or (old.verify if old and old.url.startswith(address.protocol) else "system")
-        return BmcLogin(address, self.user or (old.user if old else ""), self.password or "", verify)
+def _login(request: SetHostBmc, host: HostRecord, old: BmcRecord | None) -> BmcLogin:
+    url = request.url or (old.url if old else "")
+    if not url:
+        raise RequestError(f"host {host.name} has no BMC; give its URL, user and password")
+    address = BmcAddress.parse(url)
+    verify = request.verify or (old.verify if old and old.url.startswith(address.protocol) else "system")
+    return BmcLogin(address, request.user or (old.user if old else ""), request.password or "", verify)
 
 
 async def _tried(context: Context, host: HostRecord, login: BmcLogin) -> BmcLogin:
@@ -190,80 +146,61 @@ def _check_unused(connection: Connection, host: HostRecord, address: BmcAddress)
             raise RequestError(f"{address} is the BMC of host {owner.name}")
 
 
-@dataclass(frozen=True)
-class FenceHost(Request[Drain]):
-    """Cut the power of a silent host and restart its servers elsewhere. `is_off`: the operator's word replaces the BMC's."""
+@handles(FenceHost)
+async def fence_host(request: FenceHost, context: Context) -> Drain:
+    context.require_operator("fence a host")
+    controller, host = context.controller, await _host(context, request.name)
+    by_word = f"if its power is off, say so: `ringstead host fence {host.name} --is-off`"
+    login = None if request.is_off else await controller.read(lambda c: stored_login(c, context.secrets, host))
+    if login is None and not request.is_off and not controller.tools.pools.host(host.id).fenced:
+        raise WrongState(f"host {host.name} has no BMC; {by_word}")
+    try:
+        await fence(controller.tools, host, login)
+    except BmcError as error:
+        raise BmcError(f"host {host.name} is not fenced: {error}; {by_word}") from error
 
-    action: ClassVar[str] = "host.fence"
-    name: str
-    is_off: bool = False
+    def submit(desk: TransactionContext) -> TaskRecord:
+        if fencing_verbs(controller.tools.pools.hypervisor(host.pool_id)):
+            note_failure(desk.connection, host.id, desk.now_s, is_fenced=True)
+        return submit_restarts(desk.connection, host, desk.now_s)
 
-    async def perform(self, context: Context) -> Drain:
-        context.require_operator("fence a host")
-        controller, host = context.controller, await _host(context, self.name)
-        by_word = f"if its power is off, say so: `ringstead host fence {host.name} --is-off`"
-        login = None if self.is_off else await controller.read(lambda c: stored_login(c, context.secrets, host))
-        if login is None and not self.is_off and not controller.tools.pools.host(host.id).fenced:
-            raise WrongState(f"host {host.name} has no BMC; {by_word}")
-        try:
-            await fence(controller.tools, host, login)
-        except BmcError as error:
-            raise BmcError(f"host {host.name} is not fenced: {error}; {by_word}") from error
-
-        def submit(desk: TransactionContext) -> TaskRecord:
-            if fencing_verbs(controller.tools.pools.hypervisor(host.pool_id)):
-                note_failure(desk.connection, host.id, desk.now_s, is_fenced=True)
-            return submit_restarts(desk.connection, host, desk.now_s)
-
-        task = await controller.request(submit)
-        await controller.refresher.settle()
-        return Drain(task.id, (host.name,))
+    task = await controller.request(submit)
+    await controller.refresher.settle()
+    return Drain(task.id, (host.name,))
 
 
-@dataclass(frozen=True)
-class ForceHostDown(Request[HostRecord]):
-    """Take the operator's word that a silent host is off. Its servers stay until they are evacuated."""
-
-    action: ClassVar[str] = "host.force-down"
-    name: str
-
-    async def perform(self, context: Context) -> HostRecord:
-        context.require_operator("fence a host")
-        host = await _host(context, self.name)
-        if fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
-            raise RequestError(f"the pool of host {host.name} knows by itself whether it is down; evacuate its servers")
-        await fence(context.controller.tools, host, None)
-        await context.controller.refresher.settle()
-        return host
+@handles(ForceHostDown)
+async def force_host_down(request: ForceHostDown, context: Context) -> HostRecord:
+    context.require_operator("fence a host")
+    host = await _host(context, request.name)
+    if fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
+        raise RequestError(f"the pool of host {host.name} knows by itself whether it is down; evacuate its servers")
+    await fence(context.controller.tools, host, None)
+    await context.controller.refresher.settle()
+    return host
 
 
-@dataclass(frozen=True)
-class EvacuateServer(InProject[ServerWork]):
-    """Restart one server of a dead host on `host`, or wherever there is room."""
+@handles(EvacuateServer)
+async def evacuate_server(request: EvacuateServer, context: Context) -> ServerWork:
+    context.require_operator("evacuate a server")
+    pools = context.controller.tools.pools
 
-    action: ClassVar[str] = "server.evacuate"
-    host: str = ""
+    def work(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
+        server = operations.idle_server(desk, request.name, request.project, rescued_too=True, cloned_too=True)
+        if not server.host_id or pools.host(server.host_id).live:
+            raise RequestError(f"the host of server {server.name} answers; migrate the server instead")
+        require_fenced(pools, server.host_id, [server.id])
+        if recovery := recovery_of(desk.connection, pools, server):
+            raise WrongState(f"server {server.name} cannot restart elsewhere: {recovery.text}")
+        to_hosts = (store.named(desk.connection, HostRecord, request.host).id,) if request.host else ()
+        if server.host_id in to_hosts:
+            raise RequestError(f"server {server.name} is on that host; name another one")
+        data = MoveData(to_hosts=to_hosts, copy_disks=False, from_host=server.host_id)
+        return server, desk.submit("evacuate", server.id, server.project, **data)
 
-    async def perform(self, context: Context) -> ServerWork:
-        context.require_operator("evacuate a server")
-        pools = context.controller.tools.pools
-
-        def work(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-            server = operations.idle_server(desk, self.name, self.project, rescued_too=True, cloned_too=True)
-            if not server.host_id or pools.host(server.host_id).live:
-                raise RequestError(f"the host of server {server.name} answers; migrate the server instead")
-            require_fenced(pools, server.host_id, [server.id])
-            if recovery := recovery_of(desk.connection, pools, server):
-                raise WrongState(f"server {server.name} cannot restart elsewhere: {recovery.text}")
-            to_hosts = (store.named(desk.connection, HostRecord, self.host).id,) if self.host else ()
-            if server.host_id in to_hosts:
-                raise RequestError(f"server {server.name} is on that host; name another one")
-            data = MoveData(to_hosts=to_hosts, copy_disks=False, from_host=server.host_id)
-            return server, desk.submit("evacuate", server.id, server.project, **data)
-
-        answer = await begin_work(context, work)
-        await await_claim(context.controller, answer.task_id, f"server {answer.server.record.name} stays where it is")
-        return answer
+    answer = await begin_work(context, work)
+    await await_claim(context.controller, answer.task_id, f"server {answer.server.record.name} stays where it is")
+    return answer
 
 
 async def _host(context: Context, name: str) -> HostRecord:

@@ -2,87 +2,64 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import ClassVar, Final
+from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.errors import RequestError
+from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.lifecycle.labels import KEYS_MAX, check_description
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
 from scheduler.records.types import FlavorRecord
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.service import Context, Request
+from scheduler.requests.images import SetFlavor, SetFlavorAccess
+from scheduler.service.service import Context, handles
 
 PROJECTS_MAX: Final = 1000
 
 
-@dataclass(frozen=True)
-class SetFlavor(Request[FlavorRecord]):
-    """Change what is named.
+@handles(SetFlavor)
+async def set_flavor(request: SetFlavor, context: Context) -> FlavorRecord:
+    def change(desk: TransactionContext) -> FlavorRecord:
+        flavor = store.named(desk.connection, FlavorRecord, request.name, lock=True)
+        before = dict.fromkeys(flavor.required_traits, True) | dict.fromkeys(flavor.forbidden_traits, False)
+        traits = before | {check_name("trait", name): wanted for name, wanted in request.traits.items()}
+        tags = [tag for tag in flavor.required_tags if tag.partition("=")[0] not in request.aggregate_metadata]
+        tags += [check_name("tag", f"{k}={v}") for k, v in request.aggregate_metadata.items() if v is not None]
+        if len(traits) + len(tags) > KEYS_MAX:
+            raise RequestError(f"a flavor has at most {KEYS_MAX} requirements")
+        store.change(
+            desk.connection,
+            FlavorRecord,
+            flavor.id,
+            description=flavor.description if request.description is None else check_description(request.description),
+            required_traits=sorted(name for name, wanted in traits.items() if wanted),
+            forbidden_traits=sorted(name for name, wanted in traits.items() if wanted is False),
+            required_tags=sorted(tags),
+        )
+        return store.named(desk.connection, FlavorRecord, flavor.id)
 
-    traits               True: hosts must have it; False: they must not; None: no longer either
-    aggregate_metadata   hosts must be in an aggregate with this value; None: no longer
-    """
-
-    action: ClassVar[str] = "flavor.set"
-    name: str
-    description: str | None = None
-    traits: Mapping[str, bool | None] = field(default_factory=dict)
-    aggregate_metadata: Mapping[str, str | None] = field(default_factory=dict)
-
-    async def perform(self, context: Context) -> FlavorRecord:
-        def change(desk: TransactionContext) -> FlavorRecord:
-            flavor = store.named(desk.connection, FlavorRecord, self.name, lock=True)
-            before = dict.fromkeys(flavor.required_traits, True) | dict.fromkeys(flavor.forbidden_traits, False)
-            traits = before | {check_name("trait", name): wanted for name, wanted in self.traits.items()}
-            tags = [tag for tag in flavor.required_tags if tag.partition("=")[0] not in self.aggregate_metadata]
-            tags += [check_name("tag", f"{k}={v}") for k, v in self.aggregate_metadata.items() if v is not None]
-            if len(traits) + len(tags) > KEYS_MAX:
-                raise RequestError(f"a flavor has at most {KEYS_MAX} requirements")
-            store.change(
-                desk.connection,
-                FlavorRecord,
-                flavor.id,
-                description=flavor.description if self.description is None else check_description(self.description),
-                required_traits=sorted(name for name, wanted in traits.items() if wanted),
-                forbidden_traits=sorted(name for name, wanted in traits.items() if wanted is False),
-                required_tags=sorted(tags),
-            )
-            return store.named(desk.connection, FlavorRecord, flavor.id)
-
-        return await context.controller.request(change)
+    return await context.controller.request(change)
 
 
-@dataclass(frozen=True)
-class SetFlavorAccess(Request[FlavorRecord]):
-    """Offer a private flavor to a project, or no longer. Servers that have the flavor keep it."""
+@handles(SetFlavorAccess)
+async def set_flavor_access(request: SetFlavorAccess, context: Context) -> FlavorRecord:
+    project = check_name("project", request.for_project)
 
-    action: ClassVar[str] = "flavor.access"
-    name: str
-    for_project: str
-    offered: bool = True
+    def change(desk: TransactionContext) -> FlavorRecord:
+        flavor = store.named(desk.connection, FlavorRecord, request.name, lock=True)
+        if not flavor.private:
+            raise ServiceError(ErrorKind.CONFLICT, f"flavor {flavor.name} is public: every project can use it")
+        if request.offered and project in flavor.projects:
+            raise store.NameTaken(f"project {project} has access to flavor {flavor.name} already")
+        if not request.offered and project not in flavor.projects:
+            raise store.NoSuchRecord(f"project {project} has no access to flavor {flavor.name}")
+        projects = sorted({*flavor.projects} ^ {project})
+        if len(projects) > PROJECTS_MAX:
+            raise RequestError(f"a private flavor is offered to at most {PROJECTS_MAX} projects")
+        store.change(desk.connection, FlavorRecord, flavor.id, projects=projects)
+        return store.get(desk.connection, FlavorRecord, flavor.id)
 
-    async def perform(self, context: Context) -> FlavorRecord:
-        project = check_name("project", self.for_project)
-
-        def change(desk: TransactionContext) -> FlavorRecord:
-            flavor = store.named(desk.connection, FlavorRecord, self.name, lock=True)
-            if not flavor.private:
-                raise ServiceError(ErrorKind.CONFLICT, f"flavor {flavor.name} is public: every project can use it")
-            if self.offered and project in flavor.projects:
-                raise store.NameTaken(f"project {project} has access to flavor {flavor.name} already")
-            if not self.offered and project not in flavor.projects:
-                raise store.NoSuchRecord(f"project {project} has no access to flavor {flavor.name}")
-            projects = sorted({*flavor.projects} ^ {project})
-            if len(projects) > PROJECTS_MAX:
-                raise RequestError(f"a private flavor is offered to at most {PROJECTS_MAX} projects")
-            store.change(desk.connection, FlavorRecord, flavor.id, projects=projects)
-            return store.get(desk.connection, FlavorRecord, flavor.id)
-
-        return await context.controller.request(change)
+    return await context.controller.request(change)
 
 
 def withdraw_flavors(connection: Connection, project: str) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import ClassVar, Final
+from dataclasses import replace
+from typing import Final
 
 from scheduler.drivers.virtual_hardware import why_unfit
 from scheduler.errors import RequestError
@@ -14,8 +14,10 @@ from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.task_data import CdData, HardwareData
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service.servers import ServerWork, begin_work
-from scheduler.service.service import Context, InProject
+from scheduler.requests.answers.servers import ServerWork
+from scheduler.requests.server_changes import ChangeCd, ChangeHardware
+from scheduler.service.servers import begin_work
+from scheduler.service.service import Context, handles
 
 LATEST: Final = "latest"
 """As a machine type: the newest version of the server's chipset that all hosts have, with the present I/O settings."""
@@ -29,47 +31,34 @@ def _check_host(context: Context, server: ServerRecord, hardware: VirtualHardwar
         raise RequestError(reason)
 
 
-@dataclass(frozen=True)
-class ChangeHardware(InProject[ServerWork]):
-    """Change a stopped server's virtual hardware. What `hardware` leaves empty stays."""
+@handles(ChangeHardware)
+async def change_hardware(request: ChangeHardware, context: Context) -> ServerWork:
+    def work(desk: TransactionContext) -> Work:
+        server, wanted = idle_server(desk, request.name, request.project), request.hardware
+        if wanted == PLAIN:
+            raise RequestError("name the hardware that is to change, such as the disk bus")
+        if server.state is not ServerState.STOPPED:
+            raise WrongStateForThis(f"server {server.name} is {server.state.value}; stop it to change its hardware")
+        present = server.options.hardware
+        if newest := wanted.machine_type == LATEST:
+            wanted = replace(wanted, machine_type=present.machine_type and present.chipset(server.firmware))
+        if conflict := wanted.over(present).conflict(server.firmware):
+            raise RequestError(conflict)
+        _check_host(context, server, wanted.over(present))
+        data = HardwareData(wanted=wanted, newest_machine=newest)
+        return server, desk.submit("hardware", server.id, server.project, **data)
 
-    action: ClassVar[str] = "server.hardware"
-    hardware: VirtualHardware = PLAIN
-
-    async def perform(self, context: Context) -> ServerWork:
-        def work(desk: TransactionContext) -> Work:
-            server, wanted = idle_server(desk, self.name, self.project), self.hardware
-            if wanted == PLAIN:
-                raise RequestError("name the hardware that is to change, such as the disk bus")
-            if server.state is not ServerState.STOPPED:
-                raise WrongStateForThis(f"server {server.name} is {server.state.value}; stop it to change its hardware")
-            present = server.options.hardware
-            if newest := wanted.machine_type == LATEST:
-                wanted = replace(wanted, machine_type=present.machine_type and present.chipset(server.firmware))
-            if conflict := wanted.over(present).conflict(server.firmware):
-                raise RequestError(conflict)
-            _check_host(context, server, wanted.over(present))
-            data = HardwareData(wanted=wanted, newest_machine=newest)
-            return server, desk.submit("hardware", server.id, server.project, **data)
-
-        return await begin_work(context, work)
+    return await begin_work(context, work)
 
 
-@dataclass(frozen=True)
-class ChangeCd(InProject[ServerWork]):
-    """Put an ISO into the first CD drive, or with `drivers` the second. Without an image, empty that drive."""
+@handles(ChangeCd)
+async def change_cd(request: ChangeCd, context: Context) -> ServerWork:
+    def work(desk: TransactionContext) -> Work:
+        server = idle_server(desk, request.name, request.project, (ServerState.ACTIVE, ServerState.STOPPED))
+        image_id = ready_iso(desk.connection, request.image, server.project).id if request.image else ""
+        if not image_id and not (server.options.drivers_iso if request.drivers else server.iso):
+            raise WrongStateForThis(f"server {server.name} has no ISO in that drive")
+        _check_host(context, server, PLAIN)
+        return server, desk.submit("cd", server.id, server.project, **CdData(image=image_id, drivers=request.drivers))
 
-    action: ClassVar[str] = "server.cd"
-    image: str = ""
-    drivers: bool = False
-
-    async def perform(self, context: Context) -> ServerWork:
-        def work(desk: TransactionContext) -> Work:
-            server = idle_server(desk, self.name, self.project, (ServerState.ACTIVE, ServerState.STOPPED))
-            image_id = ready_iso(desk.connection, self.image, server.project).id if self.image else ""
-            if not image_id and not (server.options.drivers_iso if self.drivers else server.iso):
-                raise WrongStateForThis(f"server {server.name} has no ISO in that drive")
-            _check_host(context, server, PLAIN)
-            return server, desk.submit("cd", server.id, server.project, **CdData(image=image_id, drivers=self.drivers))
-
-        return await begin_work(context, work)
+    return await begin_work(context, work)

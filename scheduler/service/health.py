@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Set
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import ClassVar, Final
+from typing import Final
 
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.table import is_own_nodes
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.actions.drain import servers_arriving
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.health.cloud import cloud_health
@@ -19,45 +19,34 @@ from scheduler.lifecycle.health.loss import routers_without, servers_without
 from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
 from scheduler.lifecycle.health.room import with_room
 from scheduler.lifecycle.networking.fabric import cluster_fabric
+from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.disk_safety import ring_without
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.service import Context, Request
+from scheduler.service.service import Context, handles
 
 LOOK_S_MAX: Final = 2.0
 
 
-@dataclass(frozen=True)
-class ShowCloudHealth(Request[CloudHealth | None]):
-    """Of all projects; None in a cluster without pools."""
-
-    action: ClassVar[str] = "cloud.health-show"
-
-    async def perform(self, context: Context) -> CloudHealth | None:
-        context.require_operator("see the health of all projects")
-        controller, tools = context.controller, context.controller.tools
-        if not tools.pools.links:
-            return None
-        facts = await read_facts(tools, controller.servers)
-        health = cloud_health(facts, await backup_problems(tools, facts), controller.failover.stranded)
-        return with_room(health, await controller.room.shortfalls(facts, controller.chooser.hosts()))
+@handles(ShowCloudHealth)
+async def show_cloud_health(request: ShowCloudHealth, context: Context) -> CloudHealth | None:
+    context.require_operator("see the health of all projects")
+    controller, tools = context.controller, context.controller.tools
+    if not tools.pools.links:
+        return None
+    facts = await read_facts(tools, controller.servers)
+    health = cloud_health(facts, await backup_problems(tools, facts), controller.failover.stranded)
+    return with_room(health, await controller.room.shortfalls(facts, controller.chooser.hosts()))
 
 
-@dataclass(frozen=True)
-class ShowCloudLoss(Request[CloudLoss | None]):
-    """If the machines at these addresses lost power; None in a cluster without pools."""
-
-    action: ClassVar[str] = "cloud.loss-show"
-    addresses: tuple[str, ...] = ()
-
-    async def perform(self, context: Context) -> CloudLoss | None:
-        context.require_operator("see the health of all projects")
-        links = context.controller.tools.pools.links.values()
-        if not links:
-            return None
-        if any(link.inventory is None and is_own_nodes(link.record.url) for link in links):
-            raise ServiceError(ErrorKind.UNAVAILABLE, "the hosts have not answered this controller yet")
-        hosts = (host for pool in context.inventories() for host in pool.hosts)
-        return await cloud_without(context, {host.uuid for host in hosts if host.address in self.addresses})
+@handles(ShowCloudLoss)
+async def show_cloud_loss(request: ShowCloudLoss, context: Context) -> CloudLoss | None:
+    context.require_operator("see the health of all projects")
+    links = context.controller.tools.pools.links.values()
+    if not links:
+        return None
+    if any(link.inventory is None and is_own_nodes(link.record.url) for link in links):
+        raise ServiceError(ErrorKind.UNAVAILABLE, "the hosts have not answered this controller yet")
+    hosts = (host for pool in context.inventories() for host in pool.hosts)
+    return await cloud_without(context, {host.uuid for host in hosts if host.address in request.addresses})
 
 
 async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from typing import ClassVar, Final
+from typing import Final
 
 from sqlalchemy import Connection, select
 
 from scheduler.drivers.hypervisor import Gone, HostFacts, HypervisorError, Unreachable
-from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
@@ -23,7 +22,6 @@ from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.health.report import CloudLoss
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.safety.ring import Loss
 from scheduler.lifecycle.task_data import HostsData
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.moves import MovePlan
@@ -32,91 +30,57 @@ from scheduler.records import store
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
+from scheduler.requests.answers.hosts import (
+    Drain,
+    GroupWithoutZone,
+    HostDetails,
+    HostState,
+    Levelling,
+    PlannedMove,
+    RoomWithoutZone,
+    SwitchedHost,
+    ZoneDetails,
+    ZoneSummary,
+)
+from scheduler.requests.answers.servers import ServerDetails
+from scheduler.requests.hosts import (
+    DisableHost,
+    DrainZone,
+    EnableHost,
+    EnableZone,
+    EvacuateHost,
+    ListHosts,
+    ListHostStates,
+    ListZones,
+    Rebalance,
+    SetHost,
+    ShowZone,
+)
 from scheduler.service.health import cloud_without
 from scheduler.service.pools import all_pools
-from scheduler.service.server_details import ServerDetails, details_of_servers, down_state, with_silence
-from scheduler.service.service import Context, Request
-from scheduler.service.volumes import VolumeDetails, details_of_volumes
+from scheduler.service.server_details import details_of_servers, down_state, with_silence
+from scheduler.service.service import Context, handles
+from scheduler.service.volumes import details_of_volumes
 
 VCPU_RATIO_MIN: Final = 0.1
-_DOWN_STATES: Final = ("dead", "silent", "fenced", "unverified", "pool down")
 
 
-@dataclass(frozen=True, slots=True)
-class HostDetails:
-    """A host and its claimed capacity. `state` is `up`, `disabled`, `maintenance`, `pool down`, or as
-    `server_details.down_state` has it; `device_id` and `node` are its place in the ring's topology."""
-
-    id: str
-    name: str
-    pool: str
-    zone: str
-    node: str
-    device_id: int
-    state: str
-    servers: int
-    memory_mib: int
-    memory_limit_mib: int
-    vcpus: int
-    vcpu_limit: int
-    tags: tuple[str, ...]
-    processors: int = 0
-    version: str = ""
-    """Of its pool."""
-    problem: str = ""
-    """Why it or its pool cannot be reached."""
-    hypervisor: str = Traits().hypervisor
-    """`kvm`, `xen` or `emulation`."""
-    kind: str = Traits().kind
-    """See `Traits.kind`."""
-    disk_prefix: str = Traits().disk_prefix
-
-    @property
-    def is_down(self) -> bool:
-        """Whether the controller cannot use the host, as opposed to an operator's having closed it."""
-        return self.state in _DOWN_STATES
+@handles(ListHosts)
+async def list_hosts(request: ListHosts, context: Context) -> tuple[HostDetails, ...]:
+    zone = await context.controller.read(lambda connection: known_zone(connection, request.zone))
+    return context.visible("host", [host for host in await _all_hosts(context) if zone in ("", host.zone)])
 
 
-@dataclass(frozen=True)
-class ListHosts(Request[tuple[HostDetails, ...]]):
-    """All, or those in a zone."""
-
-    action: ClassVar[str] = "host.list"
-    zone: str = ""
-
-    async def perform(self, context: Context) -> tuple[HostDetails, ...]:
-        zone = await context.controller.read(lambda connection: known_zone(connection, self.zone))
-        return context.visible("host", [host for host in await _all_hosts(context) if zone in ("", host.zone)])
-
-
-@dataclass(frozen=True, slots=True)
-class HostState:
-    """A host's `state`, as in `HostDetails`."""
-
-    name: str
-    state: str
-
-    @property
-    def is_down(self) -> bool:
-        """See `HostDetails.is_down`."""
-        return self.state in _DOWN_STATES
-
-
-@dataclass(frozen=True)
-class ListHostStates(Request[tuple[HostState, ...]]):
-    """Of all hosts. Unlike `ListHosts` it reads no records, so it can be asked for each answer about a server."""
-
-    action: ClassVar[str] = "host.state-list"
-
-    async def perform(self, context: Context) -> tuple[HostState, ...]:
-        links = context.controller.tools.pools.links
-        facts = {host.uuid: host for pool in context.inventories() for host in pool.hosts}
-        states = (
-            HostState(host.name, _state(host, links[host.pool_id], facts.get(host.host_id)))
-            for host in context.controller.chooser.hosts()
-            if host.pool_id in links
-        )
-        return context.visible("host", states)
+@handles(ListHostStates)
+async def list_host_states(request: ListHostStates, context: Context) -> tuple[HostState, ...]:
+    links = context.controller.tools.pools.links
+    facts = {host.uuid: host for pool in context.inventories() for host in pool.hosts}
+    states = (
+        HostState(host.name, _state(host, links[host.pool_id], facts.get(host.host_id)))
+        for host in context.controller.chooser.hosts()
+        if host.pool_id in links
+    )
+    return context.visible("host", states)
 
 
 async def _all_hosts(context: Context) -> list[HostDetails]:
@@ -171,34 +135,14 @@ def _state(host: Host, link: PoolLink, facts: HostFacts | None) -> str:
     return "up" if host.enabled else "disabled"
 
 
-@dataclass(frozen=True, slots=True)
-class SwitchedHost:
-    """A host that was enabled or disabled; `warning` says why its pool was not told."""
-
-    record: HostRecord
-    warning: str
+@handles(DisableHost)
+async def disable_host(request: DisableHost, context: Context) -> SwitchedHost:
+    return await _switch(context, request.name, enabled=False)
 
 
-@dataclass(frozen=True)
-class DisableHost(Request[SwitchedHost]):
-    """Nothing new comes to it, and its servers stay. A libvirt host hands its routers and load balancers to others."""
-
-    action: ClassVar[str] = "host.disable"
-    name: str
-
-    async def perform(self, context: Context) -> SwitchedHost:
-        return await _switch(context, self.name, enabled=False)
-
-
-@dataclass(frozen=True)
-class EnableHost(Request[SwitchedHost]):
-    """It takes servers again. If it is being emptied, that is called off; moves that have begun go on."""
-
-    action: ClassVar[str] = "host.enable"
-    name: str
-
-    async def perform(self, context: Context) -> SwitchedHost:
-        return await _switch(context, self.name, enabled=True)
+@handles(EnableHost)
+async def enable_host(request: EnableHost, context: Context) -> SwitchedHost:
+    return await _switch(context, request.name, enabled=True)
 
 
 async def _switch(context: Context, name: str, *, enabled: bool) -> SwitchedHost:
@@ -224,62 +168,35 @@ async def _switch(context: Context, name: str, *, enabled: bool) -> SwitchedHost
     return SwitchedHost(host, warning)
 
 
-@dataclass(frozen=True)
-class SetHost(Request[HostRecord]):
-    """Give it a ratio of vCPUs to processors of its own, or with 0 that of the settings. What runs there stays."""
+@handles(SetHost)
+async def set_host(request: SetHost, context: Context) -> HostRecord:
+    ratio = request.vcpu_ratio
+    if ratio and not VCPU_RATIO_MIN <= ratio <= OVERCOMMIT_MAX:
+        raise RequestError(f"a vCPU ratio of {ratio:g} is outside {VCPU_RATIO_MIN:g}..{OVERCOMMIT_MAX:g}")
 
-    action: ClassVar[str] = "host.set"
-    name: str
-    vcpu_ratio: float
+    def work(transaction: TransactionContext) -> HostRecord:
+        host = store.named(transaction.connection, HostRecord, request.name, lock=True)
+        store.change(transaction.connection, HostRecord, host.id, vcpu_ratio=ratio)
+        return replace(host, vcpu_ratio=ratio)
 
-    async def perform(self, context: Context) -> HostRecord:
-        ratio = self.vcpu_ratio
-        if ratio and not VCPU_RATIO_MIN <= ratio <= OVERCOMMIT_MAX:
-            raise RequestError(f"a vCPU ratio of {ratio:g} is outside {VCPU_RATIO_MIN:g}..{OVERCOMMIT_MAX:g}")
-
-        def work(transaction: TransactionContext) -> HostRecord:
-            host = store.named(transaction.connection, HostRecord, self.name, lock=True)
-            store.change(transaction.connection, HostRecord, host.id, vcpu_ratio=ratio)
-            return replace(host, vcpu_ratio=ratio)
-
-        host = await context.controller.request(work)
-        await context.controller.refresher.settle()
-        return host
+    host = await context.controller.request(work)
+    await context.controller.refresher.settle()
+    return host
 
 
 # ------------------------------------------------------------------------------------------------- emptying and levelling
 
 
-@dataclass(frozen=True, slots=True)
-class Drain:
-    """The task that empties these hosts, by name."""
-
-    task_id: int
-    hosts: tuple[str, ...]
+@handles(EvacuateHost)
+async def evacuate_host(request: EvacuateHost, context: Context) -> Drain:
+    host = await context.controller.read(lambda c: store.named(c, HostRecord, request.name))
+    return await _drain(context, host.id, [host], any_zone=False)
 
 
-@dataclass(frozen=True)
-class EvacuateHost(Request[Drain]):
-    """Empty it: servers of a live host move, those of a dead one are started elsewhere."""
-
-    action: ClassVar[str] = "host.evacuate"
-    name: str
-
-    async def perform(self, context: Context) -> Drain:
-        host = await context.controller.read(lambda c: store.named(c, HostRecord, self.name))
-        return await _drain(context, host.id, [host], any_zone=False)
-
-
-@dataclass(frozen=True)
-class DrainZone(Request[Drain]):
-    """Empty all hosts of a zone; servers that were asked to be there leave it, too."""
-
-    action: ClassVar[str] = "zone.drain"
-    name: str
-
-    async def perform(self, context: Context) -> Drain:
-        zone, hosts = await context.controller.read(lambda c: _zone(c, self.name))
-        return await _drain(context, f"zone:{zone}", hosts, any_zone=True)
+@handles(DrainZone)
+async def drain_zone(request: DrainZone, context: Context) -> Drain:
+    zone, hosts = await context.controller.read(lambda c: _zone(c, request.name))
+    return await _drain(context, f"zone:{zone}", hosts, any_zone=True)
 
 
 async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any_zone: bool) -> Drain:
@@ -308,56 +225,26 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
     return Drain(task_id, tuple(host.name for host in hosts))
 
 
-@dataclass(frozen=True, slots=True)
-class PlannedMove:
-    """A server that moves from host to host, named; moves of one wave run at the same time."""
+@handles(Rebalance)
+async def rebalance(request: Rebalance, context: Context) -> Levelling:
+    controller = context.controller
+    records = await controller.read(lambda c: store.all_of(c, HostRecord))
+    hosts = (await controller.read(lambda c: _zone(c, request.zone)))[1] if request.zone else records
+    ids = [host.id for host in hosts]
+    await controller.refresher.look(fresh=True)
+    plan = await level.plan_moves(controller.tools, ids)
+    names = {host.id: host.name for host in records}
 
-    server_id: str
-    server: str
-    source: str
-    target: str
-    copied_bytes: int
-    wave: int
+    def work(transaction: TransactionContext) -> Levelling:
+        levelling = levelling_of(transaction.connection, plan, names)
+        if request.dry_run or not plan.moves:
+            return levelling
+        if tasks.open_task(transaction.connection, "level") is not None:
+            raise Busy("load is being levelled already; `ringstead task list` shows it")
+        task = transaction.submit("level", "level", CLOUD_PROJECT, **HostsData(hosts=tuple(ids)))
+        return replace(levelling, task_id=task.id)
 
-
-@dataclass(frozen=True, slots=True)
-class Levelling:
-    """The moves that level the load, the share of each host that is claimed before and after them, and the task that makes
-    them, if it was asked for and there is anything to do."""
-
-    moves: tuple[PlannedMove, ...]
-    before: Mapping[str, float]
-    after: Mapping[str, float]
-    task_id: int | None = None
-
-
-@dataclass(frozen=True)
-class Rebalance(Request[Levelling]):
-    """Level the load of all hosts, or of those of a zone among themselves. With `dry_run` the plan alone."""
-
-    action: ClassVar[str] = "host.rebalance"
-    zone: str = ""
-    dry_run: bool = False
-
-    async def perform(self, context: Context) -> Levelling:
-        controller = context.controller
-        records = await controller.read(lambda c: store.all_of(c, HostRecord))
-        hosts = (await controller.read(lambda c: _zone(c, self.zone)))[1] if self.zone else records
-        ids = [host.id for host in hosts]
-        await controller.refresher.look(fresh=True)
-        plan = await level.plan_moves(controller.tools, ids)
-        names = {host.id: host.name for host in records}
-
-        def work(transaction: TransactionContext) -> Levelling:
-            levelling = levelling_of(transaction.connection, plan, names)
-            if self.dry_run or not plan.moves:
-                return levelling
-            if tasks.open_task(transaction.connection, "level") is not None:
-                raise Busy("load is being levelled already; `ringstead task list` shows it")
-            task = transaction.submit("level", "level", CLOUD_PROJECT, **HostsData(hosts=tuple(ids)))
-            return replace(levelling, task_id=task.id)
-
-        return await controller.request(work)
+    return await controller.request(work)
 
 
 def levelling_of(connection: Connection, plan: MovePlan, host_names: Mapping[str, str]) -> Levelling:
@@ -386,149 +273,66 @@ def levelling_of(connection: Connection, plan: MovePlan, host_names: Mapping[str
 # ----------------------------------------------------------------------------------------------------------------- zones
 
 
-@dataclass(frozen=True, slots=True)
-class ZoneSummary:
-    """An availability zone: its pools, how many hosts and servers are in it, and the room that all its hosts have."""
-
-    zone: str
-    pools: tuple[str, ...]
-    hosts: int
-    hosts_up: int
-    servers: int
-    memory_mib: int
-    memory_limit_mib: int
-    vcpus: int
-    vcpu_limit: int
-    hypervisors: tuple[str, ...] = ()
-    disk_prefixes: tuple[str, ...] = ()
-    """What its hosts have, each once."""
-
-    @property
-    def name(self) -> str:
-        """The zone."""
-        return self.zone
-
-
-@dataclass(frozen=True)
-class ListZones(Request[tuple[ZoneSummary, ...]]):
-    """All that a host or a pool is in."""
-
-    action: ClassVar[str] = "zone.list"
-
-    async def perform(self, context: Context) -> tuple[ZoneSummary, ...]:
-        hosts, pools = await _all_hosts(context), await all_pools(context)
-        found = []
-        for zone in sorted({zone for pool in pools for zone in pool.zones}):
-            inside = [host for host in hosts if host.zone == zone]
-            found.append(
-                ZoneSummary(
-                    zone,
-                    tuple(pool.name for pool in pools if zone in pool.zones),
-                    len(inside),
-                    sum(host.state == "up" for host in inside),
-                    sum(host.servers for host in inside),
-                    sum(host.memory_mib for host in inside),
-                    sum(host.memory_limit_mib for host in inside),
-                    sum(host.vcpus for host in inside),
-                    sum(host.vcpu_limit for host in inside),
-                    tuple(sorted({host.hypervisor for host in inside})),
-                    tuple(sorted({host.disk_prefix for host in inside})),
-                )
-            )
-        return context.visible("zone", found)
-
-
-@dataclass(frozen=True, slots=True)
-class GroupWithoutZone:
-    """A server group with running members in a zone: how many there are, are in it, and are left without it, and whether
-    these are a majority."""
-
-    name: str
-    policy: str
-    members: int
-    in_zone: int
-    left: int
-    majority: bool
-
-
-@dataclass(frozen=True, slots=True)
-class RoomWithoutZone:
-    """What is claimed in a zone, and what the hosts elsewhere have free."""
-
-    servers: int
-    needed_memory_mib: int
-    needed_vcpus: int
-    free_memory_mib: int
-    free_vcpus: int
-    enough: bool
-
-
-@dataclass(frozen=True, slots=True)
-class ZoneDetails:
-    """What of compute and volumes is in a zone, and what would be left without it."""
-
-    zone: str
-    hosts: tuple[HostDetails, ...]
-    servers: tuple[ServerDetails, ...]
-    volumes: tuple[VolumeDetails, ...]
-    groups: tuple[GroupWithoutZone, ...]
-    room: RoomWithoutZone
-    ring_disks: Loss | None = None
-    loss: CloudLoss | None = None
-    """Both only for operators."""
-
-
-@dataclass(frozen=True)
-class ShowZone(Request[ZoneDetails]):
-    """What is in a zone, and what is lost with it."""
-
-    action: ClassVar[str] = "zone.show"
-    name: str
-
-    async def perform(self, context: Context) -> ZoneDetails:
-        zone, _ = await context.controller.read(lambda c: _zone(c, self.name))
-        hosts = await _all_hosts(context)
-        lost = {host.id for host in hosts if host.zone == zone}
-        loss = await cloud_without(context, lost) if context.is_operator else None
-
-        def read(connection: Connection) -> ZoneDetails:
-            recorded = details_of_servers(connection, store.all_of(connection, ServerRecord))
-            servers = [with_silence(each, context.controller.tools.pools.links) for each in recorded]
-            zones = RecordedZones(connection)
-            # Storage that other zones reach too is not lost with this one.
-            own = [
-                each for each in store.all_of(connection, VolumeRecord) if zones.of(each.pool_id, each.sr_id) == (zone,)
-            ]
-            volumes = details_of_volumes(connection, own)
-            inside = [server for server in servers if server.zone == zone]
-            return ZoneDetails(
+@handles(ListZones)
+async def list_zones(request: ListZones, context: Context) -> tuple[ZoneSummary, ...]:
+    hosts, pools = await _all_hosts(context), await all_pools(context)
+    found = []
+    for zone in sorted({zone for pool in pools for zone in pool.zones}):
+        inside = [host for host in hosts if host.zone == zone]
+        found.append(
+            ZoneSummary(
                 zone,
-                context.visible("host", [host for host in hosts if host.zone == zone]),
-                tuple(each for each in inside if context.sees("server", each.record.name, each.record.project)),
-                tuple(each for each in volumes if context.sees("volume", each.record.name, each.record.project)),
-                _groups_without(context.visible("group", store.all_of(connection, GroupRecord)), servers, zone),
-                _room_without(hosts, len(inside), zone, loss),
-                loss.ring_disks if loss else None,
-                loss,
+                tuple(pool.name for pool in pools if zone in pool.zones),
+                len(inside),
+                sum(host.state == "up" for host in inside),
+                sum(host.servers for host in inside),
+                sum(host.memory_mib for host in inside),
+                sum(host.memory_limit_mib for host in inside),
+                sum(host.vcpus for host in inside),
+                sum(host.vcpu_limit for host in inside),
+                tuple(sorted({host.hypervisor for host in inside})),
+                tuple(sorted({host.disk_prefix for host in inside})),
             )
+        )
+    return context.visible("zone", found)
 
-        return await context.controller.read(read)
+
+@handles(ShowZone)
+async def show_zone(request: ShowZone, context: Context) -> ZoneDetails:
+    zone, _ = await context.controller.read(lambda c: _zone(c, request.name))
+    hosts = await _all_hosts(context)
+    lost = {host.id for host in hosts if host.zone == zone}
+    loss = await cloud_without(context, lost) if context.is_operator else None
+
+    def read(connection: Connection) -> ZoneDetails:
+        recorded = details_of_servers(connection, store.all_of(connection, ServerRecord))
+        servers = [with_silence(each, context.controller.tools.pools.links) for each in recorded]
+        zones = RecordedZones(connection)
+        # Storage that other zones reach too is not lost with this one.
+        own = [each for each in store.all_of(connection, VolumeRecord) if zones.of(each.pool_id, each.sr_id) == (zone,)]
+        volumes = details_of_volumes(connection, own)
+        inside = [server for server in servers if server.zone == zone]
+        return ZoneDetails(
+            zone,
+            context.visible("host", [host for host in hosts if host.zone == zone]),
+            tuple(each for each in inside if context.sees("server", each.record.name, each.record.project)),
+            tuple(each for each in volumes if context.sees("volume", each.record.name, each.record.project)),
+            _groups_without(context.visible("group", store.all_of(connection, GroupRecord)), servers, zone),
+            _room_without(hosts, len(inside), zone, loss),
+            loss.ring_disks if loss else None,
+            loss,
+        )
+
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class EnableZone(Request[tuple[str, ...]]):
-    """Its hosts, which are the answer, take servers again. If the zone is being emptied, that is called off; moves that have
-    begun go on."""
-
-    action: ClassVar[str] = "zone.enable"
-    name: str
-
-    async def perform(self, context: Context) -> tuple[str, ...]:
-        zone, hosts = await context.controller.read(lambda c: _zone(c, self.name))
-        await context.controller.request(lambda transaction: tasks.cancel_open(transaction.connection, f"zone:{zone}"))
-        for host in hosts:
-            await _switch(context, host.id, enabled=True)
-        return tuple(host.name for host in hosts)
+@handles(EnableZone)
+async def enable_zone(request: EnableZone, context: Context) -> tuple[str, ...]:
+    zone, hosts = await context.controller.read(lambda c: _zone(c, request.name))
+    await context.controller.request(lambda transaction: tasks.cancel_open(transaction.connection, f"zone:{zone}"))
+    for host in hosts:
+        await _switch(context, host.id, enabled=True)
+    return tuple(host.name for host in hosts)
 
 
 def _zone(connection: Connection, text: str) -> tuple[str, list[HostRecord]]:

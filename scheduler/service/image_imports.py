@@ -5,9 +5,8 @@ A download goes on after its request is answered. If it fails, the image is queu
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar, Final
+from typing import Final
 
 import structlog
 import trio
@@ -17,10 +16,11 @@ from scheduler.images import receive
 from scheduler.lifecycle.operations import Busy, TransactionContext, WrongStateForThis
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, Transfer
+from scheduler.requests.images import ImportImage, ImportStagedImage, ListImportMethods
 from scheduler.service.errors import explain
 from scheduler.service.images import own_image
 from scheduler.service.project_images import begin_transfer, explained_failures, record_file
-from scheduler.service.service import Context, Request
+from scheduler.service.service import Context, handles
 
 log = structlog.get_logger("scheduler.images")
 
@@ -30,83 +30,62 @@ IMPORTS_MAX: Final = 16
 IMPORT_S_MAX: Final = 6 * 3600.0
 
 
-@dataclass(frozen=True)
-class ListImportMethods(Request[tuple[str, ...]]):
-    """By Glance's names. `web-download` is among them only if the operator allows some URL."""
-
-    action: ClassVar[str] = "image.import-list"
-
-    async def perform(self, context: Context) -> tuple[str, ...]:
-        return (
-            ("glance-direct", "web-download") if context.controller.self_service.image_imports else ("glance-direct",)
-        )
+@handles(ListImportMethods)
+async def list_import_methods(request: ListImportMethods, context: Context) -> tuple[str, ...]:
+    return ("glance-direct", "web-download") if context.controller.self_service.image_imports else ("glance-direct",)
 
 
-@dataclass(frozen=True)
-class ImportStagedImage(Request[None]):
-    """Make an image ready whose file was checked and stored when it was staged."""
+@handles(ImportStagedImage)
+async def import_staged_image(request: ImportStagedImage, context: Context) -> None:
+    def activate(transaction: TransactionContext) -> None:
+        image = own_image(context, transaction.connection, request.name, request.project)
+        if image.state is not ImageState.QUEUED or image.transfer is not Transfer.STAGED:
+            raise WrongStateForThis(f"image {image.name} has no staged file")
+        values = {"state": ImageState.READY, "transfer": Transfer.NONE, "updated_s": transaction.now_s}
+        store.change(transaction.connection, ImageRecord, image.id, **values)
 
-    action: ClassVar[str] = "image.import-staged"
-    name: str
-    project: str
-
-    async def perform(self, context: Context) -> None:
-        def activate(transaction: TransactionContext) -> None:
-            image = own_image(context, transaction.connection, self.name, self.project)
-            if image.state is not ImageState.QUEUED or image.transfer is not Transfer.STAGED:
-                raise WrongStateForThis(f"image {image.name} has no staged file")
-            values = {"state": ImageState.READY, "transfer": Transfer.NONE, "updated_s": transaction.now_s}
-            store.change(transaction.connection, ImageRecord, image.id, **values)
-
-        await context.controller.request(activate)
+    await context.controller.request(activate)
 
 
-@dataclass(frozen=True)
-class ImportImage(Request[None]):
-    """Begin to download the file of a queued image."""
+@handles(ImportImage)
+async def import_image(request: ImportImage, context: Context) -> None:
+    allowed = context.controller.self_service.image_imports
 
-    action: ClassVar[str] = "image.import"
-    name: str
-    project: str
-    url: str
+    def begin(transaction: TransactionContext) -> tuple[ImageRecord, int]:
+        image = own_image(context, transaction.connection, request.name, request.project)
+        if not allowed:
+            raise RequestError(
+                "import from a URL (web-download) is off, because the setting image_import_allow lists no URL; "
+                "upload the file"
+            )
+        if not allowed.admits_url(request.url):
+            raise RequestError("this URL is not on the operator's allow list, image_import_allow; upload the file")
+        store.lock_name(transaction.connection, "image imports")
+        running = store.all_of(transaction.connection, ImageRecord, transfer=Transfer.IMPORTING)
+        if sum(each.project == image.project for each in running) >= PROJECT_IMPORTS_MAX:
+            raise Busy(f"a project imports at most {PROJECT_IMPORTS_MAX} images at a time; try again later")
+        if len(running) >= IMPORTS_MAX:
+            raise Busy(f"the cloud imports at most {IMPORTS_MAX} images at a time; try again later")
+        return begin_transfer(context, transaction, image, Transfer.IMPORTING)
 
-    async def perform(self, context: Context) -> None:
-        allowed = context.controller.self_service.image_imports
+    with explained_failures(context):
+        image, room_bytes = await context.controller.request(begin)
+    context.controller.start_soon(partial(_run, request, context, image, room_bytes))
 
-        def begin(transaction: TransactionContext) -> tuple[ImageRecord, int]:
-            image = own_image(context, transaction.connection, self.name, self.project)
-            if not allowed:
-                raise RequestError(
-                    "import from a URL (web-download) is off, because the setting image_import_allow lists no URL; "
-                    "upload the file"
-                )
-            if not allowed.admits_url(self.url):
-                raise RequestError("this URL is not on the operator's allow list, image_import_allow; upload the file")
-            store.lock_name(transaction.connection, "image imports")
-            running = store.all_of(transaction.connection, ImageRecord, transfer=Transfer.IMPORTING)
-            if sum(each.project == image.project for each in running) >= PROJECT_IMPORTS_MAX:
-                raise Busy(f"a project imports at most {PROJECT_IMPORTS_MAX} images at a time; try again later")
-            if len(running) >= IMPORTS_MAX:
-                raise Busy(f"the cloud imports at most {IMPORTS_MAX} images at a time; try again later")
-            return begin_transfer(context, transaction, image, Transfer.IMPORTING)
 
-        with explained_failures(context):
-            image, room_bytes = await context.controller.request(begin)
-        context.controller.start_soon(partial(self._run, context, image, room_bytes))
-
-    async def _run(self, context: Context, image: ImageRecord, room_bytes: int) -> None:
-        transfers, allowed = context.controller.image_transfers, context.controller.self_service.image_imports
-        async with transfers.running(image) as scope:
-            scope.deadline = trio.current_time() + IMPORT_S_MAX
-            fault = f"the import took longer than {IMPORT_S_MAX / 3600:g} hours"
-            try:
-                with scope, explained_failures(context):
-                    name, declared = f"image-{image.transfer_id}", image.upload_format
-                    got = await receive.receive_url(context.images, name, self.url, allowed, declared, room_bytes)
-                    await record_file(context, image, got)
-                    return
-            except Exception as error:  # it would end the controller
-                known = explain(error)
-                log.info("an import failed", image=image.id, reason=str(known), exc_info=known is None)
-                fault = str(known or "internal error; the controller's log has the cause")
-            await transfers.end(image, fault)
+async def _run(request: ImportImage, context: Context, image: ImageRecord, room_bytes: int) -> None:
+    transfers, allowed = context.controller.image_transfers, context.controller.self_service.image_imports
+    async with transfers.running(image) as scope:
+        scope.deadline = trio.current_time() + IMPORT_S_MAX
+        fault = f"the import took longer than {IMPORT_S_MAX / 3600:g} hours"
+        try:
+            with scope, explained_failures(context):
+                name, declared = f"image-{image.transfer_id}", image.upload_format
+                got = await receive.receive_url(context.images, name, request.url, allowed, declared, room_bytes)
+                await record_file(context, image, got)
+                return
+        except Exception as error:  # it would end the controller
+            known = explain(error)
+            log.info("an import failed", image=image.id, reason=str(known), exc_info=known is None)
+            fault = str(known or "internal error; the controller's log has the cause")
+        await transfers.end(image, fault)

@@ -6,9 +6,8 @@ Unlike `host evacuate`, maintenance expects the host back: its copies of disks o
 from __future__ import annotations
 
 import shlex
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from typing import ClassVar
 
 from scheduler.drivers.replication import RING_SR, CopyState
 from scheduler.lifecycle import tasks
@@ -25,69 +24,45 @@ from scheduler.lifecycle.task_data import HostsData
 from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import HostRecord, ServerRecord
-from scheduler.service.service import DEFAULT_PROJECT, Context, Request
+from scheduler.requests.answers.hosts import HostMaintenance, Returns
+from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
+from scheduler.service.service import DEFAULT_PROJECT, Context, handles
 
 
-@dataclass(frozen=True, slots=True)
-class HostMaintenance:
-    """How far a host is emptied, or filled again."""
-
-    problem: str
-    """Why servers should not return to it yet."""
-    running: tuple[str, ...]
-    """The names of the servers that run on it."""
-    router_count: int
-    """Of the routers and load balancers that run on it."""
-    away: tuple[str, ...]
-    """The names of the servers that are to return to it."""
+@handles(ShowMaintenance)
+async def show_maintenance(request: ShowMaintenance, context: Context) -> HostMaintenance:
+    host, tools = await _host(context, request.name), context.controller.tools
+    here = await context.controller.read(partial(servers_on, host.id))
+    return HostMaintenance(
+        _problem(tools.pools, host),
+        tuple(sorted(server.name for server in here if server.state in RUNNING and not server.options.importing)),
+        _router_count(context, host),
+        tuple(sorted(server.name for server in await servers_away(tools, host.id))),
+    )
 
 
-@dataclass(frozen=True)
-class ShowMaintenance(Request[HostMaintenance]):
-    """What runs on a host, and what has left it."""
-
-    action: ClassVar[str] = "host.maintenance-show"
-    name: str
-
-    async def perform(self, context: Context) -> HostMaintenance:
-        host, tools = await _host(context, self.name), context.controller.tools
-        here = await context.controller.read(partial(servers_on, host.id))
-        return HostMaintenance(
-            _problem(tools.pools, host),
-            tuple(sorted(server.name for server in here if server.state in RUNNING and not server.options.importing)),
-            _router_count(context, host),
-            tuple(sorted(server.name for server in await servers_away(tools, host.id))),
-        )
-
-
-@dataclass(frozen=True)
-class CheckMaintenance(Request[tuple[str, ...]]):
-    """What could not leave a host now, each with a remedy. It changes nothing."""
-
-    action: ClassVar[str] = "host.maintenance-check"
-    name: str
-
-    async def perform(self, context: Context) -> tuple[str, ...]:
-        controller, host = context.controller, await _host(context, self.name)
-        await controller.refresher.look(fresh=True)
-        tools, facts = controller.tools, controller.tools.pools.host(host.id)
-        needed, _ = await maintenance_requests(tools, host.id)
-        if needed and not facts.live:
-            return (f"host {host.name} does not answer, so its servers cannot migrate; see `ringstead host list`",)
-        freed = {key: replace(each, leaves_zone=True) for key, each in needed.items()}
-        plan = partial(tools.chooser.plan_evacuation, [host.id])
-        stranded = (await tools.database.block(partial(plan, needed))).stranded
-        anywhere = (await tools.database.block(partial(plan, freed))).stranded if stranded else {}
-        found, traits = [], tools.pools.seen(host.pool_id).traits.on(facts.hypervisor)
-        for server in await controller.read(partial(servers_on, host.id)):
-            if server.id in stranded:
-                why = stranded[server.id] if traits.migrates_live else "its hypervisor cannot migrate running servers"
-                is_bound = needed[server.id].zone is not None and not needed[server.id].leaves_zone
-                found.append(_obstacle(server, why, by_zone=is_bound and server.id not in anywhere))
-        others = (each for each in controller.chooser.hosts() if each.pool_id == host.pool_id and each.is_open)
-        if _router_count(context, host) and all(each.host_id == host.id for each in others):
-            found.append("no other host is in service for its routers and load balancers; see `ringstead host list`")
-        return tuple(found)
+@handles(CheckMaintenance)
+async def check_maintenance(request: CheckMaintenance, context: Context) -> tuple[str, ...]:
+    controller, host = context.controller, await _host(context, request.name)
+    await controller.refresher.look(fresh=True)
+    tools, facts = controller.tools, controller.tools.pools.host(host.id)
+    needed, _ = await maintenance_requests(tools, host.id)
+    if needed and not facts.live:
+        return (f"host {host.name} does not answer, so its servers cannot migrate; see `ringstead host list`",)
+    freed = {key: replace(each, leaves_zone=True) for key, each in needed.items()}
+    plan = partial(tools.chooser.plan_evacuation, [host.id])
+    stranded = (await tools.database.block(partial(plan, needed))).stranded
+    anywhere = (await tools.database.block(partial(plan, freed))).stranded if stranded else {}
+    found, traits = [], tools.pools.seen(host.pool_id).traits.on(facts.hypervisor)
+    for server in await controller.read(partial(servers_on, host.id)):
+        if server.id in stranded:
+            why = stranded[server.id] if traits.migrates_live else "its hypervisor cannot migrate running servers"
+            is_bound = needed[server.id].zone is not None and not needed[server.id].leaves_zone
+            found.append(_obstacle(server, why, by_zone=is_bound and server.id not in anywhere))
+    others = (each for each in controller.chooser.hosts() if each.pool_id == host.pool_id and each.is_open)
+    if _router_count(context, host) and all(each.host_id == host.id for each in others):
+        found.append("no other host is in service for its routers and load balancers; see `ringstead host list`")
+    return tuple(found)
 
 
 def _obstacle(server: ServerRecord, why: str, *, by_zone: bool) -> str:
@@ -100,69 +75,47 @@ def _obstacle(server: ServerRecord, why: str, *, by_zone: bool) -> str:
     return f"server {server.name} cannot move: {why}; it may stay after `ringstead server stop {words}`"
 
 
-@dataclass(frozen=True)
-class BeginMaintenance(Request[int]):
-    """Close a host, and answer with the task that moves its servers. A host that was evacuated stays so afterwards."""
+@handles(BeginMaintenance)
+async def begin_maintenance(request: BeginMaintenance, context: Context) -> int:
+    def work(transaction: TransactionContext) -> int:
+        host = store.named(transaction.connection, HostRecord, request.name, lock=True)
+        if keep_closed(transaction.connection, host.id):  # only a fence had closed it
+            store.change(transaction.connection, HostRecord, host.id, keeps_copies=True)
+        if not host.maintenance:
+            tasks.cancel_open(transaction.connection, host.id)
+            store.change(transaction.connection, HostRecord, host.id, maintenance=True, keeps_copies=True)
+        elif (task := tasks.open_task(transaction.connection, host.id)) and not task.cancelled:
+            return task.id
+        return transaction.submit("drain", host.id, CLOUD_PROJECT, **HostsData(hosts=(host.id,), temporary=True)).id
 
-    action: ClassVar[str] = "host.maintenance-begin"
-    name: str
-
-    async def perform(self, context: Context) -> int:
-        def work(transaction: TransactionContext) -> int:
-            host = store.named(transaction.connection, HostRecord, self.name, lock=True)
-            if keep_closed(transaction.connection, host.id):  # only a fence had closed it
-                store.change(transaction.connection, HostRecord, host.id, keeps_copies=True)
-            if not host.maintenance:
-                tasks.cancel_open(transaction.connection, host.id)
-                store.change(transaction.connection, HostRecord, host.id, maintenance=True, keeps_copies=True)
-            elif (task := tasks.open_task(transaction.connection, host.id)) and not task.cancelled:
-                return task.id
-            return transaction.submit("drain", host.id, CLOUD_PROJECT, **HostsData(hosts=(host.id,), temporary=True)).id
-
-        task_id = await context.request(work)
-        await context.controller.refresher.settle()
-        return task_id
+    task_id = await context.request(work)
+    await context.controller.refresher.settle()
+    return task_id
 
 
-@dataclass(frozen=True, slots=True)
-class Returns:
-    """The task that brings servers back, if any can come, and why the others cannot."""
+@handles(EndMaintenance)
+async def end_maintenance(request: EndMaintenance, context: Context) -> Returns:
+    def work(transaction: TransactionContext) -> tuple[HostRecord, bool]:
+        connection = transaction.connection
+        host = store.named(connection, HostRecord, request.name, lock=True)
+        if host.in_node_maintenance:
+            tasks.cancel_open(connection, host.id)
+            store.change(connection, HostRecord, host.id, maintenance=False, keeps_copies=False)
+        busy = (tasks.open_task(connection, server.id) for server in servers_on(host.id, connection))
+        return host, not any(task and task.kind == "migrate" for task in busy)
 
-    task_id: int | None
-    obstacles: tuple[str, ...]
-    is_settled: bool = True
-    """False while a server is still on its way out. Ask again to get that one back too."""
-
-
-@dataclass(frozen=True)
-class EndMaintenance(Request[Returns]):
-    """Open a host again, unless it is disabled or evacuated too, and bring its servers back now."""
-
-    action: ClassVar[str] = "host.maintenance-end"
-    name: str
-
-    async def perform(self, context: Context) -> Returns:
-        def work(transaction: TransactionContext) -> tuple[HostRecord, bool]:
-            connection = transaction.connection
-            host = store.named(connection, HostRecord, self.name, lock=True)
-            if host.in_node_maintenance:
-                tasks.cancel_open(connection, host.id)
-                store.change(connection, HostRecord, host.id, maintenance=False, keeps_copies=False)
-            busy = (tasks.open_task(connection, server.id) for server in servers_on(host.id, connection))
-            return host, not any(task and task.kind == "migrate" for task in busy)
-
-        (host, is_settled), tools = await context.request(work), context.controller.tools
-        await context.controller.refresher.look(fresh=True)
-        if not host.enabled or (host.maintenance and not host.in_node_maintenance):
-            return Returns(None, (f"host {host.name} takes no servers until `ringstead host enable {host.name}`",))
-        task_id, stranded = await submit_return(tools, host.id)
-        context.controller.executor.wake()
-        obstacles = (
-            f"server {server.name} cannot return yet: {stranded[server.id]}"
-            for server in await servers_away(tools, host.id)
-            if server.id in stranded
-        )
-        return Returns(task_id, tuple(obstacles), is_settled)
+    (host, is_settled), tools = await context.request(work), context.controller.tools
+    await context.controller.refresher.look(fresh=True)
+    if not host.enabled or (host.maintenance and not host.in_node_maintenance):
+        return Returns(None, (f"host {host.name} takes no servers until `ringstead host enable {host.name}`",))
+    task_id, stranded = await submit_return(tools, host.id)
+    context.controller.executor.wake()
+    obstacles = (
+        f"server {server.name} cannot return yet: {stranded[server.id]}"
+        for server in await servers_away(tools, host.id)
+        if server.id in stranded
+    )
+    return Returns(task_id, tuple(obstacles), is_settled)
 
 
 async def _host(context: Context, name: str) -> HostRecord:

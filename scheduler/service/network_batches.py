@@ -6,18 +6,26 @@ A batch holds the requests for single things, and `may` is asked about each of t
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import keeper, security_groups
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records.networks import PortRecord, RuleRecord, SecurityGroupRecord
-from scheduler.service.networks import CreateNetwork, CreateProjectNetwork, CreateSubnet, NetworkDetails, SubnetDetails
-from scheduler.service.ports import CreatePort
-from scheduler.service.security_groups import AddRules, CreateSecurityGroup
-from scheduler.service.service import Context, Request
+from scheduler.requests.answers.networks import NetworkDetails, SubnetDetails
+from scheduler.requests.base import Request
+from scheduler.requests.network_batches import (
+    AddRulesToGroups,
+    CreateNetworks,
+    CreatePorts,
+    CreateSecurityGroups,
+    CreateSubnets,
+)
+from scheduler.service.networks import prepare_network, prepare_project_network, record_subnet
+from scheduler.service.ports import record_port
+from scheduler.service.security_groups import record_security_group
+from scheduler.service.service import Context, handles
 
 T = TypeVar("T")
 
@@ -38,82 +46,47 @@ async def _together(context: Context, steps: Sequence[Callable[[TransactionConte
     return await context.request(lambda transaction: tuple(step(transaction) for step in steps))
 
 
-@dataclass(frozen=True)
-class CreateNetworks(Request[tuple[NetworkDetails, ...]]):
-    """Answers with the `provided` ones first. They come first so that no other takes the VLAN or VNI that they name."""
-
-    action: ClassVar[str] = "network.create-batch"
-    project: str
-    provided: tuple[CreateNetwork, ...] = ()
-    allocated: tuple[CreateProjectNetwork, ...] = ()
-
-    async def perform(self, context: Context) -> tuple[NetworkDetails, ...]:
-        wanted: list[CreateNetwork | CreateProjectNetwork] = [*self.provided, *self.allocated]
-        _admit(context, wanted)
-        return await _together(context, [await each.prepare(context) for each in wanted])
+@handles(CreateNetworks)
+async def create_networks(request: CreateNetworks, context: Context) -> tuple[NetworkDetails, ...]:
+    _admit(context, [*request.provided, *request.allocated])
+    provided = [await prepare_network(each, context) for each in request.provided]
+    allocated = [await prepare_project_network(each, context) for each in request.allocated]
+    return await _together(context, provided + allocated)
 
 
-@dataclass(frozen=True)
-class CreateSubnets(Request[tuple[SubnetDetails, ...]]):
-    """Answered when the hosts serve them."""
-
-    action: ClassVar[str] = "subnet.create-batch"
-    project: str
-    wanted: tuple[CreateSubnet, ...] = ()
-
-    async def perform(self, context: Context) -> tuple[SubnetDetails, ...]:
-        _admit(context, self.wanted)
-        made = await _together(context, [each.record for each in self.wanted])
-        await keeper.apply_for(context.controller.tools)
-        return made
+@handles(CreateSubnets)
+async def create_subnets(request: CreateSubnets, context: Context) -> tuple[SubnetDetails, ...]:
+    _admit(context, request.wanted)
+    made = await _together(context, [partial(record_subnet, each) for each in request.wanted])
+    await keeper.apply_for(context.controller.tools)
+    return made
 
 
-@dataclass(frozen=True)
-class CreatePorts(Request[tuple[PortRecord, ...]]):
-    """Ports without servers."""
-
-    action: ClassVar[str] = "port.create-batch"
-    project: str
-    wanted: tuple[CreatePort, ...] = ()
-
-    async def perform(self, context: Context) -> tuple[PortRecord, ...]:
-        _admit(context, self.wanted)
-        if sum(len(each.addresses) for each in self.wanted) > BATCH_ADDRESSES_MAX:
-            raise RequestError(f"one request asks for at most {BATCH_ADDRESSES_MAX} addresses; send several")
-        return await _together(context, [partial(each.record, context) for each in self.wanted])
+@handles(CreatePorts)
+async def create_ports(request: CreatePorts, context: Context) -> tuple[PortRecord, ...]:
+    _admit(context, request.wanted)
+    if sum(len(each.addresses) for each in request.wanted) > BATCH_ADDRESSES_MAX:
+        raise RequestError(f"one request asks for at most {BATCH_ADDRESSES_MAX} addresses; send several")
+    return await _together(context, [partial(record_port, each, context) for each in request.wanted])
 
 
-@dataclass(frozen=True)
-class CreateSecurityGroups(Request[tuple[SecurityGroupRecord, ...]]):
-    """Groups with the cluster's default rules."""
-
-    action: ClassVar[str] = "security-group.create-batch"
-    project: str
-    wanted: tuple[CreateSecurityGroup, ...] = ()
-
-    async def perform(self, context: Context) -> tuple[SecurityGroupRecord, ...]:
-        _admit(context, self.wanted)
-        return await _together(context, [each.record for each in self.wanted])
+@handles(CreateSecurityGroups)
+async def create_security_groups(request: CreateSecurityGroups, context: Context) -> tuple[SecurityGroupRecord, ...]:
+    _admit(context, request.wanted)
+    return await _together(context, [partial(record_security_group, each) for each in request.wanted])
 
 
-@dataclass(frozen=True)
-class AddRulesToGroups(Request[tuple[RuleRecord, ...]]):
-    """Answered when the hosts enforce them."""
+@handles(AddRulesToGroups)
+async def add_rules_to_groups(request: AddRulesToGroups, context: Context) -> tuple[RuleRecord, ...]:
+    def add(transaction: TransactionContext) -> tuple[tuple[RuleRecord, ...], set[str]]:
+        added = (
+            security_groups.add_rules(transaction, each.name, each.project, each.wanted) for each in request.wanted
+        )
+        rules = tuple(rule for each in added for rule in each)
+        groups = {rule.group_id for rule in rules}
+        return rules, {each for key in groups for each in security_groups.servers_in(transaction.connection, key)}
 
-    action: ClassVar[str] = "security-group.allow-batch"
-    project: str
-    wanted: tuple[AddRules, ...] = ()
-
-    async def perform(self, context: Context) -> tuple[RuleRecord, ...]:
-        def add(transaction: TransactionContext) -> tuple[tuple[RuleRecord, ...], set[str]]:
-            added = (
-                security_groups.add_rules(transaction, each.name, each.project, each.wanted) for each in self.wanted
-            )
-            rules = tuple(rule for each in added for rule in each)
-            groups = {rule.group_id for rule in rules}
-            return rules, {each for key in groups for each in security_groups.servers_in(transaction.connection, key)}
-
-        _admit(context, self.wanted)
-        rules, servers = await context.request(add)
-        await keeper.apply_for(context.controller.tools, servers)
-        return rules
+    _admit(context, request.wanted)
+    rules, servers = await context.request(add)
+    await keeper.apply_for(context.controller.tools, servers)
+    return rules

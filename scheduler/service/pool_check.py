@@ -6,9 +6,9 @@ is started, watched and stopped by requests that each answer within seconds.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from typing import ClassVar, Final
+from typing import Final
 
 import trio
 from sqlalchemy import Connection
@@ -17,7 +17,6 @@ from scheduler.drivers.access import KnownHosts, access_verbs
 from scheduler.drivers.checks import CONNECTION, Finding, Status, check_verbs
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import RequestError, SchedulerError
-from scheduler.exercise.steps import AREA
 from scheduler.images import sandbox
 from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.actions.pool_check import KIND, subject_of
@@ -28,53 +27,38 @@ from scheduler.records import store
 from scheduler.records.secrets import login_stamp
 from scheduler.records.types import ImageState, PoolRecord, SrRecord, TaskRecord, TaskState
 from scheduler.references import find_image
-from scheduler.service.service import Context, Request
+from scheduler.requests.answers.pools import ExerciseProgress, PoolCheck
+from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
+from scheduler.service.service import Context, handles
 
 WATCH_S: Final = 0.5
 
 
-@dataclass(frozen=True, slots=True)
-class PoolCheck:
-    """The findings on a pool. Unless it is `usable`, the controller could not log in and read it."""
-
-    pool: str
-    usable: bool
-    findings: tuple[Finding, ...]
-
-
-@dataclass(frozen=True)
-class CheckPool(Request[PoolCheck]):
-    """Check a pool without changing it. It logs in anew: the controller's own session may outlive a changed password."""
-
-    action: ClassVar[str] = "pool.check"
-    name: str
-
-    async def perform(self, context: Context) -> PoolCheck:
-        record = await context.controller.read(lambda connection: store.named(connection, PoolRecord, self.name))
-        pools = context.controller.tools.pools
-        try:
-            pool = pools.link(record)
-        except (SchedulerError, HypervisorError, ValueError) as error:
-            remedy = f"Give the pool's password or CA file again, with `ringstead pool set {record.name}`."
-            return PoolCheck(record.name, False, (Finding(CONNECTION, "settings", Status.FAILURE, str(error), remedy),))
-        if access := access_verbs(pool):
-            access.remember(await context.controller.read(partial(_known_hosts, context, record)))
-        try:
-            findings = tuple(await check_verbs(pool).inspect())
-        finally:
-            with trio.move_on_after(5, shield=True):
-                await pool.close()
-        for each in await context.controller.read(nodes.conflicts):
-            text = "a node or host has this address, and so has a floating IP or port"
-            remedy = (
-                "Delete the floating IP or port, which `ringstead status` names, or give the machine another address."
-            )
-            findings += (Finding("networks", each.address, Status.FAILURE, text, remedy),)
-        for gap, remedy in sandbox.gaps():
-            seen = f"qemu-img can {gap} while it parses uploads"
-            findings += (Finding("images", "the controller's machine", Status.WARNING, seen, remedy),)
-        usable = any(each.area == CONNECTION and each.status is Status.OK for each in findings)
-        return PoolCheck(record.name, usable, findings)
+@handles(CheckPool)
+async def check_pool(request: CheckPool, context: Context) -> PoolCheck:
+    record = await context.controller.read(lambda connection: store.named(connection, PoolRecord, request.name))
+    pools = context.controller.tools.pools
+    try:
+        pool = pools.link(record)
+    except (SchedulerError, HypervisorError, ValueError) as error:
+        remedy = f"Give the pool's password or CA file again, with `ringstead pool set {record.name}`."
+        return PoolCheck(record.name, False, (Finding(CONNECTION, "settings", Status.FAILURE, str(error), remedy),))
+    if access := access_verbs(pool):
+        access.remember(await context.controller.read(partial(_known_hosts, context, record)))
+    try:
+        findings = tuple(await check_verbs(pool).inspect())
+    finally:
+        with trio.move_on_after(5, shield=True):
+            await pool.close()
+    for each in await context.controller.read(nodes.conflicts):
+        text = "a node or host has this address, and so has a floating IP or port"
+        remedy = "Delete the floating IP or port, which `ringstead status` names, or give the machine another address."
+        findings += (Finding("networks", each.address, Status.FAILURE, text, remedy),)
+    for gap, remedy in sandbox.gaps():
+        seen = f"qemu-img can {gap} while it parses uploads"
+        findings += (Finding("images", "the controller's machine", Status.WARNING, seen, remedy),)
+    usable = any(each.area == CONNECTION and each.status is Status.OK for each in findings)
+    return PoolCheck(record.name, usable, findings)
 
 
 def _known_hosts(context: Context, pool: PoolRecord, connection: Connection) -> KnownHosts:
@@ -85,93 +69,61 @@ def _known_hosts(context: Context, pool: PoolRecord, connection: Connection) -> 
     return known_hosts.load(connection, context.secrets, pool.id)
 
 
-@dataclass(frozen=True, slots=True)
-class ExerciseProgress:
-    """An exercise as far as it is: `step` is under way, and `step_done` (0..1) of it is done."""
+@handles(ExercisePool)
+async def exercise_pool(request: ExercisePool, context: Context) -> ExerciseProgress:
+    vlans = context.controller.self_service.vlans
 
-    task_id: int
-    ended: bool
-    step: str
-    step_done: float
-    findings: tuple[Finding, ...]
+    def work(desk: TransactionContext) -> TaskRecord:
+        pool = store.named(desk.connection, PoolRecord, request.name, lock=True)
+        subject, run = subject_of(pool.id), desk.new_id()[-8:]
+        desk.not_busy("pool", pool.name, subject)
+        earlier = max(store.all_of(desk.connection, TaskRecord, subject=subject), key=lambda t: t.id, default=None)
+        last = PoolCheckData(run=run, pool_id=pool.id) if earlier is None else PoolCheckData.of(earlier.data)
+        data = PoolCheckData(
+            run=run,
+            pool_id=pool.id,
+            image_id=_image_id(request, desk.connection),
+            sr=_sr_uuid(request, desk.connection, pool),
+            avoided_vlans=(vlans.start, vlans.stop),
+            unclean_runs=(*last.unclean_runs, run),
+            disowned=last.disowned,
+        )
+        return desk.submit(KIND, subject, "", **data)
 
-    @classmethod
-    def of(cls, task: TaskRecord) -> ExerciseProgress:
-        """From its task."""
-        state = PoolCheckData.of(task.data)
-        findings = state.findings
-        if task.state is TaskState.FAILED:
-            remedy = "Run the exercise again; it first removes what is left."
-            findings += (Finding(AREA, state.step, Status.FAILURE, f"task {task.id} failed", remedy),)
-        return cls(task.id, task.state is not TaskState.OPEN, state.step, state.step_done, findings)
-
-
-@dataclass(frozen=True)
-class ExercisePool(Request[ExerciseProgress]):
-    """Start an exercise. `image` is what its server boots, `sr` where its disks go; both may be left out."""
-
-    action: ClassVar[str] = "pool.exercise"
-    name: str
-    image: str = ""
-    sr: str = ""
-
-    async def perform(self, context: Context) -> ExerciseProgress:
-        vlans = context.controller.self_service.vlans
-
-        def work(desk: TransactionContext) -> TaskRecord:
-            pool = store.named(desk.connection, PoolRecord, self.name, lock=True)
-            subject, run = subject_of(pool.id), desk.new_id()[-8:]
-            desk.not_busy("pool", pool.name, subject)
-            earlier = max(store.all_of(desk.connection, TaskRecord, subject=subject), key=lambda t: t.id, default=None)
-            last = PoolCheckData(run=run, pool_id=pool.id) if earlier is None else PoolCheckData.of(earlier.data)
-            data = PoolCheckData(
-                run=run,
-                pool_id=pool.id,
-                image_id=self._image_id(desk.connection),
-                sr=self._sr_uuid(desk.connection, pool),
-                avoided_vlans=(vlans.start, vlans.stop),
-                unclean_runs=(*last.unclean_runs, run),
-                disowned=last.disowned,
-            )
-            return desk.submit(KIND, subject, "", **data)
-
-        return ExerciseProgress.of(await context.request(work))
-
-    def _image_id(self, connection: Connection) -> str:
-        if not self.image:
-            return ""
-        image = find_image(connection, self.image, None)
-        if image.is_iso or image.state is not ImageState.READY:
-            what = "an ISO" if image.is_iso else "not ready"
-            raise RequestError(f"image {image.name} is {what}; name a disk image that has the guest tools installed")
-        return image.id
-
-    def _sr_uuid(self, connection: Connection, pool: PoolRecord) -> str:
-        if not self.sr:
-            return ""
-        srs = store.all_of(connection, SrRecord, pool_id=pool.id)
-        found = [each.id for each in srs if self.sr == each.name or (len(self.sr) >= 8 and each.id.startswith(self.sr))]
-        if len(found) != 1:
-            choices = ", ".join(f"{each.name!r} ({each.id[:8]})" for each in srs)
-            raise RequestError(f"pool {pool.name} has {len(found) or 'no'} SRs called {self.sr!r}; it has {choices}")
-        return found[0]
+    return ExerciseProgress.of(await context.request(work))
 
 
-@dataclass(frozen=True)
-class WatchExercise(Request[ExerciseProgress]):
-    """An exercise when it has ended, or after a moment. With `stop` it ends its steps; it still removes what it made."""
+def _image_id(request: ExercisePool, connection: Connection) -> str:
+    if not request.image:
+        return ""
+    image = find_image(connection, request.image, None)
+    if image.is_iso or image.state is not ImageState.READY:
+        what = "an ISO" if image.is_iso else "not ready"
+        raise RequestError(f"image {image.name} is {what}; name a disk image that has the guest tools installed")
+    return image.id
 
-    action: ClassVar[str] = "pool.watch-exercise"
-    task_id: int
-    stop: bool = False
 
-    async def perform(self, context: Context) -> ExerciseProgress:
-        def work(connection: Connection) -> None:
-            task = store.find(connection, TaskRecord, self.task_id, lock=self.stop)
-            if task is None or task.kind != KIND:
-                raise store.NoSuchRecord(f"task {self.task_id} is not a pool check")
-            if self.stop and task.state is TaskState.OPEN:
-                store.change(connection, TaskRecord, task.id, data=replace(PoolCheckData.of(task.data), stop=True))
+def _sr_uuid(request: ExercisePool, connection: Connection, pool: PoolRecord) -> str:
+    if not request.sr:
+        return ""
+    srs = store.all_of(connection, SrRecord, pool_id=pool.id)
+    found = [
+        each.id for each in srs if request.sr == each.name or (len(request.sr) >= 8 and each.id.startswith(request.sr))
+    ]
+    if len(found) != 1:
+        choices = ", ".join(f"{each.name!r} ({each.id[:8]})" for each in srs)
+        raise RequestError(f"pool {pool.name} has {len(found) or 'no'} SRs called {request.sr!r}; it has {choices}")
+    return found[0]
 
-        await context.controller.tools.database.transact(work)
-        return ExerciseProgress.of(await context.controller.await_task(self.task_id, WATCH_S))
+
+@handles(WatchExercise)
+async def watch_exercise(request: WatchExercise, context: Context) -> ExerciseProgress:
+    def work(connection: Connection) -> None:
+        task = store.find(connection, TaskRecord, request.task_id, lock=request.stop)
+        if task is None or task.kind != KIND:
+            raise store.NoSuchRecord(f"task {request.task_id} is not a pool check")
+        if request.stop and task.state is TaskState.OPEN:
+            store.change(connection, TaskRecord, task.id, data=replace(PoolCheckData.of(task.data), stop=True))
+
+    await context.controller.tools.database.transact(work)
+    return ExerciseProgress.of(await context.controller.await_task(request.task_id, WATCH_S))

@@ -6,9 +6,9 @@ answer or speaks nonsense is the answer to `AddPool`, and nothing else notices. 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import ClassVar, Final
+from functools import partial
+from typing import Final
 
 import trio
 from sqlalchemy import Connection
@@ -21,109 +21,64 @@ from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.fencing import forget_bmc
 from scheduler.lifecycle.networking.plain_bridges import check_mappable
 from scheduler.lifecycle.observed import repair
-from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
+from scheduler.lifecycle.observed.reconcile import foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.requests import parse_zone
-from scheduler.lifecycle.zones import forget_zones, reported_zones, zones_of_pool
-from scheduler.placement.resources import zone_name
+from scheduler.lifecycle.zones import forget_zones
 from scheduler.records import store
 from scheduler.records.host_failures import HostFailuresRecord
 from scheduler.records.pool_notes import forget_notes
 from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord, VolumeRecord
-from scheduler.service.service import Context, Request
+from scheduler.requests.answers.pools import Finding, NetworkDetails, PoolDetails, Reconciled
+from scheduler.requests.pools import AddPool, ListPoolNetworks, ListPools, Reconcile, RemovePool, SetPool
+from scheduler.service.service import Context, handles
 
 PROBE_TIMEOUT_S: Final = 25.0
 BY_CLUSTER_KEY: Final = "cluster-key"
 """`PoolRecord.verify` of a pool of the cluster's own nodes."""
 
 
-@dataclass(frozen=True, slots=True)
-class PoolDetails:
-    """A pool as it was last seen: `inventory` is None until it was, `problem` says why it cannot be used now."""
-
-    record: PoolRecord
-    connected: bool
-    problem: str
-    inventory: PoolInventory | None
-
-    @classmethod
-    def of(cls, record: PoolRecord, link: PoolLink | None) -> PoolDetails:
-        """From its connection, if there is one."""
-        if link is None:
-            return cls(record, connected=False, problem="", inventory=None)
-        return cls(record, connected=True, problem=link.problem, inventory=link.inventory)
-
-    @property
-    def name(self) -> str:
-        """What people call it."""
-        return self.record.name
-
-    @property
-    def zone(self) -> str:
-        """Its availability zone, `r1z2`; several are joined by commas."""
-        return ",".join(self.zones)
-
-    @property
-    def zones(self) -> tuple[str, ...]:
-        """The zones of its hosts."""
-        reported = reported_zones(self.record, self.inventory, {}) if self.inventory else {}
-        return tuple(map(zone_name, sorted(zones_of_pool(self.record, reported))))
+@handles(AddPool)
+async def add_pool(request: AddPool, context: Context) -> PoolDetails:
+    controller = context.controller
+    name = check_name("pool", request.name)
+    record = PoolRecord(
+        controller.tools.new_id(), name, request.url, *_login_and_zone(request), controller.tools.now_s()
+    )
+    return await connect_and_record(request, context, record)
 
 
-@dataclass(frozen=True)
-class AddPool(Request[PoolDetails]):
-    """Connect to a pool, look at it, and only then record it. `verify` is how its certificate is checked.
+def _login_and_zone(request: AddPool) -> tuple[str, str, int, int]:
+    """User, `verify`, region and zone, as they are recorded."""
+    zone = parse_zone(request.zone)
+    if not is_own_nodes(request.url):
+        if zone is None:
+            raise RequestError("a pool needs an availability zone: --zone z2")
+        return check_name("user", request.user), _checked_verify(request.verify), *zone
+    if zone is not None:
+        raise RequestError(f"{request.url} takes no zone: each host is in the zone of its node")
+    if request.user or request.password or request.verify != "system":
+        raise _no_login(request.url)
+    return "", BY_CLUSTER_KEY, 0, 0
 
-    A pool of the cluster's own nodes takes no user, password, zone or `verify`.
-    """
 
-    action: ClassVar[str] = "pool.create"
-    name: str
-    url: str
-    user: str = ""
-    password: str = field(default="", repr=False)
-    zone: str = ""
-    verify: str = "system"
+async def connect_and_record(request: AddPool, context: Context, record: PoolRecord) -> PoolDetails:
+    controller = context.controller
+    if await controller.read(lambda c: store.count_of(c, PoolRecord, name=record.name)):
+        raise store.NameTaken(f"there is a pool {record.name!r} already")
+    inventory, known = await _probe(context, record, request.password, KnownHosts())
+    _refuse_other_pools(context, record, inventory)
 
-    async def perform(self, context: Context) -> PoolDetails:
-        controller = context.controller
-        name = check_name("pool", self.name)
-        record = PoolRecord(
-            controller.tools.new_id(), name, self.url, *self._login_and_zone(), controller.tools.now_s()
-        )
-        return await self._add(context, record)
+    def work(transaction: TransactionContext) -> None:
+        store.add(transaction.connection, record)
+        context.secrets.seal(transaction.connection, record.id, request.password)
+        known_hosts.save(transaction.connection, context.secrets, record.id, known)
 
-    def _login_and_zone(self) -> tuple[str, str, int, int]:
-        """User, `verify`, region and zone, as they are recorded."""
-        zone = parse_zone(self.zone)
-        if not is_own_nodes(self.url):
-            if zone is None:
-                raise RequestError("a pool needs an availability zone: --zone z2")
-            return check_name("user", self.user), _checked_verify(self.verify), *zone
-        if zone is not None:
-            raise RequestError(f"{self.url} takes no zone: each host is in the zone of its node")
-        if self.user or self.password or self.verify != "system":
-            raise _no_login(self.url)
-        return "", BY_CLUSTER_KEY, 0, 0
-
-    async def _add(self, context: Context, record: PoolRecord) -> PoolDetails:
-        controller = context.controller
-        if await controller.read(lambda c: store.count_of(c, PoolRecord, name=record.name)):
-            raise store.NameTaken(f"there is a pool {record.name!r} already")
-        inventory, known = await _probe(context, record, self.password, KnownHosts())
-        _refuse_other_pools(context, record, inventory)
-
-        def work(transaction: TransactionContext) -> None:
-            store.add(transaction.connection, record)
-            context.secrets.seal(transaction.connection, record.id, self.password)
-            known_hosts.save(transaction.connection, context.secrets, record.id, known)
-
-        await controller.request(work)
-        await controller.sync_pools()
-        await controller.refresher.look()
-        return PoolDetails.of(record, controller.tools.pools.links.get(record.id))
+    await controller.request(work)
+    await controller.sync_pools()
+    await controller.refresher.look()
+    return PoolDetails.of(record, controller.tools.pools.links.get(record.id))
 
 
 def _no_login(url: str) -> RequestError:
@@ -173,14 +128,9 @@ def _refuse_other_pools(context: Context, record: PoolRecord, found: PoolInvento
             raise InUse(f"that is pool {link.record.name}, which already exists")
 
 
-@dataclass(frozen=True)
-class ListPools(Request[tuple[PoolDetails, ...]]):
-    """All."""
-
-    action: ClassVar[str] = "pool.list"
-
-    async def perform(self, context: Context) -> tuple[PoolDetails, ...]:
-        return context.visible("pool", await all_pools(context))
+@handles(ListPools)
+async def list_pools(request: ListPools, context: Context) -> tuple[PoolDetails, ...]:
+    return context.visible("pool", await all_pools(context))
 
 
 async def all_pools(context: Context) -> list[PoolDetails]:
@@ -190,84 +140,72 @@ async def all_pools(context: Context) -> list[PoolDetails]:
     return [PoolDetails.of(record, links.get(record.id)) for record in records]
 
 
-@dataclass(frozen=True)
-class SetPool(Request[PoolDetails]):
-    """Change a pool's login, or say what networks of other names elsewhere are called there; an empty name takes that back.
+@handles(SetPool)
+async def set_pool(request: SetPool, context: Context) -> PoolDetails:
+    controller = context.controller
+    links = controller.tools.pools.links
+    changes_login = (request.url, request.user, request.password, request.verify) != (None,) * 4
+    login = await _tried_login(request, context) if changes_login else None
 
-    None leaves a setting as it is. A new login is stored only if the same pool accepts it. `verify` also drops the
-    certificates that were learned so far.
-    """
-
-    action: ClassVar[str] = "pool.set"
-    name: str
-    networks: Mapping[str, str] = field(default_factory=dict)
-    url: str | None = None
-    user: str | None = None
-    password: str | None = field(default=None, repr=False)
-    verify: str | None = None
-
-    async def perform(self, context: Context) -> PoolDetails:
-        controller = context.controller
-        links = controller.tools.pools.links
-        changes_login = (self.url, self.user, self.password, self.verify) != (None,) * 4
-        login = await self._tried_login(context) if changes_login else None
-
-        def work(transaction: TransactionContext) -> PoolRecord:
-            pool = store.named(transaction.connection, PoolRecord, self.name, lock=True)
-            if login is not None:
-                login.save(transaction.connection, context.secrets)
-            link = links.get(pool.id)
-            self._check_networks(pool, link.inventory if link else None)
-            check_mappable(transaction.connection, pool, [name for name, called in self.networks.items() if called])
-            networks = {name: called for name, called in {**pool.networks, **self.networks}.items() if called}
-            store.change(transaction.connection, PoolRecord, pool.id, networks=networks)
-            return replace(login.record if login else pool, networks=networks)
-
-        pool = await controller.request(work)
+    def work(transaction: TransactionContext) -> PoolRecord:
+        pool = store.named(transaction.connection, PoolRecord, request.name, lock=True)
         if login is not None:
-            await controller.sync_pools()
-            await controller.refresher.look(fresh=True)
-        elif link := links.get(pool.id):
-            link.record = replace(link.record, networks=pool.networks)  # the connection stays as it is
-        return PoolDetails.of(pool, links.get(pool.id))
+            login.save(transaction.connection, context.secrets)
+        link = links.get(pool.id)
+        _check_networks(request, pool, link.inventory if link else None)
+        check_mappable(transaction.connection, pool, [name for name, called in request.networks.items() if called])
+        networks = {name: called for name, called in {**pool.networks, **request.networks}.items() if called}
+        store.change(transaction.connection, PoolRecord, pool.id, networks=networks)
+        return replace(login.record if login else pool, networks=networks)
 
-    def _check_networks(self, pool: PoolRecord, inventory: PoolInventory | None) -> None:
-        networks_there = inventory.networks if inventory else ()
-        there = {network.name for network in networks_there}
-        uuids = {network.uuid for network in networks_there}
-        for called in self.networks.values():
-            if called and there and called not in there | uuids:
-                raise RequestError(f"pool {pool.name} has no network {called!r}; it has {', '.join(sorted(there))}")
+    pool = await controller.request(work)
+    if login is not None:
+        await controller.sync_pools()
+        await controller.refresher.look(fresh=True)
+    elif link := links.get(pool.id):
+        link.record = replace(link.record, networks=pool.networks)  # the connection stays as it is
+    return PoolDetails.of(pool, links.get(pool.id))
 
-    async def _tried_login(self, context: Context) -> _Login:
-        """The login with the changes, once the pool has accepted it."""
-        await context.controller.sync_pools()  # stores what was learned a moment ago
-        old = await context.controller.read(lambda connection: self._stored_login(connection, context.secrets))
-        record = replace(
-            old.record,
-            url=old.record.url if self.url is None else self.url,
-            user=old.record.user if self.user is None else check_name("user", self.user),
-            verify=old.record.verify if self.verify is None else _checked_verify(self.verify),
-        )
-        if _is_plain(record.url) and record.verify != "off" and not _is_plain(old.record.url):
-            raise RequestError(f"{record.url} would get the password in plain text; use https://, or add --insecure")
-        known = old.known if self.verify is None else old.known.without_trust()
-        known = known if self.url is None else known.without_addresses()  # the URL itself has to work
-        found, known = await _probe(context, record, old.password, known)
-        _refuse_other_pools(context, record, found)
-        if not await _is_same_pool(context, old, found):
-            raise RequestError(f"{record.url} is another pool than {record.name}; `ringstead pool add` adds it")
-        return replace(old, record=record, known=known)
 
-    def _stored_login(self, connection: Connection, secrets: PoolSecrets) -> _Login:
-        """With the new password, if there is one: the old one may be unreadable."""
-        pool = store.named(connection, PoolRecord, self.name, lock=True)
-        if is_own_nodes(pool.url):
-            raise _no_login(pool.url) if self.url is None else RequestError(f"the URL of {pool.url} cannot change")
-        if self.url is not None and is_own_nodes(self.url):
-            raise RequestError(f"{self.url} is another pool than {pool.name}; `ringstead pool add` adds it")
-        password = secrets.open(connection, pool.id) if self.password is None else self.password
-        return _Login(pool, password, known_hosts.load(connection, secrets, pool.id), login_stamp(connection, pool.id))
+def _check_networks(request: SetPool, pool: PoolRecord, inventory: PoolInventory | None) -> None:
+    networks_there = inventory.networks if inventory else ()
+    there = {network.name for network in networks_there}
+    uuids = {network.uuid for network in networks_there}
+    for called in request.networks.values():
+        if called and there and called not in there | uuids:
+            raise RequestError(f"pool {pool.name} has no network {called!r}; it has {', '.join(sorted(there))}")
+
+
+async def _tried_login(request: SetPool, context: Context) -> _Login:
+    """The login with the changes, once the pool has accepted it."""
+    await context.controller.sync_pools()  # stores what was learned a moment ago
+    old = await context.controller.read(lambda connection: _stored_login(request, connection, context.secrets))
+    record = replace(
+        old.record,
+        url=old.record.url if request.url is None else request.url,
+        user=old.record.user if request.user is None else check_name("user", request.user),
+        verify=old.record.verify if request.verify is None else _checked_verify(request.verify),
+    )
+    if _is_plain(record.url) and record.verify != "off" and not _is_plain(old.record.url):
+        raise RequestError(f"{record.url} would get the password in plain text; use https://, or add --insecure")
+    known = old.known if request.verify is None else old.known.without_trust()
+    known = known if request.url is None else known.without_addresses()  # the URL itself has to work
+    found, known = await _probe(context, record, old.password, known)
+    _refuse_other_pools(context, record, found)
+    if not await _is_same_pool(context, old, found):
+        raise RequestError(f"{record.url} is another pool than {record.name}; `ringstead pool add` adds it")
+    return replace(old, record=record, known=known)
+
+
+def _stored_login(request: SetPool, connection: Connection, secrets: PoolSecrets) -> _Login:
+    """With the new password, if there is one: the old one may be unreadable."""
+    pool = store.named(connection, PoolRecord, request.name, lock=True)
+    if is_own_nodes(pool.url):
+        raise _no_login(pool.url) if request.url is None else RequestError(f"the URL of {pool.url} cannot change")
+    if request.url is not None and is_own_nodes(request.url):
+        raise RequestError(f"{request.url} is another pool than {pool.name}; `ringstead pool add` adds it")
+    password = secrets.open(connection, pool.id) if request.password is None else request.password
+    return _Login(pool, password, known_hosts.load(connection, secrets, pool.id), login_stamp(connection, pool.id))
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,49 +239,44 @@ async def _is_same_pool(context: Context, old: _Login, found: PoolInventory) -> 
     return not hosts or not {host.id for host in hosts}.isdisjoint(host.uuid for host in found.hosts)
 
 
-@dataclass(frozen=True)
-class RemovePool(Request[PoolDetails]):
-    """One that holds nothing of ours. What runs there is not touched."""
+@handles(RemovePool)
+async def remove_pool(request: RemovePool, context: Context) -> PoolDetails:
+    controller = context.controller
 
-    action: ClassVar[str] = "pool.delete"
-    name: str
+    def work(transaction: TransactionContext) -> tuple[PoolRecord, list[str]]:
+        pool = _removable(request, transaction)
+        resources = _resources_of(transaction.connection, pool.id)
+        for resource in resources:
+            store.remove(transaction.connection, HostRecord, resource)
+            forget_bmc(transaction.connection, context.secrets, resource)
+            store.remove(transaction.connection, HostFailuresRecord, resource)
+            store.remove(transaction.connection, SrRecord, resource)
+        store.remove(transaction.connection, PoolRecord, pool.id)
+        forget_zones(transaction.connection, pool.id)
+        forget_notes(transaction.connection, pool.id)
+        context.secrets.forget(transaction.connection, pool.id)
+        return pool, resources
 
-    async def perform(self, context: Context) -> PoolDetails:
-        controller = context.controller
+    pool = await controller.request(partial(_removable, request))
+    claims = await controller.tools.database.block(lambda: list(controller.tools.claims.all()))
+    places = set(await controller.read(lambda c: _resources_of(c, pool.id)))
+    if any(claim.host is not None and claim.host.host_id in places for claim in claims):
+        raise InUse(f"pool {pool.name} has claims on it; `ringstead reconcile` says whose")
+    pool, resources = await controller.request(work)
+    await controller.unlink(pool.id)
+    await controller.tools.database.block(lambda: controller.tools.claims.remove(resources))
+    await controller.refresher.settle()
+    return PoolDetails.of(pool, None)
 
-        def work(transaction: TransactionContext) -> tuple[PoolRecord, list[str]]:
-            pool = self._removable(transaction)
-            resources = _resources_of(transaction.connection, pool.id)
-            for resource in resources:
-                store.remove(transaction.connection, HostRecord, resource)
-                forget_bmc(transaction.connection, context.secrets, resource)
-                store.remove(transaction.connection, HostFailuresRecord, resource)
-                store.remove(transaction.connection, SrRecord, resource)
-            store.remove(transaction.connection, PoolRecord, pool.id)
-            forget_zones(transaction.connection, pool.id)
-            forget_notes(transaction.connection, pool.id)
-            context.secrets.forget(transaction.connection, pool.id)
-            return pool, resources
 
-        pool = await controller.request(self._removable)
-        claims = await controller.tools.database.block(lambda: list(controller.tools.claims.all()))
-        places = set(await controller.read(lambda c: _resources_of(c, pool.id)))
-        if any(claim.host is not None and claim.host.host_id in places for claim in claims):
-            raise InUse(f"pool {pool.name} has claims on it; `ringstead reconcile` says whose")
-        pool, resources = await controller.request(work)
-        await controller.unlink(pool.id)
-        await controller.tools.database.block(lambda: controller.tools.claims.remove(resources))
-        await controller.refresher.settle()
-        return PoolDetails.of(pool, None)
-
-    def _removable(self, transaction: TransactionContext) -> PoolRecord:
-        """The pool, if nothing of ours is in it. InUse."""
-        pool = store.named(transaction.connection, PoolRecord, self.name, lock=True)
-        servers = store.count_of(transaction.connection, ServerRecord, pool_id=pool.id)
-        volumes = store.count_of(transaction.connection, VolumeRecord, pool_id=pool.id)
-        if servers or volumes:
-            raise InUse(f"pool {pool.name} has {servers} servers and {volumes} volumes; drain or delete them first")
-        return pool
+def _removable(request: RemovePool, transaction: TransactionContext) -> PoolRecord:
+    """The pool, if nothing of ours is in it. InUse."""
+    pool = store.named(transaction.connection, PoolRecord, request.name, lock=True)
+    servers = store.count_of(transaction.connection, ServerRecord, pool_id=pool.id)
+    volumes = store.count_of(transaction.connection, VolumeRecord, pool_id=pool.id)
+    if servers or volumes:
+        raise InUse(f"pool {pool.name} has {servers} servers and {volumes} volumes; drain or delete them first")
+    return pool
 
 
 def _resources_of(connection: Connection, pool_id: str) -> list[str]:
@@ -355,75 +288,35 @@ def _resources_of(connection: Connection, pool_id: str) -> list[str]:
 # -------------------------------------------------------------------------------------------------------------- networks
 
 
-@dataclass(frozen=True, slots=True)
-class NetworkDetails:
-    """A network that servers can be on, and the pools that have it, under this name or as their `networks` call it."""
-
-    name: str
-    pools: tuple[str, ...]
-    zones: tuple[str, ...]
-
-
-@dataclass(frozen=True)
-class ListPoolNetworks(Request[tuple[NetworkDetails, ...]]):
-    """Every name that a new server's network can have."""
-
-    action: ClassVar[str] = "pool-network.list"
-
-    async def perform(self, context: Context) -> tuple[NetworkDetails, ...]:
-        having: dict[str, list[PoolDetails]] = {}
-        for pool in await all_pools(context):
-            there = {network.name for network in pool.inventory.networks} if pool.inventory is not None else set()
-            uuids = {network.uuid for network in pool.inventory.networks} if pool.inventory is not None else set()
-            there |= {name for name, called in pool.record.networks.items() if called in there | uuids}
-            for name in there:
-                having.setdefault(name, []).append(pool)
-        found = []
-        for name, pools in sorted(having.items()):
-            zones = {zone for pool in pools for zone in pool.zones}
-            found.append(NetworkDetails(name, tuple(pool.name for pool in pools), tuple(sorted(zones))))
-        return context.visible("network", found)
+@handles(ListPoolNetworks)
+async def list_pool_networks(request: ListPoolNetworks, context: Context) -> tuple[NetworkDetails, ...]:
+    having: dict[str, list[PoolDetails]] = {}
+    for pool in await all_pools(context):
+        there = {network.name for network in pool.inventory.networks} if pool.inventory is not None else set()
+        uuids = {network.uuid for network in pool.inventory.networks} if pool.inventory is not None else set()
+        there |= {name for name, called in pool.record.networks.items() if called in there | uuids}
+        for name in there:
+            having.setdefault(name, []).append(pool)
+    found = []
+    for name, pools in sorted(having.items()):
+        zones = {zone for pool in pools for zone in pool.zones}
+        found.append(NetworkDetails(name, tuple(pool.name for pool in pools), tuple(sorted(zones))))
+    return context.visible("network", found)
 
 
 # ------------------------------------------------------------------------------------------------------------ reconciler
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """Something that does not fit; `pool` is the pool's name. `repaired` is False where nobody tried, and `obstacle` says
-    why a repair failed."""
-
-    difference: Difference
-    pool: str
-    repaired: bool
-    obstacle: str
-
-
-@dataclass(frozen=True, slots=True)
-class Reconciled:
-    """What does not fit, the pools that did not answer, and what in the pools is not this cluster's."""
-
-    findings: tuple[Finding, ...]
-    silent_pools: tuple[str, ...]
-    foreign: tuple[Foreign, ...]
-
-
-@dataclass(frozen=True)
-class Reconcile(Request[Reconciled]):
-    """Compare records and claims with what the pools hold; with `fix` repair what can be repaired."""
-
-    action: ClassVar[str] = "pool.reconcile"
-    fix: bool = False
-
-    async def perform(self, context: Context) -> Reconciled:
-        tools = context.controller.tools
-        found, picture = await repair.compare_all(tools)
-        silent = tuple(link.record.name for link in tools.pools.links.values() if link.problem)
-        results = dict(await repair.repair(tools, found)) if self.fix else {}
-        names = {pool_id: link.record.name for pool_id, link in tools.pools.links.items()}
-        findings = [
-            Finding(each, names.get(each.pool, each.pool), each in results and not results[each], results.get(each, ""))
-            for each in found
-        ]
-        others = [replace(each, pool=names.get(each.pool, each.pool)) for each in foreign(picture)]
-        return Reconciled(tuple(findings), silent, tuple(others))
+@handles(Reconcile)
+async def reconcile(request: Reconcile, context: Context) -> Reconciled:
+    tools = context.controller.tools
+    found, picture = await repair.compare_all(tools)
+    silent = tuple(link.record.name for link in tools.pools.links.values() if link.problem)
+    results = dict(await repair.repair(tools, found)) if request.fix else {}
+    names = {pool_id: link.record.name for pool_id, link in tools.pools.links.items()}
+    findings = [
+        Finding(each, names.get(each.pool, each.pool), each in results and not results[each], results.get(each, ""))
+        for each in found
+    ]
+    others = [replace(each, pool=names.get(each.pool, each.pool)) for each in foreign(picture)]
+    return Reconciled(tuple(findings), silent, tuple(others))

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar
 
 from sqlalchemy import Connection
 
@@ -15,7 +14,7 @@ from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import admin_state, keeper, port_security, qos, security_groups
 from scheduler.lifecycle.networking.fabric import fabric_status
-from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text, touch
+from scheduler.lifecycle.networking.notes import annotate, changed, check_text, touch
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.networks import ports, xcp_limits
@@ -33,25 +32,9 @@ from scheduler.records.networks import (
     RouterRecord,
 )
 from scheduler.records.types import ServerRecord
-from scheduler.service.service import Context, InProject, Request
-
-
-@dataclass(frozen=True, slots=True)
-class PortDetails:
-    """A port. An IPv4 address comes first; `active` says that its card is plugged in; `router` is its owner, if any.
-
-    `owner` is the name of its server, router or load balancer, and `protection` what hosts enforce on the port.
-    """
-
-    record: PortRecord
-    network: NetworkRecord
-    addresses: tuple[AddressRecord, ...]
-    active: bool
-    router: RouterRecord | None
-    owner: str = ""
-    protection: Protection = Protection.NONE
-    is_vip: bool = False
-    """Whether a load balancer listens on it."""
+from scheduler.requests.answers.networks import PortDetails
+from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePort
+from scheduler.service.service import Context, handles
 
 
 def _details(
@@ -88,131 +71,80 @@ def _details(
     )
 
 
-@dataclass(frozen=True)
-class ListPorts(Request[tuple[PortDetails, ...]]):
-    """Those that match what is given; a server's in the order of its cards.
+@handles(ListPorts)
+async def list_ports(request: ListPorts, context: Context) -> tuple[PortDetails, ...]:
+    where = {key: value for key in ("project", "server_id", "id") if (value := getattr(request, key))}
+    if not all(value.isprintable() for value in where.values()):
+        return ()
+    pools = context.controller.tools.pools
+    guests, running = guests_of(pools), fabric_status(pools).active
 
-    With `or_device`, `server_id` may also be the `device_id` that a client has given a port.
-    """
-
-    action: ClassVar[str] = "port.list"
-    project: str = ""
-    server_id: str = ""
-    id: str = ""
-    or_device: bool = False
-
-    async def perform(self, context: Context) -> tuple[PortDetails, ...]:
-        where = {key: value for key in ("project", "server_id", "id") if (value := getattr(self, key))}
-        if not all(value.isprintable() for value in where.values()):
-            return ()
-        pools = context.controller.tools.pools
-        guests, running = guests_of(pools), fabric_status(pools).active
-
-        def read(connection: Connection) -> tuple[PortDetails, ...]:
-            ports.lock(connection)
-            found = store.all_of(connection, PortRecord, **where)
-            if self.or_device and self.server_id:
-                found += store.all_of(connection, PortRecord, **where | {"server_id": "", "device_id": self.server_id})
-            return _details(connection, context.visible("port", found), guests, running)
-
-        return await context.controller.read(read)
-
-
-@dataclass(frozen=True)
-class CreatePort(InProject[PortRecord]):
-    """A port without a server. Names of ports may be empty and may repeat.
-
-    addresses         none: one of each IP version that the network has
-    security_groups   None: the default group, if the port is filtered
-    protected         whether it has its network's protection; None: yes
-    mac               for the network's owner and the operator; empty: a new one
-    device_id, device_owner   as in `PortRecord`
-    """
-
-    action: ClassVar[str] = "port.create"
-    network: str
-    addresses: tuple[ports.WantedAddress, ...] = ()
-    security_groups: tuple[str, ...] | None = None
-    protected: bool | None = None
-    notes: Notes = field(default_factory=Notes)
-    address_pairs: tuple[port_security.WantedPair, ...] = ()
-    qos_policy: str = ""
-    up: bool = True
-    mac: str = ""
-    device_id: str = ""
-    device_owner: str = ""
-
-    async def perform(self, context: Context) -> PortRecord:
-        return await context.request(partial(self.record, context))
-
-    def record(self, context: Context, transaction: TransactionContext) -> PortRecord:
-        """The part that belongs in a transaction."""
-        connection = transaction.connection
+    def read(connection: Connection) -> tuple[PortDetails, ...]:
         ports.lock(connection)
-        network = references.joinable_network(connection, self.network, self.project)
-        if self.mac and network.project != self.project:  # a machine that Ringstead does not know could have it
-            context.require_operator("choose a MAC address on another project's network")
-        names = self.security_groups
-        if names is None:
-            names = () if self.protected is False else ports.default_groups(network)
-        port = ports.add_standalone_port(connection, transaction.new_id(), self.project, network, (), self.mac)
-        port = changed(connection, port, member_mac=bool(self.mac) and not context.is_operator)
-        context.check_addresses(connection, network.id, self.project, *(each.address for each in self.addresses))
-        ports.assign(connection, network, port.id, self.addresses)
-        wanted = _Settings(names, self.protected, self.address_pairs, self.qos_policy)
-        port = _configure(context, connection, port, network, wanted)
-        port = admin_state.switch_port(connection, port, network, self.up)
-        port = _with_device(connection, port, self.device_id, self.device_owner)
-        return annotate(connection, changed(connection, port, name=check_text("name", self.name)), self.notes)
+        found = store.all_of(connection, PortRecord, **where)
+        if request.or_device and request.server_id:
+            found += store.all_of(connection, PortRecord, **where | {"server_id": "", "device_id": request.server_id})
+        return _details(connection, context.visible("port", found), guests, running)
+
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class UpdatePort(InProject[PortRecord]):
-    """None stays as it is. An empty `qos_policy` is none. Answered once the hosts enforce the change."""
+@handles(CreatePort)
+async def create_port(request: CreatePort, context: Context) -> PortRecord:
+    return await context.request(partial(record_port, request, context))
 
-    action: ClassVar[str] = "port.update"
-    new_name: str | None = None
-    addresses: tuple[ports.WantedAddress, ...] | None = None
-    security_groups: tuple[str, ...] | None = None
-    notes: Notes = field(default_factory=Notes)
-    protected: bool | None = None
-    address_pairs: tuple[port_security.WantedPair, ...] | None = None
-    qos_policy: str | None = None
-    up: bool | None = None
-    device_id: str | None = None
-    device_owner: str | None = None
 
-    async def perform(self, context: Context) -> PortRecord:
-        def update(transaction: TransactionContext) -> tuple[PortRecord, set[str]]:
-            connection, concerned = transaction.connection, set[str]()
-            ports.lock(connection)
-            port = references.owned(connection, PortRecord, self.name, self.project)
-            network = store.get(connection, NetworkRecord, port.network_id)
-            if self.addresses is not None:
-                held = {each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)}
-                new = (each.address for each in self.addresses if each.address not in held)
-                context.check_addresses(connection, network.id, self.project, *new)
-                _readdress(connection, port, network, self.addresses)
-                touch(transaction, port)
-            wanted = _Settings(self.security_groups, self.protected, self.address_pairs, self.qos_policy)
-            if wanted != _Settings():
-                old, port = port, _configure(context, connection, port, network, wanted)
-                left_or_joined = {*old.group_ids} ^ {*port.group_ids}
-                groups = (
-                    left_or_joined if old.address_pairs == port.address_pairs else {*old.group_ids, *port.group_ids}
-                )
-                concerned = {port.server_id} | security_groups.referring_servers(connection, groups)
-            if self.up not in (None, port.up):
-                port = admin_state.switch_port(connection, port, network, self.up)
-                xcp_limits.check_ports(connection, [port])
-                concerned |= {port.server_id} | security_groups.referring_servers(connection, port.group_ids)
-            port = _with_device(connection, port, self.device_id, self.device_owner)
-            port = changed(connection, port, name=self.new_name and check_text("name", self.new_name))
-            return annotate(connection, port, self.notes), concerned
+def record_port(request: CreatePort, context: Context, transaction: TransactionContext) -> PortRecord:
+    """The part that belongs in a transaction."""
+    connection = transaction.connection
+    ports.lock(connection)
+    network = references.joinable_network(connection, request.network, request.project)
+    if request.mac and network.project != request.project:  # a machine that Ringstead does not know could have it
+        context.require_operator("choose a MAC address on another project's network")
+    names = request.security_groups
+    if names is None:
+        names = () if request.protected is False else ports.default_groups(network)
+    port = ports.add_standalone_port(connection, transaction.new_id(), request.project, network, (), request.mac)
+    port = changed(connection, port, member_mac=bool(request.mac) and not context.is_operator)
+    context.check_addresses(connection, network.id, request.project, *(each.address for each in request.addresses))
+    ports.assign(connection, network, port.id, request.addresses)
+    wanted = _Settings(names, request.protected, request.address_pairs, request.qos_policy)
+    port = _configure(context, connection, port, network, wanted)
+    port = admin_state.switch_port(connection, port, network, request.up)
+    port = _with_device(connection, port, request.device_id, request.device_owner)
+    return annotate(connection, changed(connection, port, name=check_text("name", request.name)), request.notes)
 
-        port, concerned = await context.request(update)
-        await keeper.apply_for(context.controller.tools, concerned)
-        return port
+
+@handles(UpdatePort)
+async def update_port(request: UpdatePort, context: Context) -> PortRecord:
+    def update(transaction: TransactionContext) -> tuple[PortRecord, set[str]]:
+        connection, concerned = transaction.connection, set[str]()
+        ports.lock(connection)
+        port = references.owned(connection, PortRecord, request.name, request.project)
+        network = store.get(connection, NetworkRecord, port.network_id)
+        if request.addresses is not None:
+            held = {each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)}
+            new = (each.address for each in request.addresses if each.address not in held)
+            context.check_addresses(connection, network.id, request.project, *new)
+            _readdress(connection, port, network, request.addresses)
+            touch(transaction, port)
+        wanted = _Settings(request.security_groups, request.protected, request.address_pairs, request.qos_policy)
+        if wanted != _Settings():
+            old, port = port, _configure(context, connection, port, network, wanted)
+            left_or_joined = {*old.group_ids} ^ {*port.group_ids}
+            groups = left_or_joined if old.address_pairs == port.address_pairs else {*old.group_ids, *port.group_ids}
+            concerned = {port.server_id} | security_groups.referring_servers(connection, groups)
+        if request.up not in (None, port.up):
+            port = admin_state.switch_port(connection, port, network, request.up)
+            xcp_limits.check_ports(connection, [port])
+            concerned |= {port.server_id} | security_groups.referring_servers(connection, port.group_ids)
+        port = _with_device(connection, port, request.device_id, request.device_owner)
+        port = changed(connection, port, name=request.new_name and check_text("name", request.new_name))
+        return annotate(connection, port, request.notes), concerned
+
+    port, concerned = await context.request(update)
+    await keeper.apply_for(context.controller.tools, concerned)
+    return port
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,23 +213,18 @@ def _readdress(
     ports.assign(connection, network, port.id, wanted)
 
 
-@dataclass(frozen=True)
-class DeletePort(InProject[PortRecord]):
-    """One without a server. Its floating address stays with the project."""
+@handles(DeletePort)
+async def delete_port(request: DeletePort, context: Context) -> PortRecord:
+    def delete(transaction: TransactionContext) -> PortRecord:
+        ports.lock(transaction.connection)
+        port = references.owned(transaction.connection, PortRecord, request.name, request.project)
+        if balancer := store.find(transaction.connection, BalancerRecord, port.server_id):
+            raise InUse(f"load balancer {balancer.name} listens on this port; delete that first")
+        if router := store.find(transaction.connection, RouterRecord, port.server_id):
+            raise InUse(f"router {router.name} has this port; remove its subnet or gateway from the router instead")
+        if port.server_id:
+            raise InUse(f"port {port.name or port.id} is in server {port.server_id}; detach it first")
+        ports.remove_port(transaction.connection, port.id)
+        return port
 
-    action: ClassVar[str] = "port.delete"
-
-    async def perform(self, context: Context) -> PortRecord:
-        def delete(transaction: TransactionContext) -> PortRecord:
-            ports.lock(transaction.connection)
-            port = references.owned(transaction.connection, PortRecord, self.name, self.project)
-            if balancer := store.find(transaction.connection, BalancerRecord, port.server_id):
-                raise InUse(f"load balancer {balancer.name} listens on this port; delete that first")
-            if router := store.find(transaction.connection, RouterRecord, port.server_id):
-                raise InUse(f"router {router.name} has this port; remove its subnet or gateway from the router instead")
-            if port.server_id:
-                raise InUse(f"port {port.name or port.id} is in server {port.server_id}; detach it first")
-            ports.remove_port(transaction.connection, port.id)
-            return port
-
-        return await context.request(delete)
+    return await context.request(delete)

@@ -7,18 +7,17 @@ broken upload or a dead controller leaves an image that takes another upload, an
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field, fields, replace
-from typing import Any, ClassVar, Final
+from dataclasses import asdict, fields, replace
+from typing import Any, Final
 
 import trio
 from sqlalchemy import Connection
 
 from ring.messages import short
-from scheduler.drivers.hypervisor import ImageSource
 from scheduler.drivers.limits import DISK_BYTES_MAX, check_image_bytes
-from scheduler.errors import RequestError, SchedulerError
+from scheduler.errors import ErrorKind, RequestError, SchedulerError, ServiceError
 from scheduler.images import receive
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.display_names import displayed, names_for
@@ -28,7 +27,6 @@ from scheduler.records import store
 from scheduler.records.types import (
     DEACTIVATED,
     DEACTIVATED_BY_OPERATOR,
-    Firmware,
     ImageRecord,
     ImageState,
     Sharing,
@@ -36,31 +34,14 @@ from scheduler.records.types import (
     Visibility,
 )
 from scheduler.references import check_new_image_id
-from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.requests.answers.images import ImageFile
+from scheduler.requests.images import ActivateImage, DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
 from scheduler.service.images import own_image, visible_image
-from scheduler.service.service import Context, InProject, Request
+from scheduler.service.service import Context, handles
 
 IMAGES_MAX: Final = 1000
 """Of one project."""
 MEMORY_MIB_MAX: Final = IMAGE_RAM_MIB_MAX
-
-
-@dataclass(frozen=True, slots=True)
-class ImageSettings:
-    """The fields of `ImageRecord` that an owner sets. `name` need not be unique, and `owner` is empty unless it changes."""
-
-    name: str = ""
-    visibility: Visibility = Visibility.PRIVATE
-    upload_format: str = ""
-    firmware: Firmware = Firmware.DEFAULT
-    protected: bool = False
-    hidden: bool = False
-    min_disk_bytes: int = 0
-    min_ram_mib: int = 0
-    tags: tuple[str, ...] = ()
-    properties: Mapping[str, str] = field(default_factory=dict)
-    sharing: Sharing = Sharing.NONE
-    owner: str = ""
 
 
 def _checked(context: Context, connection: Connection, image: ImageRecord, wanted: ImageSettings) -> dict[str, Any]:
@@ -95,108 +76,72 @@ def _takes_a_file(image: ImageRecord) -> bool:
     return image.state is ImageState.QUEUED and image.transfer in (Transfer.NONE, Transfer.SAVING)
 
 
-@dataclass(frozen=True)
-class QueueImage(InProject[ImageRecord]):
-    """An image that waits for `UploadImage`. `name` goes before the one in `settings`. `id` is a new UUID, or empty."""
+@handles(QueueImage)
+async def queue_image(request: QueueImage, context: Context) -> ImageRecord:
+    pools = context.inventories()
+    if request.id and len(pools) < len(context.controller.tools.pools.links):
+        message = "a pool has not answered yet, so a chosen id can't be checked; leave it out, or try again later"
+        raise ServiceError(ErrorKind.UNAVAILABLE, message)
 
-    action: ClassVar[str] = "image.queue"
-    settings: ImageSettings = field(default_factory=ImageSettings)
-    id: str = ""
+    def create(transaction: TransactionContext) -> ImageRecord:
+        image_id = check_id(request.id) if request.id else transaction.new_id()
+        if request.id:
+            check_new_image_id(transaction.connection, image_id, request.project, pools)
+        if store.count_of(transaction.connection, ImageRecord, project=request.project) >= IMAGES_MAX:
+            raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
+        blank = ImageRecord(image_id, "", ImageState.QUEUED, "", 0, 0, "", "", transaction.now_s)
+        blank = replace(blank, project=check_name("project", request.project), visibility=Visibility.PRIVATE)
+        image = replace(
+            blank, **_checked(context, transaction.connection, blank, replace(request.settings, name=request.name))
+        )
+        store.add(transaction.connection, image)
+        return image
 
-    async def perform(self, context: Context) -> ImageRecord:
-        pools = context.inventories()
-        if self.id and len(pools) < len(context.controller.tools.pools.links):
-            message = "a pool has not answered yet, so a chosen id can't be checked; leave it out, or try again later"
-            raise ServiceError(ErrorKind.UNAVAILABLE, message)
-
-        def create(transaction: TransactionContext) -> ImageRecord:
-            image_id = check_id(self.id) if self.id else transaction.new_id()
-            if self.id:
-                check_new_image_id(transaction.connection, image_id, self.project, pools)
-            if store.count_of(transaction.connection, ImageRecord, project=self.project) >= IMAGES_MAX:
-                raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
-            blank = ImageRecord(image_id, "", ImageState.QUEUED, "", 0, 0, "", "", transaction.now_s)
-            blank = replace(blank, project=check_name("project", self.project), visibility=Visibility.PRIVATE)
-            image = replace(
-                blank, **_checked(context, transaction.connection, blank, replace(self.settings, name=self.name))
-            )
-            store.add(transaction.connection, image)
-            return image
-
-        return await context.controller.request(create)
+    return await context.controller.request(create)
 
 
-@dataclass(frozen=True)
-class UpdateImage(Request[ImageRecord]):
-    """Change an image's settings. `edit` is pure and runs in the transaction, so that no concurrent change is lost."""
+@handles(UpdateImage)
+async def update_image(request: UpdateImage, context: Context) -> ImageRecord:
+    def update(transaction: TransactionContext) -> ImageRecord:
+        image = own_image(context, transaction.connection, request.name, request.project)
+        kept = (each.name for each in fields(ImageSettings) if each.name != "owner")
+        before = ImageSettings(**{name: getattr(image, name) for name in kept})
+        wanted = request.edit(replace(before, name=displayed(image)))
+        values = _checked(context, transaction.connection, image, wanted) | {"updated_s": transaction.now_s}
+        store.change(transaction.connection, ImageRecord, image.id, **values)
+        return replace(image, **values)
 
-    action: ClassVar[str] = "image.update"
-    name: str
-    project: str
-    edit: Callable[[ImageSettings], ImageSettings]
-
-    async def perform(self, context: Context) -> ImageRecord:
-        def update(transaction: TransactionContext) -> ImageRecord:
-            image = own_image(context, transaction.connection, self.name, self.project)
-            kept = (each.name for each in fields(ImageSettings) if each.name != "owner")
-            before = ImageSettings(**{name: getattr(image, name) for name in kept})
-            wanted = self.edit(replace(before, name=displayed(image)))
-            values = _checked(context, transaction.connection, image, wanted) | {"updated_s": transaction.now_s}
-            store.change(transaction.connection, ImageRecord, image.id, **values)
-            return replace(image, **values)
-
-        return await context.controller.request(update)
+    return await context.controller.request(update)
 
 
-@dataclass(frozen=True)
-class ActivateImage(Request[None]):
-    """Stop or allow the use of an image. What an administrator has stopped, only an administrator allows again."""
+@handles(ActivateImage)
+async def activate_image(request: ActivateImage, context: Context) -> None:
+    def switch(transaction: TransactionContext) -> None:
+        image = own_image(context, transaction.connection, request.name, request.project)
+        if image.state is not ImageState.READY and not image.is_deactivated:
+            message = f"image {image.name} is {image.state.value}; only active ones are deactivated and reactivated"
+            raise ServiceError(ErrorKind.FORBIDDEN, message)
+        if image.fault == DEACTIVATED_BY_OPERATOR:
+            context.require_operator("change what an administrator has deactivated")
+        fault = "" if request.active else DEACTIVATED_BY_OPERATOR if context.is_operator else DEACTIVATED
+        values = {"state": ImageState.ERROR if fault else ImageState.READY, "updated_s": transaction.now_s}
+        store.change(transaction.connection, ImageRecord, image.id, fault=fault, **values)
 
-    action: ClassVar[str] = "image.activate"
-    name: str
-    project: str
-    active: bool = True
-
-    async def perform(self, context: Context) -> None:
-        def switch(transaction: TransactionContext) -> None:
-            image = own_image(context, transaction.connection, self.name, self.project)
-            if image.state is not ImageState.READY and not image.is_deactivated:
-                message = f"image {image.name} is {image.state.value}; only active ones are deactivated and reactivated"
-                raise ServiceError(ErrorKind.FORBIDDEN, message)
-            if image.fault == DEACTIVATED_BY_OPERATOR:
-                context.require_operator("change what an administrator has deactivated")
-            fault = "" if self.active else DEACTIVATED_BY_OPERATOR if context.is_operator else DEACTIVATED
-            values = {"state": ImageState.ERROR if fault else ImageState.READY, "updated_s": transaction.now_s}
-            store.change(transaction.connection, ImageRecord, image.id, fault=fault, **values)
-
-        await context.controller.request(switch)
+    await context.controller.request(switch)
 
 
-@dataclass(frozen=True)
-class UploadImage(Request[ImageRecord]):
-    """Give a queued image its file. `size_bytes`, if it is known, lets too large a file be refused before it is read.
+@handles(UploadImage)
+async def upload_image(request: UploadImage, context: Context) -> ImageRecord:
+    def begin(transaction: TransactionContext) -> tuple[ImageRecord, int]:
+        image = own_image(context, transaction.connection, request.name, request.project)
+        return begin_transfer(context, transaction, image, Transfer.SAVING, request.size_bytes)
 
-    With `stage`, the image stays queued until `ImportStagedImage`.
-    """
-
-    action: ClassVar[str] = "image.upload"
-    name: str
-    project: str
-    pieces: AsyncIterator[bytes]
-    size_bytes: int = 0
-    stage: bool = False
-
-    async def perform(self, context: Context) -> ImageRecord:
-        def begin(transaction: TransactionContext) -> tuple[ImageRecord, int]:
-            image = own_image(context, transaction.connection, self.name, self.project)
-            return begin_transfer(context, transaction, image, Transfer.SAVING, self.size_bytes)
-
-        with explained_failures(context):
-            image, room_bytes = await context.controller.request(begin)
-            async with context.controller.image_transfers.running(image):
-                name = f"image-{image.transfer_id}"
-                got = await receive.receive(context.images, name, self.pieces, image.upload_format, room_bytes)
-                return await record_file(context, image, got, stage=self.stage)
+    with explained_failures(context):
+        image, room_bytes = await context.controller.request(begin)
+        async with context.controller.image_transfers.running(image):
+            name = f"image-{image.transfer_id}"
+            got = await receive.receive(context.images, name, request.pieces, image.upload_format, room_bytes)
+            return await record_file(context, image, got, stage=request.stage)
 
 
 @contextmanager
@@ -301,32 +246,16 @@ def _filled(image: ImageRecord, got: receive.Received) -> ImageRecord:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class ImageFile:
-    """An image as it was uploaded, and its bytes; None while it has none."""
-
-    image: ImageRecord
-    source: ImageSource | None
-
-
-@dataclass(frozen=True)
-class DownloadImage(Request[ImageFile]):
-    """The file of an image that the project can use, or the bytes of it that `part` names."""
-
-    action: ClassVar[str] = "image.download"
-    name: str
-    project: str = ""
-    part: range | None = None
-
-    async def perform(self, context: Context) -> ImageFile:
-        found = await context.controller.read(lambda c: visible_image(context, c, self.name, self.project))
-        image = found.as_uploaded
-        if image.is_deactivated:
-            context.require_operator("download a deactivated image")
-        elif image.state is not ImageState.READY:
-            return ImageFile(image, None)
-        if self.part is None:
-            return ImageFile(image, context.images.source(image))
-        if not 0 <= self.part.start < self.part.stop <= image.size_bytes:
-            raise RequestError(f"image {image.name} has {image.size_bytes} bytes; the requested range is outside it")
-        return ImageFile(image, context.images.part(image, self.part.start, len(self.part)))
+@handles(DownloadImage)
+async def download_image(request: DownloadImage, context: Context) -> ImageFile:
+    found = await context.controller.read(lambda c: visible_image(context, c, request.name, request.project))
+    image = found.as_uploaded
+    if image.is_deactivated:
+        context.require_operator("download a deactivated image")
+    elif image.state is not ImageState.READY:
+        return ImageFile(image, None)
+    if request.part is None:
+        return ImageFile(image, context.images.source(image))
+    if not 0 <= request.part.start < request.part.stop <= image.size_bytes:
+        raise RequestError(f"image {image.name} has {image.size_bytes} bytes; the requested range is outside it")
+    return ImageFile(image, context.images.part(image, request.part.start, len(request.part)))

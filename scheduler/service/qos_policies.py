@@ -7,31 +7,35 @@ networks. A change is answered once the hosts of the servers concerned enforce i
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
-from typing import ClassVar, TypeVar
+from dataclasses import replace
+from typing import TypeVar
 
 from sqlalchemy import Connection
 
 from ring.messages import short
 from scheduler import references
 from scheduler.lifecycle.networking import keeper, qos
-from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text
+from scheduler.lifecycle.networking.notes import annotate, changed, check_text
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.networks import ports, xcp_limits
 from scheduler.records import store
-from scheduler.records.networks import Direction
 from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
-from scheduler.service.service import Context, InProject, Request
+from scheduler.requests.answers.networks import QosPolicyDetails
+from scheduler.requests.base import InProject
+from scheduler.requests.qos_policies import (
+    AddBandwidthLimit,
+    CanLimitBandwidth,
+    CreateQosPolicy,
+    DeleteQosPolicy,
+    Limit,
+    ListQosPolicies,
+    RemoveBandwidthLimit,
+    UpdateBandwidthLimit,
+    UpdateQosPolicy,
+)
+from scheduler.service.service import Context, handles
 
 A = TypeVar("A")
-
-
-@dataclass(frozen=True, slots=True)
-class QosPolicyDetails:
-    """A policy with its limits."""
-
-    record: QosPolicyRecord
-    limits: tuple[BandwidthLimitRecord, ...] = ()
 
 
 def _details(connection: Connection, policy: QosPolicyRecord) -> QosPolicyDetails:
@@ -57,41 +61,21 @@ async def _change(
     return answer
 
 
-@dataclass(frozen=True)
-class CanLimitBandwidth(Request[bool]):
-    """Whether the cluster has hosts that enforce QoS policies."""
-
-    action: ClassVar[str] = "qos-policy.status"
-
-    async def perform(self, context: Context) -> bool:
-        return await context.controller.read(lambda c: xcp_limits.pool_kinds(c).has_libvirt)
+@handles(CanLimitBandwidth)
+async def can_limit_bandwidth(request: CanLimitBandwidth, context: Context) -> bool:
+    return await context.controller.read(lambda c: xcp_limits.pool_kinds(c).has_libvirt)
 
 
-@dataclass(frozen=True)
-class ListQosPolicies(Request[tuple[QosPolicyDetails, ...]]):
-    """All, or those that a project can use."""
+@handles(ListQosPolicies)
+async def list_qos_policies(request: ListQosPolicies, context: Context) -> tuple[QosPolicyDetails, ...]:
+    def read(connection: Connection) -> tuple[QosPolicyDetails, ...]:
+        return tuple(
+            _details(connection, each)
+            for each in store.all_of(connection, QosPolicyRecord)
+            if each.shared or (request.project in ("", each.project) and context.visible("qos-policy", [each]))
+        )
 
-    action: ClassVar[str] = "qos-policy.list"
-    project: str = ""
-
-    async def perform(self, context: Context) -> tuple[QosPolicyDetails, ...]:
-        def read(connection: Connection) -> tuple[QosPolicyDetails, ...]:
-            return tuple(
-                _details(connection, each)
-                for each in store.all_of(connection, QosPolicyRecord)
-                if each.shared or (self.project in ("", each.project) and context.visible("qos-policy", [each]))
-            )
-
-        return await context.controller.read(read)
-
-
-@dataclass(frozen=True, slots=True)
-class Limit:
-    """See `BandwidthLimitRecord`."""
-
-    direction: Direction
-    rate_kbps: int
-    burst_kbit: int = 0
+    return await context.controller.read(read)
 
 
 def _add_limit(transaction: TransactionContext, policy: QosPolicyRecord, limit: Limit) -> BandwidthLimitRecord:
@@ -99,87 +83,56 @@ def _add_limit(transaction: TransactionContext, policy: QosPolicyRecord, limit: 
     return qos.put_limit(transaction.connection, record)
 
 
-@dataclass(frozen=True)
-class CreateQosPolicy(InProject[QosPolicyDetails]):
-    """With `any_name`, the name may be empty or in use."""
+@handles(CreateQosPolicy)
+async def create_qos_policy(request: CreateQosPolicy, context: Context) -> QosPolicyDetails:
+    context.require_operator("create QoS policies")
 
-    action: ClassVar[str] = "qos-policy.create"
-    limits: tuple[Limit, ...] = ()
-    shared: bool = False
-    is_default: bool = False
-    notes: Notes = field(default_factory=Notes)
-    any_name: bool = False
+    def create(transaction: TransactionContext) -> QosPolicyDetails:
+        connection, project = transaction.connection, check_name("project", request.project)
+        ports.lock(connection)
+        qos.require_hosts(connection)
+        name = check_text("name", request.name) if request.any_name else check_name("QoS policy", request.name)
+        if not request.any_name and store.count_of(connection, QosPolicyRecord, name=name, project=project):
+            raise store.NameTaken(f"there is a QoS policy {name!r} already")
+        policy = QosPolicyRecord(transaction.new_id(), name, project, request.shared, request.is_default)
+        store.add(connection, policy)
+        qos.check_policy(connection, policy)
+        for limit in request.limits:
+            _add_limit(transaction, policy, limit)
+        return _details(connection, annotate(connection, policy, request.notes))
 
-    async def perform(self, context: Context) -> QosPolicyDetails:
-        context.require_operator("create QoS policies")
+    return await context.request(create)
 
-        def create(transaction: TransactionContext) -> QosPolicyDetails:
-            connection, project = transaction.connection, check_name("project", self.project)
-            ports.lock(connection)
-            qos.require_hosts(connection)
-            name = check_text("name", self.name) if self.any_name else check_name("QoS policy", self.name)
-            if not self.any_name and store.count_of(connection, QosPolicyRecord, name=name, project=project):
-                raise store.NameTaken(f"there is a QoS policy {name!r} already")
-            policy = QosPolicyRecord(transaction.new_id(), name, project, self.shared, self.is_default)
-            store.add(connection, policy)
-            qos.check_policy(connection, policy)
-            for limit in self.limits:
+
+@handles(UpdateQosPolicy)
+async def update_qos_policy(request: UpdateQosPolicy, context: Context) -> QosPolicyDetails:
+    def update(transaction: TransactionContext, policy: QosPolicyRecord) -> QosPolicyDetails:
+        connection, name = transaction.connection, request.new_name and check_text("name", request.new_name)
+        policy = changed(connection, policy, name=name, shared=request.shared, is_default=request.is_default)
+        qos.check_policy(connection, policy)
+        for limit in request.limits:
+            for old in store.all_of(connection, BandwidthLimitRecord, policy_id=policy.id):
+                if old.direction is limit.direction:
+                    store.remove(connection, BandwidthLimitRecord, old.id)
+            if limit.rate_kbps:
                 _add_limit(transaction, policy, limit)
-            return _details(connection, annotate(connection, policy, self.notes))
+        return _details(connection, annotate(connection, policy, request.notes))
 
-        return await context.request(create)
-
-
-@dataclass(frozen=True)
-class UpdateQosPolicy(InProject[QosPolicyDetails]):
-    """None stays as it is. Each of `limits` replaces that of its direction, and with a rate of 0 removes it."""
-
-    action: ClassVar[str] = "qos-policy.update"
-    new_name: str | None = None
-    shared: bool | None = None
-    is_default: bool | None = None
-    limits: tuple[Limit, ...] = ()
-    notes: Notes = field(default_factory=Notes)
-
-    async def perform(self, context: Context) -> QosPolicyDetails:
-        def update(transaction: TransactionContext, policy: QosPolicyRecord) -> QosPolicyDetails:
-            connection, name = transaction.connection, self.new_name and check_text("name", self.new_name)
-            policy = changed(connection, policy, name=name, shared=self.shared, is_default=self.is_default)
-            qos.check_policy(connection, policy)
-            for limit in self.limits:
-                for old in store.all_of(connection, BandwidthLimitRecord, policy_id=policy.id):
-                    if old.direction is limit.direction:
-                        store.remove(connection, BandwidthLimitRecord, old.id)
-                if limit.rate_kbps:
-                    _add_limit(transaction, policy, limit)
-            return _details(connection, annotate(connection, policy, self.notes))
-
-        return await _change(context, self, update)
+    return await _change(context, request, update)
 
 
-@dataclass(frozen=True)
-class DeleteQosPolicy(InProject[QosPolicyRecord]):
-    """An unused one."""
+@handles(DeleteQosPolicy)
+async def delete_qos_policy(request: DeleteQosPolicy, context: Context) -> QosPolicyRecord:
+    def delete(transaction: TransactionContext, policy: QosPolicyRecord) -> QosPolicyRecord:
+        qos.delete_policy(transaction.connection, policy)
+        return policy
 
-    action: ClassVar[str] = "qos-policy.delete"
-
-    async def perform(self, context: Context) -> QosPolicyRecord:
-        def delete(transaction: TransactionContext, policy: QosPolicyRecord) -> QosPolicyRecord:
-            qos.delete_policy(transaction.connection, policy)
-            return policy
-
-        return await _change(context, self, delete)
+    return await _change(context, request, delete)
 
 
-@dataclass(frozen=True)
-class AddBandwidthLimit(InProject[BandwidthLimitRecord]):
-    """For a direction that the policy does not limit yet."""
-
-    action: ClassVar[str] = "qos-policy.limit-add"
-    limit: Limit
-
-    async def perform(self, context: Context) -> BandwidthLimitRecord:
-        return await _change(context, self, lambda transaction, policy: _add_limit(transaction, policy, self.limit))
+@handles(AddBandwidthLimit)
+async def add_bandwidth_limit(request: AddBandwidthLimit, context: Context) -> BandwidthLimitRecord:
+    return await _change(context, request, lambda transaction, policy: _add_limit(transaction, policy, request.limit))
 
 
 def _limit_of(connection: Connection, policy: QosPolicyRecord, limit_id: str) -> BandwidthLimitRecord:
@@ -189,41 +142,26 @@ def _limit_of(connection: Connection, policy: QosPolicyRecord, limit_id: str) ->
     raise store.NoSuchRecord(f"the QoS policy has no limit {short(limit_id)!r}")
 
 
-@dataclass(frozen=True)
-class UpdateBandwidthLimit(InProject[BandwidthLimitRecord]):
-    """The policy's limit with the id `rule`. None stays as it is."""
+@handles(UpdateBandwidthLimit)
+async def update_bandwidth_limit(request: UpdateBandwidthLimit, context: Context) -> BandwidthLimitRecord:
+    def update(transaction: TransactionContext, policy: QosPolicyRecord) -> BandwidthLimitRecord:
+        old = _limit_of(transaction.connection, policy, request.rule)
+        new = replace(
+            old,
+            direction=request.direction or old.direction,
+            rate_kbps=old.rate_kbps if request.rate_kbps is None else request.rate_kbps,
+            burst_kbit=old.burst_kbit if request.burst_kbit is None else request.burst_kbit,
+        )
+        return qos.put_limit(transaction.connection, new)
 
-    action: ClassVar[str] = "qos-policy.limit-update"
-    rule: str
-    direction: Direction | None = None
-    rate_kbps: int | None = None
-    burst_kbit: int | None = None
-
-    async def perform(self, context: Context) -> BandwidthLimitRecord:
-        def update(transaction: TransactionContext, policy: QosPolicyRecord) -> BandwidthLimitRecord:
-            old = _limit_of(transaction.connection, policy, self.rule)
-            new = replace(
-                old,
-                direction=self.direction or old.direction,
-                rate_kbps=old.rate_kbps if self.rate_kbps is None else self.rate_kbps,
-                burst_kbit=old.burst_kbit if self.burst_kbit is None else self.burst_kbit,
-            )
-            return qos.put_limit(transaction.connection, new)
-
-        return await _change(context, self, update)
+    return await _change(context, request, update)
 
 
-@dataclass(frozen=True)
-class RemoveBandwidthLimit(InProject[BandwidthLimitRecord]):
-    """The policy's limit with the id `rule`."""
+@handles(RemoveBandwidthLimit)
+async def remove_bandwidth_limit(request: RemoveBandwidthLimit, context: Context) -> BandwidthLimitRecord:
+    def remove(transaction: TransactionContext, policy: QosPolicyRecord) -> BandwidthLimitRecord:
+        limit = _limit_of(transaction.connection, policy, request.rule)
+        store.remove(transaction.connection, BandwidthLimitRecord, limit.id)
+        return limit
 
-    action: ClassVar[str] = "qos-policy.limit-remove"
-    rule: str
-
-    async def perform(self, context: Context) -> BandwidthLimitRecord:
-        def remove(transaction: TransactionContext, policy: QosPolicyRecord) -> BandwidthLimitRecord:
-            limit = _limit_of(transaction.connection, policy, self.rule)
-            store.remove(transaction.connection, BandwidthLimitRecord, limit.id)
-            return limit
-
-        return await _change(context, self, remove)
+    return await _change(context, request, remove)

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from typing import ClassVar, Final
+from typing import Final
 
 from scheduler import references
 from scheduler.drivers.hypervisor import PoolInventory, WrongState
-from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN, RING_SR, RingSettings, RingVerbs, ring_verbs
+from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN, RING_SR, RingVerbs, ring_verbs
 from scheduler.errors import RequestError
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.ring_upkeep.keeper import choose_store
 from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery, plan_recovery
 from scheduler.lifecycle.ring_upkeep.replacements import Group, groups_of
 from scheduler.records.types import ServerRecord, VolumeRecord
-from scheduler.service.service import Context, InProject, Request
+from scheduler.requests.answers.storage import Replacement, RingUpkeep
+from scheduler.requests.storage import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
+from scheduler.service.service import Context, handles
 
 REPAIR_BYTES_PER_S: Final = range(1 << 20, (1 << 40) + 1)
 SCRUB_EVERY_S_MIN: Final = 3600.0
@@ -23,113 +25,62 @@ REPLACE_AFTER_S_MIN: Final = 10.0
 WAIT_S_MAX: Final = 366 * 86400.0
 
 
-@dataclass(frozen=True, slots=True)
-class Replacement:
-    """A copy that moves between the storages of these names, or else the `obstacle` that keeps it from moving."""
-
-    disk: str
-    old: str = ""
-    new: str = ""
-    progress: float = 0.0
-    obstacle: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class RingUpkeep:
-    """`problems` are the errors of the controller's last round."""
-
-    settings: RingSettings
-    stores: tuple[str, ...]
-    replacements: tuple[Replacement, ...]
-    problems: tuple[str, ...]
+@handles(ShowRingUpkeep)
+async def show_ring_upkeep(request: ShowRingUpkeep, context: Context) -> RingUpkeep:
+    link, verbs = _ring_pool(context)
+    inventory = context.controller.tools.pools.seen(link.record.id)
+    names, found = {sr.uuid: sr.name for sr in inventory.srs}, []
+    for group in sorted(groups_of(inventory), key=lambda group: group.name):
+        if (incoming := group.replication.incoming) is not None:
+            old, new = (names.get(sr, sr) for sr in (group.replication.outgoing, incoming.sr))
+            found.append(Replacement(group.name, old, new, incoming.progress or 0.0))
+        if obstacle := link.ring_obstacles.get(group.id):
+            found.append(Replacement(group.name, obstacle=obstacle))
+    stores = tuple(sr.name for sr in inventory.srs if sr.is_store and RING_SR in names)
+    return RingUpkeep(await verbs.settings(), stores, tuple(found), link.ring_problems)
 
 
-@dataclass(frozen=True)
-class ShowRingUpkeep(Request[RingUpkeep]):
-    """The ring's settings and stores, and the copies that are being replaced or should be."""
-
-    action: ClassVar[str] = "storage.upkeep-show"
-
-    async def perform(self, context: Context) -> RingUpkeep:
-        link, verbs = _ring_pool(context)
-        inventory = context.controller.tools.pools.seen(link.record.id)
-        names, found = {sr.uuid: sr.name for sr in inventory.srs}, []
-        for group in sorted(groups_of(inventory), key=lambda group: group.name):
-            if (incoming := group.replication.incoming) is not None:
-                old, new = (names.get(sr, sr) for sr in (group.replication.outgoing, incoming.sr))
-                found.append(Replacement(group.name, old, new, incoming.progress or 0.0))
-            if obstacle := link.ring_obstacles.get(group.id):
-                found.append(Replacement(group.name, obstacle=obstacle))
-        stores = tuple(sr.name for sr in inventory.srs if sr.is_store and RING_SR in names)
-        return RingUpkeep(await verbs.settings(), stores, tuple(found), link.ring_problems)
+@handles(SetRingUpkeep)
+async def set_ring_upkeep(request: SetRingUpkeep, context: Context) -> RingUpkeep:
+    if request.repair_bytes_per_s and request.repair_bytes_per_s not in REPAIR_BYTES_PER_S:
+        raise RequestError("the rate of repair is 1 MiB to 1 TiB a second, or unlimited")
+    if request.scrub_every_s and not SCRUB_EVERY_S_MIN <= request.scrub_every_s <= WAIT_S_MAX:
+        raise RequestError("the interval of scrubs is an hour to a year, or never")
+    if request.replace_after_s and not REPLACE_AFTER_S_MIN <= request.replace_after_s <= WAIT_S_MAX:
+        raise RequestError(f"a copy is replaced after {REPLACE_AFTER_S_MIN:g} seconds to a year, or never")
+    if request.failover_after_s and not FAILOVER_AFTER_S_MIN <= request.failover_after_s <= WAIT_S_MAX:
+        raise RequestError(f"servers fail over after {FAILOVER_AFTER_S_MIN:g} seconds to a year, or never")
+    _, verbs = _ring_pool(context)
+    given = {name: value for name, value in vars(request).items() if value is not None}
+    await verbs.store_settings(replace(await verbs.settings(), **given))
+    return await ShowRingUpkeep().perform(context)
 
 
-@dataclass(frozen=True)
-class SetRingUpkeep(Request[RingUpkeep]):
-    """See `RingSettings`. None leaves a setting as it is. Hosts learn of a change within seconds."""
-
-    action: ClassVar[str] = "storage.upkeep-set"
-    repair_bytes_per_s: int | None = None
-    scrub_every_s: float | None = None
-    replace_after_s: float | None = None
-    failover_after_s: float | None = None
-
-    async def perform(self, context: Context) -> RingUpkeep:
-        if self.repair_bytes_per_s and self.repair_bytes_per_s not in REPAIR_BYTES_PER_S:
-            raise RequestError("the rate of repair is 1 MiB to 1 TiB a second, or unlimited")
-        if self.scrub_every_s and not SCRUB_EVERY_S_MIN <= self.scrub_every_s <= WAIT_S_MAX:
-            raise RequestError("the interval of scrubs is an hour to a year, or never")
-        if self.replace_after_s and not REPLACE_AFTER_S_MIN <= self.replace_after_s <= WAIT_S_MAX:
-            raise RequestError(f"a copy is replaced after {REPLACE_AFTER_S_MIN:g} seconds to a year, or never")
-        if self.failover_after_s and not FAILOVER_AFTER_S_MIN <= self.failover_after_s <= WAIT_S_MAX:
-            raise RequestError(f"servers fail over after {FAILOVER_AFTER_S_MIN:g} seconds to a year, or never")
-        _, verbs = _ring_pool(context)
-        given = {name: value for name, value in vars(self).items() if value is not None}
-        await verbs.store_settings(replace(await verbs.settings(), **given))
-        return await ShowRingUpkeep().perform(context)
+@handles(ScrubRingDisks)
+async def scrub_ring_disks(request: ScrubRingDisks, context: Context) -> tuple[str, ...]:
+    context.require_operator("scrub a disk")
+    verbs, _, groups = await _disks(context, request.name, request.project, is_server=request.is_server)
+    for group in groups:
+        if len(group.replication.current) < len(group.replication.copies):
+            raise WrongState(f"disk {group.name} lacks a current copy; scrub it after its repair")
+    for group in groups:
+        await verbs.scrub(group.disk_id)
+    return tuple(group.name for group in groups)
 
 
-@dataclass(frozen=True)
-class ScrubRingDisks(InProject[tuple[str, ...]]):
-    """Begin a scrub of a volume, or of a server's disks on the ring. The answer has their names."""
-
-    action: ClassVar[str] = "storage.scrub"
-    is_server: bool = False
-
-    async def perform(self, context: Context) -> tuple[str, ...]:
-        context.require_operator("scrub a disk")
-        verbs, _, groups = await _disks(context, self.name, self.project, is_server=self.is_server)
-        for group in groups:
-            if len(group.replication.current) < len(group.replication.copies):
-                raise WrongState(f"disk {group.name} lacks a current copy; scrub it after its repair")
-        for group in groups:
-            await verbs.scrub(group.disk_id)
-        return tuple(group.name for group in groups)
-
-
-@dataclass(frozen=True)
-class RecoverRingDisks(InProject[tuple[DiskRecovery, ...]]):
-    """Go on from the last copy of a volume, or of each of a server's disks that has lost two.
-
-    Without `accepted` the answer is only the plan. Otherwise that is the plan that the operator has seen.
-    """
-
-    action: ClassVar[str] = "storage.recover"
-    is_server: bool = False
-    accepted: tuple[DiskRecovery, ...] = ()
-
-    async def perform(self, context: Context) -> tuple[DiskRecovery, ...]:
-        context.require_operator("recover a disk")
-        tools = context.controller.tools
-        verbs, inventory, groups = await _disks(context, self.name, self.project, is_server=self.is_server)
-        plans = await tools.database.block(lambda: plan_recovery(inventory, groups, partial(choose_store, tools)))
-        if not plans:
-            raise WrongState(f"{self.name} has a majority of its copies; the ring repairs it without any loss")
-        if self.accepted and _survivors(self.accepted) != _survivors(tuple(plans)):
-            raise WrongState(f"the copies of {self.name} have changed meanwhile; nothing was done, try again")
-        for plan in plans if self.accepted else ():
-            await verbs.recover(plan.disk_id, plan.stores)
-        return tuple(plans)
+@handles(RecoverRingDisks)
+async def recover_ring_disks(request: RecoverRingDisks, context: Context) -> tuple[DiskRecovery, ...]:
+    context.require_operator("recover a disk")
+    tools = context.controller.tools
+    verbs, inventory, groups = await _disks(context, request.name, request.project, is_server=request.is_server)
+    plans = await tools.database.block(lambda: plan_recovery(inventory, groups, partial(choose_store, tools)))
+    if not plans:
+        raise WrongState(f"{request.name} has a majority of its copies; the ring repairs it without any loss")
+    if request.accepted and _survivors(request.accepted) != _survivors(tuple(plans)):
+        raise WrongState(f"the copies of {request.name} have changed meanwhile; nothing was done, try again")
+    for plan in plans if request.accepted else ():
+        await verbs.recover(plan.disk_id, plan.stores)
+    return tuple(plans)
 
 
 def _survivors(plans: tuple[DiskRecovery, ...]) -> dict[str, tuple[str, ...]]:

@@ -3,40 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
-from typing import ClassVar
+from functools import partial
 
 from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking import keeper, security_groups
-from scheduler.lifecycle.networking.notes import Notes, annotate, touch
+from scheduler.lifecycle.networking.notes import annotate, touch
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.networks import ports, xcp_limits
 from scheduler.records import store
 from scheduler.records.networks import RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
-from scheduler.service.service import Context, InProject, Request
-
-
-@dataclass(frozen=True, slots=True)
-class RuleDetails:
-    """A rule with the name of its remote group. It is `stateful` if its group is."""
-
-    record: RuleRecord
-    remote_group: str
-    stateful: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class SecurityGroupDetails:
-    """A group with its rules and the names of its servers. It is `stateful` if that holds wherever its servers may run."""
-
-    record: SecurityGroupRecord
-    rules: tuple[RuleDetails, ...] = ()
-    servers: tuple[str, ...] = ()
-    stateful: bool = False
+from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
+from scheduler.requests.security_groups import (
+    AddRule,
+    AddRules,
+    ChangeServerGroups,
+    CreateSecurityGroup,
+    DeleteSecurityGroup,
+    ListSecurityGroups,
+    RemoveRule,
+    ShowSecurityGroup,
+    UpdateSecurityGroup,
+)
+from scheduler.service.service import Context, handles
 
 
 def _rule(connection: Connection, rule: RuleRecord, stateful: bool) -> RuleDetails:
@@ -74,190 +66,120 @@ async def _change_rules(
     return rules
 
 
-@dataclass(frozen=True)
-class CreateSecurityGroup(InProject[SecurityGroupRecord]):
-    """A group that allows all egress if the cluster has only libvirt hosts, and else nothing.
-
-    If `stateful` is given, it must be what `SecurityGroupDetails` would say.
-    With `any_name`, the name may be long or repeat.
-    """
-
-    action: ClassVar[str] = "security-group.create"
-    notes: Notes = field(default_factory=Notes)
-    stateful: bool | None = None
-    any_name: bool = False
-
-    async def perform(self, context: Context) -> SecurityGroupRecord:
-        return await context.request(self.record)
-
-    def record(self, transaction: TransactionContext) -> SecurityGroupRecord:
-        """The part that belongs in a transaction."""
-        xcp_limits.check_stateful(transaction.connection, self.stateful)
-        if not self.any_name:
-            group = security_groups.create_group(transaction, self.name, self.project)
-        elif self.name == ports.DEFAULT_GROUP:
-            raise store.NameTaken("every project has its default security group already")
-        else:
-            group = security_groups.create_group(transaction, transaction.new_id(), self.project)
-            group = security_groups.rename(transaction.connection, group, self.name)
-        return annotate(transaction.connection, group, self.notes)
+@handles(CreateSecurityGroup)
+async def create_security_group(request: CreateSecurityGroup, context: Context) -> SecurityGroupRecord:
+    return await context.request(partial(record_security_group, request))
 
 
-@dataclass(frozen=True)
-class UpdateSecurityGroup(InProject[SecurityGroupRecord]):
-    """Rename or describe a group. The default group keeps its name. With `any_name`, the name may be long or repeat."""
-
-    action: ClassVar[str] = "security-group.update"
-    new_name: str | None = None
-    notes: Notes = field(default_factory=Notes)
-    any_name: bool = False
-
-    async def perform(self, context: Context) -> SecurityGroupRecord:
-        def update(transaction: TransactionContext) -> SecurityGroupRecord:
-            connection = transaction.connection
-            ports.lock(connection)
-            group = references.owned(connection, SecurityGroupRecord, self.name, self.project)
-            if self.new_name is not None and self.new_name != displayed(group):
-                group = security_groups.rename(connection, group, self.new_name)
-                if group.display_name is not None and not self.any_name:
-                    raise store.NameTaken(
-                        f"there is a security group {check_name('security group', self.new_name)!r} already"
-                    )
-            return annotate(connection, group, self.notes)
-
-        return await context.request(update)
+def record_security_group(request: CreateSecurityGroup, transaction: TransactionContext) -> SecurityGroupRecord:
+    """The part that belongs in a transaction."""
+    xcp_limits.check_stateful(transaction.connection, request.stateful)
+    if not request.any_name:
+        group = security_groups.create_group(transaction, request.name, request.project)
+    elif request.name == ports.DEFAULT_GROUP:
+        raise store.NameTaken("every project has its default security group already")
+    else:
+        group = security_groups.create_group(transaction, transaction.new_id(), request.project)
+        group = security_groups.rename(transaction.connection, group, request.name)
+    return annotate(transaction.connection, group, request.notes)
 
 
-@dataclass(frozen=True)
-class ListSecurityGroups(Request[tuple[SecurityGroupDetails, ...]]):
-    """All, or those of a project. The project `default_of` gets its default group now, if it has none yet.
+@handles(UpdateSecurityGroup)
+async def update_security_group(request: UpdateSecurityGroup, context: Context) -> SecurityGroupRecord:
+    def update(transaction: TransactionContext) -> SecurityGroupRecord:
+        connection = transaction.connection
+        ports.lock(connection)
+        group = references.owned(connection, SecurityGroupRecord, request.name, request.project)
+        if request.new_name is not None and request.new_name != displayed(group):
+            group = security_groups.rename(connection, group, request.new_name)
+            if group.display_name is not None and not request.any_name:
+                raise store.NameTaken(
+                    f"there is a security group {check_name('security group', request.new_name)!r} already"
+                )
+        return annotate(connection, group, request.notes)
 
-    `id` asks for only that group, and `rule` for only the group that has the rule of this id.
-    """
-
-    action: ClassVar[str] = "security-group.list"
-    project: str = ""
-    default_of: str = ""
-    with_servers: bool = True
-    id: str = ""
-    rule: str = ""
-
-    async def perform(self, context: Context) -> tuple[SecurityGroupDetails, ...]:
-        def read(connection: Connection) -> tuple[SecurityGroupDetails, ...]:
-            if self.default_of:
-                context.require("security-group", ports.DEFAULT_GROUP, self.default_of)
-                ports.find_group(connection, ports.DEFAULT_GROUP, self.default_of)
-            where = {key: value for key, value in (("project", self.project), ("id", self.id)) if value}
-            if not all(value.isprintable() for value in (*where.values(), self.rule)):
-                return ()
-            if self.rule:
-                rule = store.find(connection, RuleRecord, self.rule)
-                where["id"] = "" if rule is None else rule.group_id
-            groups = store.all_of(connection, SecurityGroupRecord, **where)
-            return tuple(
-                _details(connection, each, self.with_servers) for each in context.visible("security-group", groups)
-            )
-
-        return await context.controller.read(read)
+    return await context.request(update)
 
 
-@dataclass(frozen=True)
-class ShowSecurityGroup(Request[SecurityGroupDetails]):
-    """One."""
-
-    action: ClassVar[str] = "security-group.show"
-    name: str
-    project: str = ""
-
-    async def perform(self, context: Context) -> SecurityGroupDetails:
-        def read(connection: Connection) -> SecurityGroupDetails:
-            group = references.owned(connection, SecurityGroupRecord, self.name, context.searched(self.project))
-            context.require("security-group", group.name, group.project)
-            return _details(connection, group)
-
-        return await context.controller.read(read)
-
-
-@dataclass(frozen=True)
-class DeleteSecurityGroup(InProject[SecurityGroupRecord]):
-    """An unused one. `with_referring_rules` also deletes other groups' rules for its members, of whom there are none."""
-
-    action: ClassVar[str] = "security-group.delete"
-    with_referring_rules: bool = False
-
-    async def perform(self, context: Context) -> SecurityGroupRecord:
-        def delete(transaction: TransactionContext) -> SecurityGroupRecord:
-            connection = transaction.connection
-            ports.lock(connection)
-            if self.with_referring_rules:
-                group = references.owned(connection, SecurityGroupRecord, self.name, self.project)
-                security_groups.remove_referring_rules(connection, group)
-            return security_groups.delete_group(connection, self.name, self.project)
-
-        return await context.request(delete)
-
-
-@dataclass(frozen=True)
-class AddRule(InProject[RuleDetails]):
-    """Allow more traffic."""
-
-    action: ClassVar[str] = "security-group.allow"
-    wanted: security_groups.NewRule
-
-    async def perform(self, context: Context) -> RuleDetails:
-        [rule] = await _change_rules(
-            context, lambda t: [security_groups.add_rule(t, self.name, self.project, self.wanted)]
+@handles(ListSecurityGroups)
+async def list_security_groups(request: ListSecurityGroups, context: Context) -> tuple[SecurityGroupDetails, ...]:
+    def read(connection: Connection) -> tuple[SecurityGroupDetails, ...]:
+        if request.default_of:
+            context.require("security-group", ports.DEFAULT_GROUP, request.default_of)
+            ports.find_group(connection, ports.DEFAULT_GROUP, request.default_of)
+        where = {key: value for key, value in (("project", request.project), ("id", request.id)) if value}
+        if not all(value.isprintable() for value in (*where.values(), request.rule)):
+            return ()
+        if request.rule:
+            rule = store.find(connection, RuleRecord, request.rule)
+            where["id"] = "" if rule is None else rule.group_id
+        groups = store.all_of(connection, SecurityGroupRecord, **where)
+        return tuple(
+            _details(connection, each, request.with_servers) for each in context.visible("security-group", groups)
         )
-        return rule
+
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class AddRules(InProject[tuple[RuleRecord, ...]]):
-    """Several rules: all or none."""
+@handles(ShowSecurityGroup)
+async def show_security_group(request: ShowSecurityGroup, context: Context) -> SecurityGroupDetails:
+    def read(connection: Connection) -> SecurityGroupDetails:
+        group = references.owned(connection, SecurityGroupRecord, request.name, context.searched(request.project))
+        context.require("security-group", group.name, group.project)
+        return _details(connection, group)
 
-    action: ClassVar[str] = "security-group.allow-several"
-    wanted: tuple[security_groups.NewRule, ...]
-
-    async def perform(self, context: Context) -> tuple[RuleRecord, ...]:
-        added = await _change_rules(
-            context, lambda t: security_groups.add_rules(t, self.name, self.project, self.wanted)
-        )
-        return tuple(each.record for each in added)
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class RemoveRule(InProject[RuleDetails]):
-    """Revoke the rule with this id."""
+@handles(DeleteSecurityGroup)
+async def delete_security_group(request: DeleteSecurityGroup, context: Context) -> SecurityGroupRecord:
+    def delete(transaction: TransactionContext) -> SecurityGroupRecord:
+        connection = transaction.connection
+        ports.lock(connection)
+        if request.with_referring_rules:
+            group = references.owned(connection, SecurityGroupRecord, request.name, request.project)
+            security_groups.remove_referring_rules(connection, group)
+        return security_groups.delete_group(connection, request.name, request.project)
 
-    action: ClassVar[str] = "security-group.revoke"
-    rule: str
-
-    async def perform(self, context: Context) -> RuleDetails:
-        def remove(transaction: TransactionContext) -> list[RuleRecord]:
-            removed = security_groups.remove_rule(transaction.connection, self.name, self.project, self.rule)
-            touch(transaction, store.get(transaction.connection, SecurityGroupRecord, removed.group_id))
-            return [removed]
-
-        [rule] = await _change_rules(context, remove)
-        return rule
+    return await context.request(delete)
 
 
-@dataclass(frozen=True)
-class ChangeServerGroups(InProject[ServerRecord]):
-    """Put a server into security groups, and take it out of others."""
+@handles(AddRule)
+async def add_rule(request: AddRule, context: Context) -> RuleDetails:
+    [rule] = await _change_rules(
+        context, lambda t: [security_groups.add_rule(t, request.name, request.project, request.wanted)]
+    )
+    return rule
 
-    action: ClassVar[str] = "server.security-groups"
-    add: tuple[str, ...] = ()
-    remove: tuple[str, ...] = ()
 
-    async def perform(self, context: Context) -> ServerRecord:
-        def work(transaction: TransactionContext) -> tuple[ServerRecord, set[str]]:
-            connection = transaction.connection
-            server = references.owned(connection, ServerRecord, self.name, self.project, lock=True)
-            security_groups.change_groups(connection, server, self.add, self.remove)
-            ids = [ports.find_group(connection, name, self.project).id for name in (*self.add, *self.remove)]
-            return server, {server.id} | security_groups.referring_servers(connection, ids)
+@handles(AddRules)
+async def add_rules(request: AddRules, context: Context) -> tuple[RuleRecord, ...]:
+    added = await _change_rules(
+        context, lambda t: security_groups.add_rules(t, request.name, request.project, request.wanted)
+    )
+    return tuple(each.record for each in added)
 
-        server, concerned = await context.request(work)
-        await keeper.apply_for(context.controller.tools, concerned)
-        return server
+
+@handles(RemoveRule)
+async def remove_rule(request: RemoveRule, context: Context) -> RuleDetails:
+    def remove(transaction: TransactionContext) -> list[RuleRecord]:
+        removed = security_groups.remove_rule(transaction.connection, request.name, request.project, request.rule)
+        touch(transaction, store.get(transaction.connection, SecurityGroupRecord, removed.group_id))
+        return [removed]
+
+    [rule] = await _change_rules(context, remove)
+    return rule
+
+
+@handles(ChangeServerGroups)
+async def change_server_groups(request: ChangeServerGroups, context: Context) -> ServerRecord:
+    def work(transaction: TransactionContext) -> tuple[ServerRecord, set[str]]:
+        connection = transaction.connection
+        server = references.owned(connection, ServerRecord, request.name, request.project, lock=True)
+        security_groups.change_groups(connection, server, request.add, request.remove)
+        ids = [ports.find_group(connection, name, request.project).id for name in (*request.add, *request.remove)]
+        return server, {server.id} | security_groups.referring_servers(connection, ids)
+
+    server, concerned = await context.request(work)
+    await keeper.apply_for(context.controller.tools, concerned)
+    return server

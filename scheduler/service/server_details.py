@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
 from sqlalchemy import Connection, Table, select
 
 from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import HostFacts
-from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.failover.history import Failover
-from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.recovery import Recovery
-from scheduler.lifecycle.safety.disks import DiskSafety
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.first_boot import FIRST_BOOTS, FirstBootRecord
@@ -31,43 +26,7 @@ from scheduler.records.types import (
     TaskState,
     VolumeRecord,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class ServerDetails:
-    """A server. `zone`, `host` and `pool` are where it is, empty while it is nowhere; `record.zone` is where it was asked to
-    be. `task` is being worked on. `silence` is its host's state while that is not reached, and `VM missing` if no
-    pool has its VM: the state is the last that was seen."""
-
-    record: ServerRecord
-    zone: str
-    host: str
-    pool: str
-    image: str
-    group: str
-    volumes: tuple[VolumeRecord, ...]
-    task: TaskRecord | None
-    silence: str = ""
-    hostname: str = ""
-    key_pairs: tuple[str, ...] = ()
-    status: ServerStatus | None = None
-    """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
-    recovery: Recovery | None = None
-    """If its host is dead and has a disk of it. The same two requests have it."""
-    instance_id: str = field(default="", compare=False)
-    """See `running_instance_id`. Only `ShowServer` has it."""
-    disk_safety: tuple[DiskSafety, ...] = field(default=(), compare=False)
-    """Of its disks and volumes; `ListServers` and `ShowServer` have it."""
-    stall: Stall | None = None
-    """Why it does not run although it is active. The same two requests have it."""
-    load: Load | None = field(default=None, compare=False)
-    """If it was measured just now. The same two requests have it."""
-    failover: Failover | None = field(default=None, compare=False, kw_only=True)
-    """The last one. Only `ShowServer` has this and the next."""
-    not_restarted: str = field(default="", compare=False, kw_only=True)
-    """Why it stays on its lost host."""
-    machine_type: str = field(default="", compare=False, kw_only=True)
-    """See `VmFacts.machine_type`. Only `ShowServer` has it."""
+from scheduler.requests.answers.servers import ServerDetails
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:

@@ -8,11 +8,11 @@ Invariant: only the host's word, never the client's, finishes or deletes an impo
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
-from typing import ClassVar, Final
+from typing import Final
 
 import trio
 
@@ -21,7 +21,7 @@ from scheduler.claims.check import check_project_quota
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.imports import ImportState, ImportVerbs, import_verbs
 from scheduler.drivers.network_plan import SERVICE_MAC
-from scheduler.errors import NoValidHost, RequestError, SchedulerError
+from scheduler.errors import ErrorKind, NoValidHost, RequestError, SchedulerError, ServiceError
 from scheduler.lifecycle import import_operations, server_operations, tasks
 from scheduler.lifecycle.backups.description import macs_in_use
 from scheduler.lifecycle.hardware_choice import check_upgraded, hosts_without_hardware
@@ -37,186 +37,120 @@ from scheduler.networks.errors import MacTaken
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, PortRecord
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.requests.answers.servers import ImportBegun, ImportPlan, ServerDetails, ServerWork
+from scheduler.requests.server_imports import BeginImport, EndImport, FindImportHost, PlanImport, UploadImport
 from scheduler.server_import import devices
 from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES, BadFile, Machine
 from scheduler.server_import.reading import HEAD_BYTES, describe
 from scheduler.service.defaults import with_defaults
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.server_details import ServerDetails, server_details
-from scheduler.service.servers import ServerWork
-from scheduler.service.service import Context, InProject, Request, Resource
+from scheduler.service.server_details import server_details
+from scheduler.service.service import Context, handles
 from scheduler.service.tasks import WAIT_S_MAX, await_claim
 
 BUILD_S_MAX: Final = 300.0
 
 
-@dataclass(frozen=True, slots=True)
-class ImportPlan:
-    """Labels with their texts, what is not carried over, and why the import would be refused now."""
+@handles(PlanImport)
+async def plan_import(request: PlanImport, context: Context) -> ImportPlan:
+    wanted, machine = request.wanted, request.machine
+    server = await context.request(lambda desk: import_operations.new_server(desk, wanted, machine))
+    default = "the hosts' default bridge" if context.is_operator else "the project's default network"
+    plan = ImportPlan(tuple(_lines(wanted, machine, server, default)), _notes(wanted, machine, server))
 
-    lines: tuple[tuple[str, str], ...]
-    notes: tuple[str, ...]
-    problem: str = ""
-
-
-@dataclass(frozen=True)
-class PlanImport(Request[ImportPlan]):
-    """What an import would do. Nothing is created or claimed."""
-
-    action: ClassVar[str] = "server.import-plan"
-    wanted: NewImport
-    machine: Machine
-
-    @property
-    def resource(self) -> Resource:
-        return Resource("server", self.wanted.name, self.wanted.project)
-
-    async def perform(self, context: Context) -> ImportPlan:
-        wanted, machine = self.wanted, self.machine
-        server = await context.request(lambda desk: import_operations.new_server(desk, wanted, machine))
-        default = "the hosts' default bridge" if context.is_operator else "the project's default network"
-        plan = ImportPlan(tuple(_lines(wanted, machine, server, default)), _notes(wanted, machine, server))
-
-        def rehearse(desk: TransactionContext) -> tuple[BuildData, list[NetworkRecord]] | None:
-            if import_operations.begun(desk, wanted, machine):
-                return None
-            with desk.connection.begin_nested() as savepoint:
-                build = _record(context, desk, server, wanted, machine)
-                own = ports.ports_of(desk.connection, server.id)
-                networks = [store.get(desk.connection, NetworkRecord, port.network_id) for port in own]
-                savepoint.rollback()
-            return build, networks
-
-        try:
-            if (found := await context.request(rehearse)) is not None:
-                build, networks = found
-                if build.plain_cards and networks:
-                    plan = replace(
-                        plan, notes=(*plan.notes, "the order of NICs: those on the hosts' bridges come first")
-                    )
-                await _check_room(context, server, build, networks)
-        except (SchedulerError, ServiceError) as error:
-            return replace(plan, problem=context.readable(str(error)))
-        return plan
-
-
-@dataclass(frozen=True, slots=True)
-class ImportBegun:
-    """`task_id` is the task that must end before the file is sent, or 0. For `notes`, see `ImportPlan`."""
-
-    server_id: str
-    task_id: int
-    notes: tuple[str, ...]
-
-
-@dataclass(frozen=True)
-class BeginImport(Request[ImportBegun]):
-    """Have the server built with blank disks, or find the one of an earlier attempt."""
-
-    action: ClassVar[str] = "server.import"
-    wanted: NewImport
-    machine: Machine
-
-    @property
-    def resource(self) -> Resource:
-        return Resource("server", self.wanted.name, self.wanted.project)
-
-    async def perform(self, context: Context) -> ImportBegun:
-        wanted, machine = self.wanted, self.machine
-
-        def begin(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord | None]:
-            if server := import_operations.begun(desk, wanted, machine):
-                return server, tasks.open_task(desk.connection, server.id)
-            server = import_operations.new_server(desk, wanted, machine)
+    def rehearse(desk: TransactionContext) -> tuple[BuildData, list[NetworkRecord]] | None:
+        if import_operations.begun(desk, wanted, machine):
+            return None
+        with desk.connection.begin_nested() as savepoint:
             build = _record(context, desk, server, wanted, machine)
-            return server, desk.submit("build", server.id, server.project, **build)
+            own = ports.ports_of(desk.connection, server.id)
+            networks = [store.get(desk.connection, NetworkRecord, port.network_id) for port in own]
+            savepoint.rollback()
+        return build, networks
 
-        server, task = await context.request(begin)
-        if task is not None:
-            await await_claim(context.controller, task.id, f"server {server.name} is not imported")
-        return ImportBegun(server.id, task.id if task else 0, _notes(wanted, machine, server))
-
-
-@dataclass(frozen=True)
-class FindImportHost(InProject[tuple[str, str]]):
-    """See `ImportVerbs.agent`."""
-
-    action: ClassVar[str] = "server.import-host"
-
-    async def perform(self, context: Context) -> tuple[str, str]:
-        context.require("host", "")
-        server_id, verbs = await _importing(context, self.name, self.project)
-        return await verbs.agent(server_id)
+    try:
+        if (found := await context.request(rehearse)) is not None:
+            build, networks = found
+            if build.plain_cards and networks:
+                plan = replace(plan, notes=(*plan.notes, "the order of NICs: those on the hosts' bridges come first"))
+            await _check_room(context, server, build, networks)
+    except (SchedulerError, ServiceError) as error:
+        return replace(plan, problem=context.readable(str(error)))
+    return plan
 
 
-@dataclass(frozen=True)
-class EndImport(InProject[ServerWork]):
-    """Make the server a usual one, or delete it if its file was damaged. The task starts or deletes it; 0 for none."""
+@handles(BeginImport)
+async def begin_import(request: BeginImport, context: Context) -> ImportBegun:
+    wanted, machine = request.wanted, request.machine
 
-    action: ClassVar[str] = "server.import-end"
-    start: bool = False
+    def begin(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord | None]:
+        if server := import_operations.begun(desk, wanted, machine):
+            return server, tasks.open_task(desk.connection, server.id)
+        server = import_operations.new_server(desk, wanted, machine)
+        build = _record(context, desk, server, wanted, machine)
+        return server, desk.submit("build", server.id, server.project, **build)
 
-    async def perform(self, context: Context) -> ServerWork:
-        server_id, verbs = await _importing(context, self.name, self.project)
-        state = await verbs.state(server_id)
-
-        def end(desk: TransactionContext) -> ServerWork:
-            connection, task_id = desk.connection, 0
-            server = references.owned(connection, ServerRecord, server_id, self.project, lock=True)
-            if state is ImportState.DAMAGED:
-                task_id = server_operations.delete_server(desk, server_id, self.project)[1].id
-            elif not state.is_done:
-                raise WrongStateForThis(f"the host of server {server.name} does not have the whole file")
-            else:
-                if server.options.importing:  # or the watcher was first
-                    desk.not_busy("server", server.name, server_id)
-                    import_operations.finish(connection, server_id, state)
-                if self.start and state is ImportState.DONE and server.state is not ServerState.ACTIVE:
-                    task_id = server_operations.power(desk, server_id, self.project, PowerAction.START)[1].id
-            return ServerWork(server_details(connection, store.get(connection, ServerRecord, server_id)), task_id)
-
-        return await context.request(end)
+    server, task = await context.request(begin)
+    if task is not None:
+        await await_claim(context.controller, task.id, f"server {server.name} is not imported")
+    return ImportBegun(server.id, task.id if task else 0, _notes(wanted, machine, server))
 
 
-@dataclass(frozen=True)
-class UploadImport(Request[ServerDetails]):
-    """A whole import from a stream. After an interruption, the same request finishes the same server."""
+@handles(FindImportHost)
+async def find_import_host(request: FindImportHost, context: Context) -> tuple[str, str]:
+    context.require("host", "")
+    server_id, verbs = await _importing(context, request.name, request.project)
+    return await verbs.agent(server_id)
 
-    action: ClassVar[str] = "server.import-upload"
-    wanted: NewImport
-    size_bytes: int
-    pieces: AsyncIterator[bytes]
-    start: bool = False
 
-    @property
-    def resource(self) -> Resource:
-        return Resource("server", self.wanted.name, self.wanted.project)
+@handles(EndImport)
+async def end_import(request: EndImport, context: Context) -> ServerWork:
+    server_id, verbs = await _importing(context, request.name, request.project)
+    state = await verbs.state(server_id)
 
-    async def perform(self, context: Context) -> ServerDetails:
-        head, project = bytearray(), self.wanted.project
-        async for piece in self.pieces:
-            head += piece
-            if len(head) >= HEAD_BYTES:
-                break
-        if len(head) < min(HEAD_BYTES, self.size_bytes):
-            raise RequestError("the upload was interrupted; import the file again")
-        machine = await trio.to_thread.run_sync(describe, bytes(head))
-        begun = await BeginImport(self.wanted, machine).perform(context)
-        await _await_task(context, begun.task_id)
-        server_id, verbs = await _importing(context, begun.server_id, project)
+    def end(desk: TransactionContext) -> ServerWork:
+        connection, task_id = desk.connection, 0
+        server = references.owned(connection, ServerRecord, server_id, request.project, lock=True)
+        if state is ImportState.DAMAGED:
+            task_id = server_operations.delete_server(desk, server_id, request.project)[1].id
+        elif not state.is_done:
+            raise WrongStateForThis(f"the host of server {server.name} does not have the whole file")
+        else:
+            if server.options.importing:  # or the watcher was first
+                desk.not_busy("server", server.name, server_id)
+                import_operations.finish(connection, server_id, state)
+            if request.start and state is ImportState.DONE and server.state is not ServerState.ACTIVE:
+                task_id = server_operations.power(desk, server_id, request.project, PowerAction.START)[1].id
+        return ServerWork(server_details(connection, store.get(connection, ServerRecord, server_id)), task_id)
 
-        async def whole() -> AsyncGenerator[bytes, None]:
-            yield bytes(head)
-            async for piece in self.pieces:
-                yield piece
+    return await context.request(end)
 
-        async with aclosing(whole()) as pieces:
-            damage = await verbs.fill(server_id, machine.fingerprint, self.size_bytes, pieces)
-        work = await EndImport(server_id, project, self.start).perform(context)
-        if damage:
-            await context.controller.await_task(work.task_id, WAIT_S_MAX)
-            raise BadFile(damage)
-        return work.server
+
+@handles(UploadImport)
+async def upload_import(request: UploadImport, context: Context) -> ServerDetails:
+    head, project = bytearray(), request.wanted.project
+    async for piece in request.pieces:
+        head += piece
+        if len(head) >= HEAD_BYTES:
+            break
+    if len(head) < min(HEAD_BYTES, request.size_bytes):
+        raise RequestError("the upload was interrupted; import the file again")
+    machine = await trio.to_thread.run_sync(describe, bytes(head))
+    begun = await BeginImport(request.wanted, machine).perform(context)
+    await _await_task(context, begun.task_id)
+    server_id, verbs = await _importing(context, begun.server_id, project)
+
+    async def whole() -> AsyncGenerator[bytes, None]:
+        yield bytes(head)
+        async for piece in request.pieces:
+            yield piece
+
+    async with aclosing(whole()) as pieces:
+        damage = await verbs.fill(server_id, machine.fingerprint, request.size_bytes, pieces)
+    work = await EndImport(server_id, project, request.start).perform(context)
+    if damage:
+        await context.controller.await_task(work.task_id, WAIT_S_MAX)
+        raise BadFile(damage)
+    return work.server
 
 
 async def _await_task(context: Context, task_id: int) -> None:

@@ -7,16 +7,15 @@ needs a place, the answer waits until it has one: that there is no room, or no q
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
-from typing import ClassVar
 
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.drivers.hypervisor import PowerAction, VmFacts
+from scheduler.drivers.hypervisor import VmFacts
 from scheduler.drivers.networking import GuestFacts
-from scheduler.errors import RequestError
+from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.first_boot.servers import running_instance_id
 from scheduler.lifecycle import (
     creation_operations,
@@ -29,19 +28,16 @@ from scheduler.lifecycle import (
 from scheduler.lifecycle.change_operations import label_server, note_server
 from scheduler.lifecycle.failover.history import failovers
 from scheduler.lifecycle.hardware_choice import check_upgraded, hosts_without_hardware
-from scheduler.lifecycle.labels import Labels, check_description
+from scheduler.lifecycle.labels import check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
 from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import request_of
-from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.layout import Layout, read_layout, read_own_layout
 from scheduler.placement import reasons
-from scheduler.placement.placement import Placement, Verdict
-from scheduler.placement.request import Policy, ServerRequest
-from scheduler.placement.resources import Host
+from scheduler.placement.request import ServerRequest
 from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
@@ -53,19 +49,32 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
+from scheduler.requests.answers.servers import GroupDetails, PlacementReport, ServerDetails, ServerWork
+from scheduler.requests.servers import (
+    AdoptServer,
+    CreateGroup,
+    CreateServer,
+    DeleteGroup,
+    DeleteServer,
+    DeleteServerSnapshot,
+    ExplainPlacement,
+    FindConsole,
+    ListGroups,
+    ListServers,
+    LockServer,
+    MigrateServer,
+    RevertServer,
+    SetServer,
+    ShowServer,
+    SnapshotServer,
+    SummarizeServers,
+    SwitchServer,
+)
 from scheduler.service.defaults import with_defaults, with_keys
 from scheduler.service.disk_safety import SafetyView
-from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.host_names import IDS, with_names
-from scheduler.service.server_details import (
-    ServerDetails,
-    details_of_servers,
-    machine_type_of,
-    server_details,
-    silence_of,
-    stall_of,
-)
-from scheduler.service.service import Context, InProject, Request, Resource
+from scheduler.service.server_details import details_of_servers, machine_type_of, server_details, silence_of, stall_of
+from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
 
 
@@ -98,16 +107,6 @@ def _paused_by_hosts(context: Context) -> set[str]:
     return {key for link in links for key, stall in link.stalls.items() if stall.is_paused}
 
 
-@dataclass(frozen=True, slots=True)
-class ServerWork:
-    """A server, and the task that works on it now. `deletes`: the VM of that uuid had to be named
-    for a deletion to go on, and the task is that deletion."""
-
-    server: ServerDetails
-    task_id: int
-    deletes: str = ""
-
-
 async def begin_work(
     context: Context, work: Callable[[TransactionContext], tuple[ServerRecord, TaskRecord]]
 ) -> ServerWork:
@@ -124,38 +123,28 @@ async def begin_work(
 # -------------------------------------------------------------------------------------------------------------- creating
 
 
-@dataclass(frozen=True)
-class CreateServer(Request[ServerWork]):
-    """A server. Who repeats the request with the same `wanted.id` gets the same server and task."""
+@handles(CreateServer)
+async def create_server(request: CreateServer, context: Context) -> ServerWork:
+    wanted, pools = request.wanted, context.inventories()
 
-    action: ClassVar[str] = "server.create"
-    wanted: NewServer
+    def earlier(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord] | None:
+        for known in store.all_of(transaction.connection, ServerRecord, id=wanted.id, project=wanted.project):
+            if begun := creation_operations.first_task(transaction, known.id):
+                return known, begun
+        return None
 
-    @property
-    def resource(self) -> Resource:
-        return Resource("server", self.wanted.name, self.wanted.project)
+    def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
+        known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
+        return (known and earlier(transaction)) or creation_operations.create_server(transaction, wanted)
 
-    async def perform(self, context: Context) -> ServerWork:
-        wanted, pools = self.wanted, context.inventories()
-
-        def earlier(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord] | None:
-            for known in store.all_of(transaction.connection, ServerRecord, id=wanted.id, project=wanted.project):
-                if begun := creation_operations.first_task(transaction, known.id):
-                    return known, begun
-            return None
-
-        def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-            known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
-            return (known and earlier(transaction)) or creation_operations.create_server(transaction, wanted)
-
-        # A repeated request gets its first answer, also if it would be refused by now.
-        found = await context.request(earlier) if operations.check_id(wanted.id) else None
-        if found is None:
-            wanted = await _checked(context, wanted)
-            await _offering(context, wanted)
-        answer = await begin_work(context, lambda transaction: found or create(transaction))
-        await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
-        return answer
+    # A repeated request gets its first answer, also if it would be refused by now.
+    found = await context.request(earlier) if operations.check_id(wanted.id) else None
+    if found is None:
+        wanted = await _checked(context, wanted)
+        await _offering(context, wanted)
+    answer = await begin_work(context, lambda transaction: found or create(transaction))
+    await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
+    return answer
 
 
 async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str], dict[str, str]]:
@@ -200,29 +189,10 @@ async def _checked(context: Context, wanted: NewServer) -> NewServer:
     return await (database.look_up if wanted.cards or wanted.network else database.transact)(read)
 
 
-@dataclass(frozen=True, slots=True)
-class PlacementReport:
-    """Where a server would go, None for nowhere, and the verdict on each host, by whose ids `hosts` has them."""
-
-    placement: Placement | None
-    verdicts: tuple[Verdict, ...]
-    hosts: dict[str, Host]
-
-
-@dataclass(frozen=True)
-class ExplainPlacement(Request[PlacementReport]):
-    """Where such a server would go, and why not elsewhere. Nothing is claimed."""
-
-    action: ClassVar[str] = "server.place"
-    wanted: NewServer
-
-    @property
-    def resource(self) -> Resource:
-        return Resource("server", self.wanted.name, self.wanted.project)
-
-    async def perform(self, context: Context) -> PlacementReport:
-        context.require("host", "")  # the answer names them all
-        return await placement_report(context, self.wanted)
+@handles(ExplainPlacement)
+async def explain_placement(request: ExplainPlacement, context: Context) -> PlacementReport:
+    context.require("host", "")  # the answer names them all
+    return await placement_report(context, request.wanted)
 
 
 async def placement_report(context: Context, wanted: NewServer) -> PlacementReport:
@@ -256,294 +226,180 @@ async def placement_report(context: Context, wanted: NewServer) -> PlacementRepo
     return PlacementReport(found.placement, tuple(verdicts), hosts)
 
 
-@dataclass(frozen=True)
-class AdoptServer(InProject[ServerWork]):
-    """Take over a VM that is in a pool, by its uuid or name there."""
-
-    action: ClassVar[str] = "server.adopt"
-    vm: str
-
-    async def perform(self, context: Context) -> ServerWork:
-        context.require("vm", self.vm)  # which is in no project, so whoever may act in this one alone is refused
-        pools = context.controller.tools.pools
-        pool_id, vm = pools.named("VM", self.vm)
-        assert isinstance(vm, VmFacts)
-        sizes = {disk.uuid: disk.size_bytes for disk in pools.seen(pool_id).disks}
-        root = next((sizes.get(disk.disk, 0) for disk in vm.disks), 0)
-        may_be = vm.copy_of if vm.unnamed else ""
-        own = {disk.disk_id for disk in pools.seen(pool_id).disks if disk.server_id and disk.server_id == vm.server_id}
-        root_id = next((disk.disk_id for disk in vm.disks[:1] if disk.disk_id in own), "")
-        own_id = "" if vm.unfinished else vm.server_id
-        found = takeover_operations.Found(
-            pool_id, vm.uuid, vm.memory_bytes, vm.vcpu_count, root, may_be, own_id, root_id
-        )
-        answer = await begin_work(
-            context, lambda d: takeover_operations.adopt_server(d, self.name, self.project, found)
-        )
-        deletes = await await_adoption(context.controller, answer.task_id, f"VM {vm.uuid}")
-        return ServerWork(answer.server, answer.task_id, vm.uuid if deletes else "")
+@handles(AdoptServer)
+async def adopt_server(request: AdoptServer, context: Context) -> ServerWork:
+    context.require("vm", request.vm)  # which is in no project, so whoever may act in this one alone is refused
+    pools = context.controller.tools.pools
+    pool_id, vm = pools.named("VM", request.vm)
+    assert isinstance(vm, VmFacts)
+    sizes = {disk.uuid: disk.size_bytes for disk in pools.seen(pool_id).disks}
+    root = next((sizes.get(disk.disk, 0) for disk in vm.disks), 0)
+    may_be = vm.copy_of if vm.unnamed else ""
+    own = {disk.disk_id for disk in pools.seen(pool_id).disks if disk.server_id and disk.server_id == vm.server_id}
+    root_id = next((disk.disk_id for disk in vm.disks[:1] if disk.disk_id in own), "")
+    own_id = "" if vm.unfinished else vm.server_id
+    found = takeover_operations.Found(pool_id, vm.uuid, vm.memory_bytes, vm.vcpu_count, root, may_be, own_id, root_id)
+    answer = await begin_work(
+        context, lambda d: takeover_operations.adopt_server(d, request.name, request.project, found)
+    )
+    deletes = await await_adoption(context.controller, answer.task_id, f"VM {vm.uuid}")
+    return ServerWork(answer.server, answer.task_id, vm.uuid if deletes else "")
 
 
 # --------------------------------------------------------------------------------------------------------------- looking
 
 
-@dataclass(frozen=True)
-class ListServers(Request[tuple[ServerDetails, ...]]):
-    """All, or those of a project, in a zone, in a state, or with all of some tags."""
+@handles(ListServers)
+async def list_servers(request: ListServers, context: Context) -> tuple[ServerDetails, ...]:
+    guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
 
-    action: ClassVar[str] = "server.list"
-    project: str = ""
-    zone: str = ""
-    state: str = ""
-    tags: tuple[str, ...] = ()
+    def read(connection: Connection) -> tuple[ServerDetails, ...]:
+        zone = known_zone(connection, request.zone)
+        records = store.all_of(connection, ServerRecord, **({"project": request.project} if request.project else {}))
+        shown = context.visible("server", [each for each in records if {*request.tags} <= {*each.tags}])
+        layout = read_layout(connection)
+        paused = _paused_by_hosts(context) if request.state == "paused" else ()
+        return tuple(
+            _observed(context, connection, each, layout, guests, safety)
+            for each in details_of_servers(connection, shown)
+            if zone in ("", each.zone) and (request.state in ("", each.record.state.value) or each.record.id in paused)
+        )
 
-    async def perform(self, context: Context) -> tuple[ServerDetails, ...]:
-        guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
-
-        def read(connection: Connection) -> tuple[ServerDetails, ...]:
-            zone = known_zone(connection, self.zone)
-            records = store.all_of(connection, ServerRecord, **({"project": self.project} if self.project else {}))
-            shown = context.visible("server", [each for each in records if {*self.tags} <= {*each.tags}])
-            layout = read_layout(connection)
-            paused = _paused_by_hosts(context) if self.state == "paused" else ()
-            return tuple(
-                _observed(context, connection, each, layout, guests, safety)
-                for each in details_of_servers(connection, shown)
-                if zone in ("", each.zone) and (self.state in ("", each.record.state.value) or each.record.id in paused)
-            )
-
-        return await context.controller.read(read)
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class SummarizeServers(Request[tuple[ServerSummary, ...]]):
-    """All, those of a project, or the one with an id; newest first and without routers. Much cheaper than `ListServers`;
-    `may` is asked about each project, not about each server."""
-
-    action: ClassVar[str] = "server.summary-list"
-    project: str = ""
-    id: str = ""
-
-    async def perform(self, context: Context) -> tuple[ServerSummary, ...]:
-        controller, pools = context.controller, context.inventories()
-        found, projects = await controller.summaries.current(controller.tools.database, pools, self.project, self.id)
-        if paused := _paused_by_hosts(context):
-            found = tuple(replace(each, is_stalled=True) if each.record.id in paused else each for each in found)
-        allowed = {name for name in projects if context.sees("server", self.id, name)}
-        return found if allowed == projects else tuple(each for each in found if each.record.project in allowed)
+@handles(SummarizeServers)
+async def summarize_servers(request: SummarizeServers, context: Context) -> tuple[ServerSummary, ...]:
+    controller, pools = context.controller, context.inventories()
+    found, projects = await controller.summaries.current(controller.tools.database, pools, request.project, request.id)
+    if paused := _paused_by_hosts(context):
+        found = tuple(replace(each, is_stalled=True) if each.record.id in paused else each for each in found)
+    allowed = {name for name in projects if context.sees("server", request.id, name)}
+    return found if allowed == projects else tuple(each for each in found if each.record.project in allowed)
 
 
-@dataclass(frozen=True)
-class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
-    """One, with its snapshots."""
+@handles(ShowServer)
+async def show_server(request: ShowServer, context: Context) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
+    guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
 
-    action: ClassVar[str] = "server.show"
-    name: str
-    project: str = ""
+    def read(connection: Connection) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
+        server = references.owned(connection, ServerRecord, request.name, context.searched(request.project))
+        context.require("server", server.name, server.project)
+        snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
+        layout = read_own_layout(connection, server.id)
+        details = replace(server_details(connection, server), instance_id=running_instance_id(connection, server))
+        details = replace(
+            details,
+            failover=next(reversed(failovers(connection, server_id=server.id)), None),
+            machine_type=machine_type_of(server, context.controller.tools.pools.links),
+            not_restarted=context.readable(context.controller.failover.stranded.get(server.id, "")),
+        )
+        return _observed(context, connection, details, layout, guests, safety), tuple(snapshots)
 
-    async def perform(self, context: Context) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
-        guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
-
-        def read(connection: Connection) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
-            server = references.owned(connection, ServerRecord, self.name, context.searched(self.project))
-            context.require("server", server.name, server.project)
-            snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
-            layout = read_own_layout(connection, server.id)
-            details = replace(server_details(connection, server), instance_id=running_instance_id(connection, server))
-            details = replace(
-                details,
-                failover=next(reversed(failovers(connection, server_id=server.id)), None),
-                machine_type=machine_type_of(server, context.controller.tools.pools.links),
-                not_restarted=context.readable(context.controller.failover.stranded.get(server.id, "")),
-            )
-            return _observed(context, connection, details, layout, guests, safety), tuple(snapshots)
-
-        return await context.controller.read(read)
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class FindConsole(InProject[str]):
-    """The URL of its console."""
-
-    action: ClassVar[str] = "server.console"
-
-    async def perform(self, context: Context) -> str:
-        server = await context.controller.read(lambda c: references.owned(c, ServerRecord, self.name, self.project))
-        if not server.pool_id:
-            raise operations.WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
-        return await context.controller.tools.pools.hypervisor(server.pool_id).console_url(server.id)
+@handles(FindConsole)
+async def find_console(request: FindConsole, context: Context) -> str:
+    server = await context.controller.read(lambda c: references.owned(c, ServerRecord, request.name, request.project))
+    if not server.pool_id:
+        raise operations.WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
+    return await context.controller.tools.pools.hypervisor(server.pool_id).console_url(server.id)
 
 
 # -------------------------------------------------------------------------------------------------------------- changing
 
 
-@dataclass(frozen=True)
-class DeleteServer(InProject[ServerWork]):
-    """Whatever is being done with it is given up first."""
-
-    action: ClassVar[str] = "server.delete"
-
-    async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(context, lambda d: server_operations.delete_server(d, self.name, self.project))
+@handles(DeleteServer)
+async def delete_server(request: DeleteServer, context: Context) -> ServerWork:
+    return await begin_work(context, lambda d: server_operations.delete_server(d, request.name, request.project))
 
 
-@dataclass(frozen=True)
-class SetServer(InProject[ServerDetails]):
-    """Its tags and metadata, whether it returns by itself, and in which order; what is empty or None stays."""
+@handles(SetServer)
+async def set_server(request: SetServer, context: Context) -> ServerDetails:
+    def work(transaction: TransactionContext) -> ServerDetails:
+        server = server_operations.set_server(
+            transaction, request.name, request.project, request.restart, request.start_order
+        )
+        server = label_server(transaction, server, request.labels, request.description)
+        server = note_server(transaction, server, request.notes)
+        return server_details(transaction.connection, server)
 
-    action: ClassVar[str] = "server.set"
-    restart: str = ""
-    start_order: int | None = None
-    labels: Labels = field(default_factory=Labels)
-    description: str | None = None
-    notes: ServerNotes = field(default_factory=ServerNotes)
-
-    async def perform(self, context: Context) -> ServerDetails:
-        def work(transaction: TransactionContext) -> ServerDetails:
-            server = server_operations.set_server(transaction, self.name, self.project, self.restart, self.start_order)
-            server = label_server(transaction, server, self.labels, self.description)
-            server = note_server(transaction, server, self.notes)
-            return server_details(transaction.connection, server)
-
-        return await context.request(work)
+    return await context.request(work)
 
 
-@dataclass(frozen=True)
-class LockServer(InProject[None]):
-    """Lock it against changes by all but administrators, or unlock it. Only they can change an administrator's lock."""
+@handles(LockServer)
+async def lock_server(request: LockServer, context: Context) -> None:
+    who = "admin" if context.caller.admin else "owner"
+    changes = {"locked_by": who if request.locked else "", "locked_reason": check_description(request.reason)}
 
-    action: ClassVar[str] = "server.lock"
-    locked: bool = True
-    reason: str = ""
+    def work(transaction: TransactionContext) -> None:
+        server = references.owned(transaction.connection, ServerRecord, request.name, request.project, lock=True)
+        if server.locked_by == "admin" and who != "admin":
+            raise ServiceError(ErrorKind.FORBIDDEN, f"an administrator has locked server {server.name}")
+        store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)
 
-    async def perform(self, context: Context) -> None:
-        who = "admin" if context.caller.admin else "owner"
-        changes = {"locked_by": who if self.locked else "", "locked_reason": check_description(self.reason)}
-
-        def work(transaction: TransactionContext) -> None:
-            server = references.owned(transaction.connection, ServerRecord, self.name, self.project, lock=True)
-            if server.locked_by == "admin" and who != "admin":
-                raise ServiceError(ErrorKind.FORBIDDEN, f"an administrator has locked server {server.name}")
-            store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)
-
-        await context.request(work)
+    await context.request(work)
 
 
-@dataclass(frozen=True)
-class SwitchServer(InProject[ServerWork]):
-    """Start, stop, reboot, pause, suspend, resume."""
-
-    action: ClassVar[str] = "server.power"
-    power: PowerAction
-    or_hard: bool = False
-    """Cut the power of a guest that does not shut down or reboot in time, instead of failing."""
-
-    async def perform(self, context: Context) -> ServerWork:
-        power = partial(server_operations.power, or_hard=self.or_hard, stalled=_paused_by_hosts(context))
-        return await begin_work(context, lambda desk: power(desk, self.name, self.project, self.power))
+@handles(SwitchServer)
+async def switch_server(request: SwitchServer, context: Context) -> ServerWork:
+    power = partial(server_operations.power, or_hard=request.or_hard, stalled=_paused_by_hosts(context))
+    return await begin_work(context, lambda desk: power(desk, request.name, request.project, request.power))
 
 
-@dataclass(frozen=True)
-class MigrateServer(InProject[ServerWork]):
-    """To a host, into a zone, or anywhere else than it is.
+@handles(MigrateServer)
+async def migrate_server(request: MigrateServer, context: Context) -> ServerWork:
+    if request.host:
+        context.require("host", request.host)
 
-    `storage` is `ring` or `local`. It converts the server's own disks, and its volumes that are local or on the ring.
-    """
-
-    action: ClassVar[str] = "server.migrate"
-    host: str = ""
-    zone: str = ""
-    storage: str = ""
-
-    async def perform(self, context: Context) -> ServerWork:
-        if self.host:
-            context.require("host", self.host)
-
-        def work(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-            hosts = [store.named(transaction.connection, HostRecord, self.host).id] if self.host else []
-            return server_operations.migrate_server(
-                transaction, self.name, self.project, hosts, self.zone, self.storage
-            )
-
-        answer = await begin_work(context, work)
-        name = answer.server.record.name
-        await await_claim(context.controller, answer.task_id, f"server {name} stays where it is")
-        return answer
-
-
-@dataclass(frozen=True)
-class SnapshotServer(InProject[ServerWork]):
-    """Keep its disks as they are now."""
-
-    action: ClassVar[str] = "server.snapshot"
-    snapshot: str
-
-    async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(
-            context, lambda d: snapshot_operations.snapshot_server(d, self.name, self.project, self.snapshot)[:2]
+    def work(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
+        hosts = [store.named(transaction.connection, HostRecord, request.host).id] if request.host else []
+        return server_operations.migrate_server(
+            transaction, request.name, request.project, hosts, request.zone, request.storage
         )
 
-
-@dataclass(frozen=True)
-class DeleteServerSnapshot(InProject[ServerWork]):
-    """Remove one of its snapshots."""
-
-    action: ClassVar[str] = "server.snapshot-delete"
-    snapshot: str
-
-    async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(
-            context, lambda d: snapshot_operations.delete_snapshot(d, self.name, self.project, self.snapshot)
-        )
+    answer = await begin_work(context, work)
+    name = answer.server.record.name
+    await await_claim(context.controller, answer.task_id, f"server {name} stays where it is")
+    return answer
 
 
-@dataclass(frozen=True)
-class RevertServer(InProject[ServerWork]):
-    """Go back to a snapshot."""
+@handles(SnapshotServer)
+async def snapshot_server(request: SnapshotServer, context: Context) -> ServerWork:
+    return await begin_work(
+        context, lambda d: snapshot_operations.snapshot_server(d, request.name, request.project, request.snapshot)[:2]
+    )
 
-    action: ClassVar[str] = "server.revert"
-    snapshot: str
 
-    async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(
-            context, lambda d: snapshot_operations.revert_server(d, self.name, self.project, self.snapshot)
-        )
+@handles(DeleteServerSnapshot)
+async def delete_server_snapshot(request: DeleteServerSnapshot, context: Context) -> ServerWork:
+    return await begin_work(
+        context, lambda d: snapshot_operations.delete_snapshot(d, request.name, request.project, request.snapshot)
+    )
+
+
+@handles(RevertServer)
+async def revert_server(request: RevertServer, context: Context) -> ServerWork:
+    return await begin_work(
+        context, lambda d: snapshot_operations.revert_server(d, request.name, request.project, request.snapshot)
+    )
 
 
 # ---------------------------------------------------------------------------------------------------------------- groups
 
 
-@dataclass(frozen=True)
-class CreateGroup(InProject[GroupRecord]):
-    """A server group."""
-
-    action: ClassVar[str] = "group.create"
-    policy: str = Policy.ANTI_AFFINITY.value
-
-    async def perform(self, context: Context) -> GroupRecord:
-        return await context.controller.request(
-            lambda d: group_operations.create_group(d, self.name, self.project, self.policy)
-        )
+@handles(CreateGroup)
+async def create_group(request: CreateGroup, context: Context) -> GroupRecord:
+    return await context.controller.request(
+        lambda d: group_operations.create_group(d, request.name, request.project, request.policy)
+    )
 
 
-@dataclass(frozen=True, slots=True)
-class GroupDetails:
-    """A server group with its members."""
-
-    record: GroupRecord
-    servers: tuple[ServerDetails, ...]
-
-
-@dataclass(frozen=True)
-class ListGroups(Request[tuple[GroupDetails, ...]]):
-    """All, or those of a project."""
-
-    action: ClassVar[str] = "group.list"
-    project: str = ""
-
-    async def perform(self, context: Context) -> tuple[GroupDetails, ...]:
-        found = await context.controller.tools.database.read_cached(_group_details, self.project)
-        return tuple(each for each in found if context.sees("group", each.record.name, each.record.project))
+@handles(ListGroups)
+async def list_groups(request: ListGroups, context: Context) -> tuple[GroupDetails, ...]:
+    found = await context.controller.tools.database.read_cached(_group_details, request.project)
+    return tuple(each for each in found if context.sees("group", each.record.name, each.record.project))
 
 
 def _group_details(connection: Connection, project: str) -> list[GroupDetails]:
@@ -554,11 +410,6 @@ def _group_details(connection: Connection, project: str) -> list[GroupDetails]:
     return [details(group) for group in store.of_project(connection, GroupRecord, project)]
 
 
-@dataclass(frozen=True)
-class DeleteGroup(InProject[GroupRecord]):
-    """An empty one."""
-
-    action: ClassVar[str] = "group.delete"
-
-    async def perform(self, context: Context) -> GroupRecord:
-        return await context.controller.request(lambda d: group_operations.delete_group(d, self.name, self.project))
+@handles(DeleteGroup)
+async def delete_group(request: DeleteGroup, context: Context) -> GroupRecord:
+    return await context.controller.request(lambda d: group_operations.delete_group(d, request.name, request.project))

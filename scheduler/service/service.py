@@ -3,10 +3,10 @@
 Problem: the command line, several HTTP APIs and a web page offer the same operations. Rules that one of them has and
 another lacks are holes, and so is an operation that forgets to ask whether its caller may.
 
-Idea: an operation is a frozen value, `DeleteServer("web", "demo")`, whose class has everything about it: what it needs,
-the action's name, what it answers and how it is carried out. `CloudService.ask` is all that an API can call. It asks `may`
-first, then carries the operation out, and turns what goes wrong into a `ServiceError` with a kind. An API translates its
-requests into these values, and answers and kinds into its own words, and has no rules of its own.
+Idea: an operation is a frozen value of `scheduler.requests`, and one function of this package `handles` it.
+`CloudService.ask` is all that an API can call. It asks `may` first, then runs the handler, and turns what goes wrong into a
+`ServiceError` with a kind. An API translates its requests into these values, and answers and kinds into its own words, and
+has no rules of its own.
 
 Rejected: a method for each operation that calls `may` itself. One that forgets looks like all others.
 
@@ -17,14 +17,18 @@ resolves what a request refers to, and `defaults.py` fills in what it leaves out
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import importlib
+import pkgutil
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Final, Generic, Protocol, TypeVar
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, PoolInventory
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.operations import NoPlace, TransactionContext
 from scheduler.lifecycle.tools import Tools
@@ -34,14 +38,14 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.records.store import NoSuchName
 from scheduler.records.types import PoolRecord
 from scheduler.references import other_owners
-from scheduler.service.errors import ErrorKind, ServiceError, explain, in_other_projects
+from scheduler.requests.base import A, Request, Resource
+from scheduler.service.errors import explain, in_other_projects
 from scheduler.service.host_names import without_hosts
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller
 
-A = TypeVar("A", covariant=True)
-"""What a request is answered with: a frozen value, or a tuple of them."""
+__getattr__ = renamed_in(__name__)
 
 DEFAULT_PROJECT: Final = "default"
 """Owns what an operator creates without naming a project."""
@@ -55,20 +59,6 @@ class Caller:
     project: str = ""
     admin: bool = False
     request_id: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Resource:
-    """What an operation is about.
-
-    kind      `server`, `volume`, `image`, `host` and so on
-    name      as the request has it, so it may be an id; empty for a list
-    project   whose it is; empty for what belongs to no project, and where the request is about any project
-    """
-
-    kind: str
-    name: str = ""
-    project: str = ""
 
 
 May = Callable[[Caller, str, Resource], bool]
@@ -100,6 +90,14 @@ class Context:
     may: May
     caller: Caller
     action: str
+
+    async def handle(self, request: Request[A]) -> A:
+        """Run the handler of a request's class, or of its nearest base class."""
+        for kind in type(request).__mro__:
+            handler: Handler[A] | None = handlers().get(kind)
+            if handler is not None:
+                return await handler(request, self)
+        raise NotImplementedError(f"{type(request).__name__} has no handler")
 
     async def request(self, work: Callable[[TransactionContext], A]) -> A:
         """One transaction in the caller's name: tasks record who asked, and locks of servers hold."""
@@ -162,33 +160,28 @@ class Context:
         return tuple(thing for thing in things if self.sees(kind, thing.name, str(getattr(thing, "project", ""))))
 
 
-class Request(Generic[A]):
-    """Anything that the cloud can be asked for: a frozen dataclass that says how it is carried out."""
-
-    action: ClassVar[str]
-    """What `may` is asked about: the kind of resource, a dot, and a verb."""
-
-    @property
-    def resource(self) -> Resource:
-        """What `may` is asked about; the fields `name` and `project` say it."""
-        kind = self.action.partition(".")[0]
-        return Resource(kind, str(getattr(self, "name", "")), str(getattr(self, "project", "")))
-
-    async def perform(self, context: Context) -> A:
-        """Carry it out; for `CloudService.ask` alone, which has asked `may`."""
-        raise NotImplementedError
+Handler = Callable[[Any, Context], Awaitable[A]]
+_HANDLERS: Final[dict[type[Request[Any]], Handler[Any]]] = {}
 
 
-@dataclass(frozen=True)
-class InProject(Request[A]):
-    """A request about something in one project, by its name or id there. ServiceError where no project is named."""
+def handles(kind: type[Request[A]]) -> Callable[[Handler[A]], Handler[A]]:
+    """A decorator for the one function that carries out such requests. mypy checks the type of its answer."""
 
-    name: str
-    project: str
+    def register(handler: Handler[A]) -> Handler[A]:
+        assert kind not in _HANDLERS, f"{kind.__name__} has two handlers"
+        kind.load_types()
+        _HANDLERS[kind] = handler
+        return handler
 
-    def __post_init__(self) -> None:
-        if not self.project:
-            raise ServiceError(ErrorKind.INVALID, f"{self.action} needs a project")
+    return register
+
+
+@cache
+def handlers() -> Mapping[type[Request[Any]], Handler[Any]]:
+    """The handlers in all modules of this package, by the class of their requests."""
+    for module in pkgutil.walk_packages(importlib.import_module("scheduler.service").__path__, "scheduler.service."):
+        importlib.import_module(module.name)
+    return _HANDLERS
 
 
 class CloudService:
@@ -198,6 +191,7 @@ class CloudService:
         self, controller: Controller, images: ImageLibrary, secrets: PoolSecrets, connect: Connect, may: May
     ) -> None:
         self._parts = (controller, images, secrets, connect, may)
+        handlers()  # so that the first request does not wait for the imports
 
     @property
     def tools(self) -> Tools:

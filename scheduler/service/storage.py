@@ -2,112 +2,76 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import ClassVar, Final
+from dataclasses import replace
+from typing import Final
 
 from scheduler.drivers.replication import RING
-from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec, StorageVerbs, storage_verbs
+from scheduler.drivers.storage import StorageOutcome, StorageVerbs, storage_verbs
 from scheduler.errors import RequestError
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
 from scheduler.lifecycle.storage_choice import DEFAULTS, is_ring_default, read_default, write_default
 from scheduler.placement.request import OFF_RING
 from scheduler.records import store
 from scheduler.records.types import SrRecord
-from scheduler.service.service import Context, Request
+from scheduler.requests.answers.storage import DefaultStorage
+from scheduler.requests.storage import AddStorage, RemoveStorage, SetDefaultStorage, SetStorage, ShowDefaultStorage
+from scheduler.service.service import Context, handles
 
 TAGS_MAX: Final = 64
 
 
-@dataclass(frozen=True, slots=True)
-class DefaultStorage:
-    """`choice` is one of `storage_choice.DEFAULTS`; `is_ring` says what it means now."""
-
-    choice: str
-    is_ring: bool
+@handles(ShowDefaultStorage)
+async def show_default_storage(request: ShowDefaultStorage, context: Context) -> DefaultStorage:
+    choice = await context.controller.read(read_default) or OFF_RING
+    return DefaultStorage(choice, is_ring_default(choice, context.controller.chooser.srs()))
 
 
-@dataclass(frozen=True)
-class ShowDefaultStorage(Request[DefaultStorage]):
-    """Where new disks go that name no storage."""
+@handles(SetDefaultStorage)
+async def set_default_storage(request: SetDefaultStorage, context: Context) -> DefaultStorage:
+    if request.storage not in DEFAULTS:
+        raise RequestError(f"the default storage is one of {', '.join(DEFAULTS)}")
 
-    action: ClassVar[str] = "storage.default-show"
+    def write(transaction: TransactionContext) -> None:
+        if request.storage == RING:
+            transaction.require_ring()
+        write_default(transaction.connection, request.storage)
 
-    async def perform(self, context: Context) -> DefaultStorage:
-        choice = await context.controller.read(read_default) or OFF_RING
-        return DefaultStorage(choice, is_ring_default(choice, context.controller.chooser.srs()))
-
-
-@dataclass(frozen=True)
-class SetDefaultStorage(Request[DefaultStorage]):
-    """Existing disks stay where they are."""
-
-    action: ClassVar[str] = "storage.default-set"
-    storage: str
-
-    async def perform(self, context: Context) -> DefaultStorage:
-        if self.storage not in DEFAULTS:
-            raise RequestError(f"the default storage is one of {', '.join(DEFAULTS)}")
-
-        def write(transaction: TransactionContext) -> None:
-            if self.storage == RING:
-                transaction.require_ring()
-            write_default(transaction.connection, self.storage)
-
-        await context.request(write)
-        await context.controller.refresher.settle()
-        return await ShowDefaultStorage().perform(context)
+    await context.request(write)
+    await context.controller.refresher.settle()
+    return await ShowDefaultStorage().perform(context)
 
 
-@dataclass(frozen=True)
-class AddStorage(Request[StorageOutcome]):
-    """The hosts try it first. Its tags can be used as volume types."""
-
-    action: ClassVar[str] = "storage.create"
-    spec: StorageSpec
-
-    async def perform(self, context: Context) -> StorageOutcome:
-        spec = replace(self.spec, name=check_name("storage", self.spec.name), tags=_checked_tags(self.spec.tags))
-        spec.check()
-        for link in context.controller.tools.pools.links.values():
-            if (verbs := storage_verbs(link.hypervisor)) is not None:
-                return await _shown(context, await verbs.add(spec))
-        raise RequestError(
-            "storage is added to libvirt hosts, and this cluster has none; other pools get theirs from their own tools"
-        )
+@handles(AddStorage)
+async def add_storage(request: AddStorage, context: Context) -> StorageOutcome:
+    spec = replace(request.spec, name=check_name("storage", request.spec.name), tags=_checked_tags(request.spec.tags))
+    spec.check()
+    for link in context.controller.tools.pools.links.values():
+        if (verbs := storage_verbs(link.hypervisor)) is not None:
+            return await _shown(context, await verbs.add(spec))
+    raise RequestError(
+        "storage is added to libvirt hosts, and this cluster has none; other pools get theirs from their own tools"
+    )
 
 
-@dataclass(frozen=True)
-class SetStorage(Request[StorageOutcome]):
-    """Change the tags of a storage, or how hosts reach it. A running server keeps its connection until it is stopped."""
-
-    action: ClassVar[str] = "storage.set"
-    name: str
-    change: StorageChange
-
-    async def perform(self, context: Context) -> StorageOutcome:
-        tags = None if self.change.tags is None else _checked_tags(self.change.tags)
-        sr, verbs = await _find(context, self.name)
-        return await _shown(context, await verbs.change(sr.id, replace(self.change, tags=tags)))
+@handles(SetStorage)
+async def set_storage(request: SetStorage, context: Context) -> StorageOutcome:
+    tags = None if request.change.tags is None else _checked_tags(request.change.tags)
+    sr, verbs = await _find(context, request.name)
+    return await _shown(context, await verbs.change(sr.id, replace(request.change, tags=tags)))
 
 
-@dataclass(frozen=True)
-class RemoveStorage(Request[StorageOutcome]):
-    """One that has no disks of this cluster, and is not about to get any."""
-
-    action: ClassVar[str] = "storage.delete"
-    name: str
-
-    async def perform(self, context: Context) -> StorageOutcome:
-        tools = context.controller.tools
-        sr, verbs = await _find(context, self.name)
-        _, usage = await tools.database.block(tools.claims.usage)
-        disks = tools.pools.seen(sr.pool_id).disks
-        has_copies = any(disk.replication and sr.id in disk.replication.stores for disk in disks)  # the pool says more
-        if not has_copies and any(each.limit.sr_id == sr.id and each.size_bytes for each in usage):
-            raise InUse(f"storage {sr.name} still has volumes or servers' disks; move or delete them first")
-        outcome = await _shown(context, await verbs.remove(sr.id))
-        await context.controller.request(lambda transaction: store.remove(transaction.connection, SrRecord, sr.id))
-        return outcome
+@handles(RemoveStorage)
+async def remove_storage(request: RemoveStorage, context: Context) -> StorageOutcome:
+    tools = context.controller.tools
+    sr, verbs = await _find(context, request.name)
+    _, usage = await tools.database.block(tools.claims.usage)
+    disks = tools.pools.seen(sr.pool_id).disks
+    has_copies = any(disk.replication and sr.id in disk.replication.stores for disk in disks)  # the pool says more
+    if not has_copies and any(each.limit.sr_id == sr.id and each.size_bytes for each in usage):
+        raise InUse(f"storage {sr.name} still has volumes or servers' disks; move or delete them first")
+    outcome = await _shown(context, await verbs.remove(sr.id))
+    await context.controller.request(lambda transaction: store.remove(transaction.connection, SrRecord, sr.id))
+    return outcome
 
 
 def _checked_tags(tags: tuple[str, ...]) -> tuple[str, ...]:

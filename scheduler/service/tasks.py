@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, ClassVar, Final
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
 
 from sqlalchemy import Connection
 
@@ -13,7 +13,8 @@ from scheduler.lifecycle.task_names import subject_names
 from scheduler.lifecycle.tasks import with_data
 from scheduler.records import store
 from scheduler.records.types import TaskData, TaskRecord, TaskState
-from scheduler.service.service import Context, Request
+from scheduler.requests.tasks import DropTask, ListTasks, RunTask, WaitForTask
+from scheduler.service.service import Context, handles
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller
@@ -35,66 +36,38 @@ def _readable(context: Context, task: TaskRecord) -> TaskRecord:
     return replace(task, error=context.readable(task.error)) if task.error else task
 
 
-@dataclass(frozen=True)
-class WaitForTask(Request[TaskRecord]):
-    """The task as soon as it has ended, or as it is after `within_s`."""
-
-    action: ClassVar[str] = "task.show"
-    task_id: int
-    within_s: float = 0.0
-    project: str = ""
-
-    async def perform(self, context: Context) -> TaskRecord:
-        task = await context.controller.await_task(self.task_id, 0.0)
-        if self.project and task.project != self.project:
-            raise store.NoSuchRecord(f"there is no task {self.task_id}")
-        context.require("task", str(task.id), task.project)
-        within_s = min(WAIT_S_MAX, max(0.0, self.within_s))
-        return _readable(context, await context.controller.await_task(self.task_id, within_s))
+@handles(WaitForTask)
+async def wait_for_task(request: WaitForTask, context: Context) -> TaskRecord:
+    task = await context.controller.await_task(request.task_id, 0.0)
+    if request.project and task.project != request.project:
+        raise store.NoSuchRecord(f"there is no task {request.task_id}")
+    context.require("task", str(task.id), task.project)
+    within_s = min(WAIT_S_MAX, max(0.0, request.within_s))
+    return _readable(context, await context.controller.await_task(request.task_id, within_s))
 
 
-@dataclass(frozen=True)
-class ListTasks(Request[tuple[TaskRecord, ...]]):
-    """Open tasks; with `ended` all."""
-
-    action: ClassVar[str] = "task.list"
-    ended: bool = False
-    project: str = ""
-    subject: str = ""
-
-    async def perform(self, context: Context) -> tuple[TaskRecord, ...]:
-        where: dict[str, object] = {} if self.ended else {"state": TaskState.OPEN}
-        where |= {"project": self.project} if self.project else {}
-        where |= {"subject": self.subject} if self.subject else {}
-        found = await context.controller.read(lambda c: _named(c, store.all_of(c, TaskRecord, **where)))
-        return tuple(_readable(context, task) for task in found if context.sees("task", str(task.id), task.project))
+@handles(ListTasks)
+async def list_tasks(request: ListTasks, context: Context) -> tuple[TaskRecord, ...]:
+    where: dict[str, object] = {} if request.ended else {"state": TaskState.OPEN}
+    where |= {"project": request.project} if request.project else {}
+    where |= {"subject": request.subject} if request.subject else {}
+    found = await context.controller.read(lambda c: _named(c, store.all_of(c, TaskRecord, **where)))
+    return tuple(_readable(context, task) for task in found if context.sees("task", str(task.id), task.project))
 
 
-@dataclass(frozen=True)
-class RunTask(Request[TaskRecord]):
-    """Continue a task that is held because it may have run already. For administrators."""
+@handles(RunTask)
+async def run_task(request: RunTask, context: Context) -> TaskRecord:
+    from scheduler.lifecycle import held_operations  # loads every action, which commands must not pay for
 
-    action: ClassVar[str] = "task.run"
-    task_id: int
-
-    async def perform(self, context: Context) -> TaskRecord:
-        from scheduler.lifecycle import held_operations  # loads every action, which commands must not pay for
-
-        marks = seen_marks(context.controller.tools.pools)
-        return await context.request(lambda desk: held_operations.run_task(desk, self.task_id, marks))
+    marks = seen_marks(context.controller.tools.pools)
+    return await context.request(lambda desk: held_operations.run_task(desk, request.task_id, marks))
 
 
-@dataclass(frozen=True)
-class DropTask(Request[TaskRecord]):
-    """End a held task without changing any pool. For administrators."""
+@handles(DropTask)
+async def drop_task(request: DropTask, context: Context) -> TaskRecord:
+    from scheduler.lifecycle import held_operations
 
-    action: ClassVar[str] = "task.drop"
-    task_id: int
-
-    async def perform(self, context: Context) -> TaskRecord:
-        from scheduler.lifecycle import held_operations
-
-        return await context.request(lambda desk: held_operations.drop_task(desk, self.task_id))
+    return await context.request(lambda desk: held_operations.drop_task(desk, request.task_id))
 
 
 async def await_claim(controller: Controller, task_id: int, complaint: str, within_s: float = PLACE_S_MAX) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import ClassVar, Final
+from dataclasses import replace
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -13,20 +13,11 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
 from scheduler.records.pool_templates import PoolTemplateRecord
-from scheduler.records.types import Visibility
-from scheduler.service.service import Context, Request
+from scheduler.requests.answers.images import TemplateDetails
+from scheduler.requests.images import ListTemplates, SetTemplate
+from scheduler.service.service import Context, handles
 
 PROJECTS_MAX: Final = 1000
-
-
-@dataclass(frozen=True, slots=True)
-class TemplateDetails:
-    """A template. Only the operator learns the `pools` that have it, and the `projects` that a private one is offered to."""
-
-    name: str
-    visibility: Visibility
-    projects: tuple[str, ...] = ()
-    pools: tuple[str, ...] = ()
 
 
 def _details(context: Context, record: PoolTemplateRecord) -> TemplateDetails:
@@ -37,64 +28,46 @@ def _details(context: Context, record: PoolTemplateRecord) -> TemplateDetails:
     return TemplateDetails(record.id, record.visibility, record.projects, tuple(pools))
 
 
-@dataclass(frozen=True)
-class ListTemplates(Request[tuple[TemplateDetails, ...]]):
-    """All, or those that are offered to a project."""
-
-    action: ClassVar[str] = "template.list"
-    project: str = ""
-
-    async def perform(self, context: Context) -> tuple[TemplateDetails, ...]:
-        project, pools = context.searched(self.project), context.inventories()
-        found = await context.controller.read(lambda c: references.pool_templates(c, pools))
-        return tuple(
-            _details(context, each) for _, each in sorted(found.items()) if not project or each.is_offered_to(project)
-        )
+@handles(ListTemplates)
+async def list_templates(request: ListTemplates, context: Context) -> tuple[TemplateDetails, ...]:
+    project, pools = context.searched(request.project), context.inventories()
+    found = await context.controller.read(lambda c: references.pool_templates(c, pools))
+    return tuple(
+        _details(context, each) for _, each in sorted(found.items()) if not project or each.is_offered_to(project)
+    )
 
 
-@dataclass(frozen=True)
-class SetTemplate(Request[TemplateDetails]):
-    """Who may use the templates of this name, in all pools. Servers that were made from them stay.
+@handles(SetTemplate)
+async def set_template(request: SetTemplate, context: Context) -> TemplateDetails:
+    context.require_operator("offer templates")
+    if not (request.visibility or request.add or request.remove):
+        raise RequestError("say who may use the template: make it public or private, or add or remove a project")
+    pools = context.inventories()
 
-    visibility   None stays as it is
-    add, remove  projects that may use it while it is private
-    """
+    def work(transaction: TransactionContext) -> PoolTemplateRecord:
+        store.lock_name(transaction.connection, "templates")
+        before = references.pool_templates(transaction.connection, pools).get(request.name)
+        if before is None:
+            raise store.NoSuchRecord(
+                f"no pool has a template {short(request.name)!r}; `ringstead template list` has their names"
+            )
+        after = _changed(request, before)
+        store.remove(transaction.connection, PoolTemplateRecord, after.id)
+        store.add(transaction.connection, after)
+        return after
 
-    action: ClassVar[str] = "template.set"
-    name: str
-    visibility: Visibility | None = None
-    add: tuple[str, ...] = ()
-    remove: tuple[str, ...] = ()
+    return _details(context, await context.request(work))
 
-    async def perform(self, context: Context) -> TemplateDetails:
-        context.require_operator("offer templates")
-        if not (self.visibility or self.add or self.remove):
-            raise RequestError("say who may use the template: make it public or private, or add or remove a project")
-        pools = context.inventories()
 
-        def work(transaction: TransactionContext) -> PoolTemplateRecord:
-            store.lock_name(transaction.connection, "templates")
-            before = references.pool_templates(transaction.connection, pools).get(self.name)
-            if before is None:
-                raise store.NoSuchRecord(
-                    f"no pool has a template {short(self.name)!r}; `ringstead template list` has their names"
-                )
-            after = self._changed(before)
-            store.remove(transaction.connection, PoolTemplateRecord, after.id)
-            store.add(transaction.connection, after)
-            return after
-
-        return _details(context, await context.request(work))
-
-    def _changed(self, before: PoolTemplateRecord) -> PoolTemplateRecord:
-        if len(before.id) > 255:
-            raise RequestError("this template's name is longer than 255 characters; rename it in the pool")
-        if unknown := {*self.remove} - {*before.projects}:
-            raise RequestError(f"template {before.id} is not offered to project {short(min(unknown))!r} by name")
-        projects = {*before.projects, *(check_name("project", each) for each in self.add)} - {*self.remove}
-        if len(projects) > PROJECTS_MAX:
-            raise RequestError(f"a template is offered to at most {PROJECTS_MAX} projects; make it public")
-        return replace(before, visibility=self.visibility or before.visibility, projects=tuple(sorted(projects)))
+def _changed(request: SetTemplate, before: PoolTemplateRecord) -> PoolTemplateRecord:
+    if len(before.id) > 255:
+        raise RequestError("this template's name is longer than 255 characters; rename it in the pool")
+    if unknown := {*request.remove} - {*before.projects}:
+        raise RequestError(f"template {before.id} is not offered to project {short(min(unknown))!r} by name")
+    projects = {*before.projects, *(check_name("project", each) for each in request.add)} - {*request.remove}
+    if len(projects) > PROJECTS_MAX:
+        raise RequestError(f"a template is offered to at most {PROJECTS_MAX} projects; make it public")
+    return replace(before, visibility=request.visibility or before.visibility, projects=tuple(sorted(projects)))
 
 
 def forget_project(connection: Connection, project: str) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import Any, ClassVar
+from dataclasses import replace
+from typing import Any
 
 from sqlalchemy import Connection
 
@@ -18,48 +18,33 @@ from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, RouterRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service.service import Context, Request, Resource
+from scheduler.requests.ports import TraceConnection
+from scheduler.service.service import Context, handles
 
 _NO_TRACE = "a trace follows only the networks of libvirt hosts"
 
 
-@dataclass(frozen=True)
-class TraceConnection(Request[Trace]):
-    """From `server` to `target`, which is `ADDRESS:PORT`, or an address alone for a ping. `protocol` is tcp by default.
+@handles(TraceConnection)
+async def trace_connection(request: TraceConnection, context: Context) -> Trace:
+    controller, packet = context.controller, parse_target(request.target, request.protocol)
 
-    It reads the records and sends no packet. It ends at what the caller may not see.
-    """
+    def find(connection: Connection) -> tuple[ServerRecord, list[str]]:
+        server = references.owned(connection, ServerRecord, request.server, context.searched(request.project))
+        context.require("server", server.name, server.project)
+        return server, [port.mac for port in ports.ports_of(connection, server.id)]
 
-    action: ClassVar[str] = "network.trace"
-    server: str
-    target: str
-    project: str = ""
-    protocol: str = ""
-
-    @property
-    def resource(self) -> Resource:
-        return Resource("server", self.server, self.project)
-
-    async def perform(self, context: Context) -> Trace:
-        controller, packet = context.controller, parse_target(self.target, self.protocol)
-
-        def find(connection: Connection) -> tuple[ServerRecord, list[str]]:
-            server = references.owned(connection, ServerRecord, self.server, context.searched(self.project))
-            context.require("server", server.name, server.project)
-            return server, [port.mac for port in ports.ports_of(connection, server.id)]
-
-        server, macs = await controller.read(find)
-        link = controller.tools.pools.links.get(server.pool_id)
-        if link is None or (fabric := fabric_of(link.hypervisor)) is None:
-            raise RequestError(f"server {server.name} is on no libvirt host; {_NO_TRACE}")
-        source = RecordedPlan(controller.tools.database, link, controller.network_settings, context.secrets)
-        plan = (await source.whole(())).plan
-        planned = {port.mac for network in plan.networks.values() for port in network.ports}
-        if not (macs := [mac for mac in macs if mac in planned]):
-            raise RequestError(f"server {server.name} is on no network of `ringstead network list`; {_NO_TRACE}")
-        status = fabric.status() if context.is_operator else replace(fabric.status(), problems={})
-        scene = await controller.read(lambda c: _filled(c, context, server, Scene(plan, status, {}, (), {})))
-        return await controller.tools.database.block(lambda: trace(scene, macs, packet))
+    server, macs = await controller.read(find)
+    link = controller.tools.pools.links.get(server.pool_id)
+    if link is None or (fabric := fabric_of(link.hypervisor)) is None:
+        raise RequestError(f"server {server.name} is on no libvirt host; {_NO_TRACE}")
+    source = RecordedPlan(controller.tools.database, link, controller.network_settings, context.secrets)
+    plan = (await source.whole(())).plan
+    planned = {port.mac for network in plan.networks.values() for port in network.ports}
+    if not (macs := [mac for mac in macs if mac in planned]):
+        raise RequestError(f"server {server.name} is on no network of `ringstead network list`; {_NO_TRACE}")
+    status = fabric.status() if context.is_operator else replace(fabric.status(), problems={})
+    scene = await controller.read(lambda c: _filled(c, context, server, Scene(plan, status, {}, (), {})))
+    return await controller.tools.database.block(lambda: trace(scene, macs, packet))
 
 
 def _filled(connection: Connection, context: Context, source: ServerRecord, scene: Scene) -> Scene:

@@ -5,8 +5,8 @@ They are the backups of `scheduler.service.backups`, which also deletes them. `C
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, field, replace
-from typing import ClassVar
+from dataclasses import asdict, replace
+from functools import partial
 
 from sqlalchemy import Connection
 
@@ -25,17 +25,16 @@ from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.types import SnapshotRecord, TaskRecord, TaskState, VolumeRecord
-from scheduler.service.service import Context, InProject, Request
-from scheduler.service.volumes import VolumeWork, volume_details
-
-
-@dataclass(frozen=True, slots=True)
-class VolumeBackup:
-    """A backup with its notes. `is_restoring`: a volume is being filled from it."""
-
-    record: BackupRecord
-    notes: BackupNotesRecord
-    is_restoring: bool = False
+from scheduler.requests.answers.storage import VolumeBackup, VolumeWork
+from scheduler.requests.backups import (
+    BackUpVolume,
+    ListVolumeBackups,
+    RestoreVolumeBackup,
+    SetVolumeBackup,
+    ShowVolumeBackup,
+)
+from scheduler.service.service import Context, handles
+from scheduler.service.volumes import volume_details
 
 
 def _restoring(connection: Connection) -> set[str]:
@@ -66,135 +65,97 @@ def _own_name(connection: Connection, wanted: str, project: str) -> str:
     return "" if store.count_of(connection, BackupRecord, project=project, name=wanted) else wanted
 
 
-@dataclass(frozen=True)
-class BackUpVolume(InProject[VolumeBackup]):
-    """A backup of the volume `name`, or of its snapshot with the id `snapshot`.
+@handles(BackUpVolume)
+async def back_up_volume(request: BackUpVolume, context: Context) -> VolumeBackup:
+    operations.backup_store(context.controller.tools)
+    return await context.request(partial(_create, request))
 
-    incremental   read only the changes if they are known; the volume must have a backup already
-    force         allow an attached volume
-    zone          is only checked and shown: the object store keeps every backup in all zones
-    """
 
-    action: ClassVar[str] = "volume.back-up"
-    notes: Notes = field(default_factory=Notes)
-    snapshot: str = ""
-    incremental: bool = False
-    force: bool = False
-    zone: str = ""
+def _create(request: BackUpVolume, desk: TransactionContext) -> VolumeBackup:
+    connection = desk.connection
+    volume = references.owned(connection, VolumeRecord, request.name, request.project, lock=True)
+    snapshot = _snapshot(request, desk, volume) if request.snapshot else None
+    if volume.server_id and snapshot is None and not request.force:
+        raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or back it up with force")
+    earlier = store.count_of(connection, BackupRecord, source_id=volume.id, state=BackupState.AVAILABLE)
+    if request.incremental and not earlier:
+        raise RequestError(f"volume {volume.name} has no backup that an incremental one could build on")
+    name = _own_name(connection, request.notes.name or "", request.project)
+    backup, _ = operations.create_backup(desk, volume, name=name, full=not request.incremental, snapshot=snapshot)
+    notes = BackupNotesRecord(
+        backup.id,
+        "",
+        desk.now_s,
+        (snapshot or volume).size_bytes,
+        snapshot_id=request.snapshot,
+        zone=check_zone(desk, request.zone),
+        incremental=request.incremental,
+        bootable=volume.bootable,
+        image_metadata=inherited_metadata(connection, volume),
+    )
+    notes = _changed(notes, request.notes)
+    store.add(connection, notes)
+    return VolumeBackup(backup, notes)
 
-    async def perform(self, context: Context) -> VolumeBackup:
-        operations.backup_store(context.controller.tools)
-        return await context.request(self._create)
 
-    def _create(self, desk: TransactionContext) -> VolumeBackup:
-        connection = desk.connection
-        volume = references.owned(connection, VolumeRecord, self.name, self.project, lock=True)
-        snapshot = self._snapshot(desk, volume) if self.snapshot else None
-        if volume.server_id and snapshot is None and not self.force:
-            raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or back it up with force")
-        earlier = store.count_of(connection, BackupRecord, source_id=volume.id, state=BackupState.AVAILABLE)
-        if self.incremental and not earlier:
-            raise RequestError(f"volume {volume.name} has no backup that an incremental one could build on")
-        name = _own_name(connection, self.notes.name or "", self.project)
-        backup, _ = operations.create_backup(desk, volume, name=name, full=not self.incremental, snapshot=snapshot)
-        notes = BackupNotesRecord(
-            backup.id,
-            "",
-            desk.now_s,
-            (snapshot or volume).size_bytes,
-            snapshot_id=self.snapshot,
-            zone=check_zone(desk, self.zone),
-            incremental=self.incremental,
-            bootable=volume.bootable,
-            image_metadata=inherited_metadata(connection, volume),
+def _snapshot(request: BackUpVolume, desk: TransactionContext, volume: VolumeRecord) -> SnapshotRecord:
+    snapshot, _ = references.volume_snapshot(desk.connection, request.snapshot, request.project)
+    if snapshot.volume_id != volume.id:
+        raise RequestError(f"snapshot {snapshot.name} is not one of volume {volume.name}")
+    task = tasks.open_task(desk.connection, volume.id)
+    if task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == snapshot.id:
+        raise WrongStateForThis(f"snapshot {snapshot.name} is being deleted")
+    return snapshot
+
+
+@handles(ListVolumeBackups)
+async def list_volume_backups(request: ListVolumeBackups, context: Context) -> tuple[VolumeBackup, ...]:
+    def read(connection: Connection) -> tuple[VolumeBackup, ...]:
+        where = {"project": request.project} if request.project else {}
+        found = store.all_of(connection, BackupRecord, source_kind=SourceKind.VOLUME, **where)
+        notes = {each.id: each for each in store.all_of(connection, BackupNotesRecord)}
+        restoring = _restoring(connection)
+        return tuple(
+            VolumeBackup(_readable(context, each), notes.get(each.id) or default_notes(each), each.id in restoring)
+            for each in context.visible("backup", found)
+            if each.state is not BackupState.DELETED
         )
-        notes = _changed(notes, self.notes)
-        store.add(connection, notes)
-        return VolumeBackup(backup, notes)
 
-    def _snapshot(self, desk: TransactionContext, volume: VolumeRecord) -> SnapshotRecord:
-        snapshot, _ = references.volume_snapshot(desk.connection, self.snapshot, self.project)
-        if snapshot.volume_id != volume.id:
-            raise RequestError(f"snapshot {snapshot.name} is not one of volume {volume.name}")
-        task = tasks.open_task(desk.connection, volume.id)
-        if task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == snapshot.id:
-            raise WrongStateForThis(f"snapshot {snapshot.name} is being deleted")
-        return snapshot
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class ListVolumeBackups(Request[tuple[VolumeBackup, ...]]):
-    """All, or those of a project. Backups of servers are left out."""
+@handles(ShowVolumeBackup)
+async def show_volume_backup(request: ShowVolumeBackup, context: Context) -> VolumeBackup:
+    def read(connection: Connection) -> VolumeBackup:
+        backup = volume_backup(connection, request.name, context.searched(request.project))
+        context.require("backup", backup.name, backup.project)
+        is_restoring = backup.id in _restoring(connection)
+        return VolumeBackup(_readable(context, backup), notes_of(connection, backup), is_restoring)
 
-    action: ClassVar[str] = "backup.volume-list"
-    project: str = ""
-
-    async def perform(self, context: Context) -> tuple[VolumeBackup, ...]:
-        def read(connection: Connection) -> tuple[VolumeBackup, ...]:
-            where = {"project": self.project} if self.project else {}
-            found = store.all_of(connection, BackupRecord, source_kind=SourceKind.VOLUME, **where)
-            notes = {each.id: each for each in store.all_of(connection, BackupNotesRecord)}
-            restoring = _restoring(connection)
-            return tuple(
-                VolumeBackup(_readable(context, each), notes.get(each.id) or default_notes(each), each.id in restoring)
-                for each in context.visible("backup", found)
-                if each.state is not BackupState.DELETED
-            )
-
-        return await context.controller.read(read)
+    return await context.controller.read(read)
 
 
-@dataclass(frozen=True)
-class ShowVolumeBackup(Request[VolumeBackup]):
-    """One."""
+@handles(SetVolumeBackup)
+async def set_volume_backup(request: SetVolumeBackup, context: Context) -> BackupNotesRecord:
+    def change(desk: TransactionContext) -> BackupNotesRecord:
+        backup = volume_backup(desk.connection, request.name, request.project)
+        notes = replace(_changed(notes_of(desk.connection, backup), request.notes), updated_s=desk.now_s)
+        if not store.change(desk.connection, BackupNotesRecord, backup.id, **asdict(notes)):
+            store.add(desk.connection, notes)
+        return notes
 
-    action: ClassVar[str] = "backup.volume-show"
-    name: str
-    project: str = ""
-
-    async def perform(self, context: Context) -> VolumeBackup:
-        def read(connection: Connection) -> VolumeBackup:
-            backup = volume_backup(connection, self.name, context.searched(self.project))
-            context.require("backup", backup.name, backup.project)
-            is_restoring = backup.id in _restoring(connection)
-            return VolumeBackup(_readable(context, backup), notes_of(connection, backup), is_restoring)
-
-        return await context.controller.read(read)
+    return await context.request(change)
 
 
-@dataclass(frozen=True)
-class SetVolumeBackup(InProject[BackupNotesRecord]):
-    """The name that it shows, its description and its metadata. Commands keep knowing it by its first name."""
+@handles(RestoreVolumeBackup)
+async def restore_volume_backup(request: RestoreVolumeBackup, context: Context) -> VolumeWork:
+    context.require("volume", request.volume, request.project)
 
-    action: ClassVar[str] = "backup.volume-set"
-    notes: Notes
+    def begin(desk: TransactionContext) -> VolumeWork:
+        connection = desk.connection
+        volume = references.owned(connection, VolumeRecord, request.volume, request.project, lock=True)
+        notes = restorable(connection, request.name, request.project, volume.size_bytes)
+        _, task = restores.into_volume(desk, store.get(connection, BackupRecord, notes.id), volume.id, "")
+        return VolumeWork(volume_details(connection, volume), task.id)
 
-    async def perform(self, context: Context) -> BackupNotesRecord:
-        def change(desk: TransactionContext) -> BackupNotesRecord:
-            backup = volume_backup(desk.connection, self.name, self.project)
-            notes = replace(_changed(notes_of(desk.connection, backup), self.notes), updated_s=desk.now_s)
-            if not store.change(desk.connection, BackupNotesRecord, backup.id, **asdict(notes)):
-                store.add(desk.connection, notes)
-            return notes
-
-        return await context.request(change)
-
-
-@dataclass(frozen=True)
-class RestoreVolumeBackup(InProject[VolumeWork]):
-    """Overwrite a detached volume that is large enough. It gets the image metadata of a bootable backup, too."""
-
-    action: ClassVar[str] = "backup.volume-restore"
-    volume: str
-
-    async def perform(self, context: Context) -> VolumeWork:
-        context.require("volume", self.volume, self.project)
-
-        def begin(desk: TransactionContext) -> VolumeWork:
-            connection = desk.connection
-            volume = references.owned(connection, VolumeRecord, self.volume, self.project, lock=True)
-            notes = restorable(connection, self.name, self.project, volume.size_bytes)
-            _, task = restores.into_volume(desk, store.get(connection, BackupRecord, notes.id), volume.id, "")
-            return VolumeWork(volume_details(connection, volume), task.id)
-
-        return await context.request(begin)
+    return await context.request(begin)

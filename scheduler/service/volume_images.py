@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import ClassVar, Final
+from dataclasses import replace
+from typing import Final
 
 from ring.messages import short
 from scheduler.drivers.limits import check_image_bytes
-from scheduler.errors import RequestError
+from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.images import export, qemu
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_labels, firmware_named
@@ -15,11 +15,11 @@ from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.task_data import VolumeUploadData
 from scheduler.lifecycle.volume_operations import idle_volume, image_metadata_of
 from scheduler.records import store
-from scheduler.records.types import ImageRecord, ImageState, Sharing, Visibility, VolumeRecord, VolumeState
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.images import ImageWork
+from scheduler.records.types import ImageRecord, ImageState, Visibility, VolumeRecord, VolumeState
+from scheduler.requests.answers.images import ImageWork
+from scheduler.requests.images import UploadVolume
 from scheduler.service.project_images import IMAGES_MAX, used_image_bytes
-from scheduler.service.service import Context, InProject
+from scheduler.service.service import Context, handles
 
 _BLANK: Final = ImageRecord("", "", ImageState.SAVING, "", 0, 0, "", "", 0.0)
 _NOT_INHERITED: Final = frozenset(
@@ -32,69 +32,60 @@ _NOT_INHERITED: Final = frozenset(
 """These keys of a volume's image metadata are fields of an image, and not its properties."""
 
 
-@dataclass(frozen=True)
-class UploadVolume(InProject[ImageWork]):
-    """Save the volume as the project's image `new_name`, which need not be unique. `force` allows an attached one."""
+@handles(UploadVolume)
+async def upload_volume(request: UploadVolume, context: Context) -> ImageWork:
+    if request.visibility is Visibility.PUBLIC:
+        context.require_operator("make an image public")
+    if request.format not in export.FORMATS:
+        raise RequestError(f"disk format {short(request.format)!r} is not one of {', '.join(export.FORMATS)}")
+    if request.format not in export.DIRECT_FORMATS and not qemu.is_installed():
+        raise RequestError(f"disk format {request.format} needs qemu-img on the controller; ask for raw or vhd")
 
-    action: ClassVar[str] = "volume.upload"
-    new_name: str
-    format: str = "raw"
-    force: bool = False
-    visibility: Visibility = Visibility.PRIVATE
-    protected: bool = False
-    sharing: Sharing = Sharing.NONE
+    def begin(desk: TransactionContext) -> ImageWork:
+        volume = idle_volume(desk, request.name, request.project, VolumeState.AVAILABLE, VolumeState.IN_USE)
+        if volume.server_id and not request.force:
+            raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or upload it with force")
+        check_image_bytes(max(volume.size_bytes, 1 << 20))
+        room_bytes = _room_bytes(request, desk, volume, context.controller.self_service.image_bytes_max)
+        image = _image(request, desk, volume)
+        store.add(desk.connection, image)
+        data = VolumeUploadData(image=image.id, bytes_max=room_bytes, scratch=desk.new_id(), pool=volume.pool_id)
+        return ImageWork(image, desk.submit("volume-upload", volume.id, volume.project, **data).id)
 
-    async def perform(self, context: Context) -> ImageWork:
-        if self.visibility is Visibility.PUBLIC:
-            context.require_operator("make an image public")
-        if self.format not in export.FORMATS:
-            raise RequestError(f"disk format {short(self.format)!r} is not one of {', '.join(export.FORMATS)}")
-        if self.format not in export.DIRECT_FORMATS and not qemu.is_installed():
-            raise RequestError(f"disk format {self.format} needs qemu-img on the controller; ask for raw or vhd")
+    return await context.request(begin)
 
-        def begin(desk: TransactionContext) -> ImageWork:
-            volume = idle_volume(desk, self.name, self.project, VolumeState.AVAILABLE, VolumeState.IN_USE)
-            if volume.server_id and not self.force:
-                raise WrongStateForThis(f"volume {volume.name} is in-use; detach it, or upload it with force")
-            check_image_bytes(max(volume.size_bytes, 1 << 20))
-            room_bytes = self._room_bytes(desk, volume, context.controller.self_service.image_bytes_max)
-            image = self._image(desk, volume)
-            store.add(desk.connection, image)
-            data = VolumeUploadData(image=image.id, bytes_max=room_bytes, scratch=desk.new_id(), pool=volume.pool_id)
-            return ImageWork(image, desk.submit("volume-upload", volume.id, volume.project, **data).id)
 
-        return await context.request(begin)
+def _room_bytes(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
+    """What the project has left for images."""
+    room_bytes = bytes_max - used_image_bytes(desk.connection, request.project)
+    if store.count_of(desk.connection, ImageRecord, project=request.project) >= IMAGES_MAX:
+        raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
+    if room_bytes < (volume.size_bytes if request.format == "raw" else 1):
+        message = f"the images of a project may take {bytes_max / (1 << 30):g} GiB, and this one does not fit"
+        raise ServiceError(ErrorKind.QUOTA, f"{message}; delete another")
+    return room_bytes
 
-    def _room_bytes(self, desk: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
-        """What the project has left for images."""
-        room_bytes = bytes_max - used_image_bytes(desk.connection, self.project)
-        if store.count_of(desk.connection, ImageRecord, project=self.project) >= IMAGES_MAX:
-            raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
-        if room_bytes < (volume.size_bytes if self.format == "raw" else 1):
-            message = f"the images of a project may take {bytes_max / (1 << 30):g} GiB, and this one does not fit"
-            raise ServiceError(ErrorKind.QUOTA, f"{message}; delete another")
-        return room_bytes
 
-    def _image(self, desk: TransactionContext, volume: VolumeRecord) -> ImageRecord:
-        image_id, shown = desk.new_id(), f"image-{desk.new_id()}"
-        is_direct = self.format in export.DIRECT_FORMATS
-        properties = {key: value for key, value in volume.image_metadata.items() if key not in _NOT_INHERITED}
-        check_labels(properties)
-        origin = store.find(desk.connection, ImageRecord, volume.image_id)
-        return replace(
-            _BLANK,
-            id=image_id,
-            format=self.format if is_direct else "vhd",
-            disk_bytes=volume.size_bytes,
-            object_name=shown if is_direct else f"{shown}.vhd",
-            upload_format=self.format,
-            upload_object=shown,
-            created_s=desk.now_s,
-            firmware=origin.firmware if origin else firmware_named(properties),
-            project=self.project,
-            visibility=self.visibility,
-            sharing=self.sharing,
-            protected=self.protected,
-            properties=properties,
-            **names_for(desk.connection, ImageRecord, image_id, self.new_name, project=self.project),
-        )
+def _image(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord) -> ImageRecord:
+    image_id, shown = desk.new_id(), f"image-{desk.new_id()}"
+    is_direct = request.format in export.DIRECT_FORMATS
+    properties = {key: value for key, value in volume.image_metadata.items() if key not in _NOT_INHERITED}
+    check_labels(properties)
+    origin = store.find(desk.connection, ImageRecord, volume.image_id)
+    return replace(
+        _BLANK,
+        id=image_id,
+        format=request.format if is_direct else "vhd",
+        disk_bytes=volume.size_bytes,
+        object_name=shown if is_direct else f"{shown}.vhd",
+        upload_format=request.format,
+        upload_object=shown,
+        created_s=desk.now_s,
+        firmware=origin.firmware if origin else firmware_named(properties),
+        project=request.project,
+        visibility=request.visibility,
+        sharing=request.sharing,
+        protected=request.protected,
+        properties=properties,
+        **names_for(desk.connection, ImageRecord, image_id, request.new_name, project=request.project),
+    )

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import uuid
-from dataclasses import dataclass, replace
-from typing import ClassVar, Final
+from dataclasses import replace
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -13,25 +13,15 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_data import Dismissed, Uses
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
-from scheduler.service.service import Context, Request
+from scheduler.requests.answers.storage import Message
+from scheduler.requests.volumes import DeleteVolumeMessage, ListVolumeMessages
+from scheduler.service.service import Context, handles
 
 _BACKUP_KINDS: Final = ("backup", "snapshot-backup")
 _VOLUME_KINDS: Final = (
     "attach", "detach", "extend", "volume-create", "volume-move", "volume-restore", "volume-revert", "volume-snapshot",
     "volume-upload",
 )  # fmt: skip
-
-
-@dataclass(frozen=True, slots=True)
-class Message:
-    """`about` is `volume` or `backup`, and `about_id` says which."""
-
-    id: str
-    about: str
-    about_id: str
-    text: str
-    task: TaskRecord
-    until_s: float
 
 
 def _messages(context: Context, connection: Connection, project: str) -> list[Message]:
@@ -54,31 +44,18 @@ def _messages(context: Context, connection: Connection, project: str) -> list[Me
     ]
 
 
-@dataclass(frozen=True)
-class ListVolumeMessages(Request[tuple[Message, ...]]):
-    """All, or those of a project."""
-
-    action: ClassVar[str] = "volume.message-list"
-    project: str = ""
-
-    async def perform(self, context: Context) -> tuple[Message, ...]:
-        return tuple(await context.controller.read(lambda c: _messages(context, c, self.project)))
+@handles(ListVolumeMessages)
+async def list_volume_messages(request: ListVolumeMessages, context: Context) -> tuple[Message, ...]:
+    return tuple(await context.controller.read(lambda c: _messages(context, c, request.project)))
 
 
-@dataclass(frozen=True)
-class DeleteVolumeMessage(Request[None]):
-    """Stop showing the message about a task. The task stays."""
+@handles(DeleteVolumeMessage)
+async def delete_volume_message(request: DeleteVolumeMessage, context: Context) -> None:
+    def dismiss(desk: TransactionContext) -> None:
+        for task in store.all_of(
+            desk.connection, TaskRecord, id=request.task_id, project=request.project, state=TaskState.FAILED
+        ):
+            data = replace(Dismissed.of(task.data), dismissed=True)
+            store.change(desk.connection, TaskRecord, task.id, data=data)
 
-    action: ClassVar[str] = "volume.message-delete"
-    task_id: int
-    project: str
-
-    async def perform(self, context: Context) -> None:
-        def dismiss(desk: TransactionContext) -> None:
-            for task in store.all_of(
-                desk.connection, TaskRecord, id=self.task_id, project=self.project, state=TaskState.FAILED
-            ):
-                data = replace(Dismissed.of(task.data), dismissed=True)
-                store.change(desk.connection, TaskRecord, task.id, data=data)
-
-        await context.request(dismiss)
+    await context.request(dismiss)

@@ -16,8 +16,8 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.services.controller import answers, wire
 from ringstead.services.controller.old_messages.table import READERS
 from ringstead.services.controller.old_messages.writing import old_message
-from scheduler.service.consoles import CreateConsoleToken
-from scheduler.service.service import Request
+from scheduler.requests.base import Request
+from scheduler.requests.guests import CreateConsoleToken
 from tests.ringstead.services.controller.test_control_api import asked
 from tests.scheduler.lifecycle.world import World
 

@@ -11,11 +11,10 @@ import trio
 
 from scheduler.first_boot import keys
 from scheduler.images.prepare import prepare
-from scheduler.service import changes, images
-from scheduler.service.consoles import ShowConsoleLog
-from scheduler.service.hosts import DisableHost, EnableHost
-from scheduler.service.servers import MigrateServer
-from scheduler.service.shelving import OffloadServer, UnshelveServer
+from scheduler.requests import images, server_changes
+from scheduler.requests.guests import ShowConsoleLog
+from scheduler.requests.hosts import DisableHost, EnableHost
+from scheduler.requests.servers import MigrateServer, OffloadServer, UnshelveServer
 from tests.ringstead.api.support import served_api
 from tests.scheduler.libvirt.test_cloud import VERSION, bridge_network, create, libvirt_cloud
 from tests.scheduler.xen.simulated import MIB
@@ -72,7 +71,7 @@ async def test_a_guest_finds_what_its_drive_names(hosts: TestHosts, tmp_path: Pa
 
         await check_guest()
         await ssh("echo kept >file; sync")
-        await cloud.do(changes.ShelveServer("web", "demo"))
+        await cloud.do(server_changes.ShelveServer("web", "demo"))
         await cloud.do(OffloadServer("web", "demo"))
         await cloud.ask(DisableHost(first.host))
         await cloud.do(UnshelveServer("web", "demo"))

@@ -20,9 +20,8 @@ from scheduler.networks.ports import WantedAddress
 from scheduler.records import store
 from scheduler.records.networks import PortRecord
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service.ports import CreatePort
+from scheduler.requests.ports import CreatePort, TraceConnection
 from scheduler.service.service import Caller
-from scheduler.service.trace import TraceConnection
 from tests.scheduler.served import ServedCloud
 from tests.support.model_hosts import ModelHost, ModelHosts, model_cloud
 from tests.support.network_hosts import LEASE_KEY, Guest, NetworkHosts

@@ -14,9 +14,9 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks.trace.values import Outcome
 from scheduler.records import store
 from scheduler.records.networks import Direction, Protection, RuleRecord
-from scheduler.service import networks, ports, routers
-from scheduler.service import security_groups as groups
-from scheduler.service.host_routers import AddPortForwarding
+from scheduler.requests import networks, ports, routers
+from scheduler.requests import security_groups as groups
+from scheduler.requests.routers import AddPortForwarding
 from tests.networks import model
 from tests.networks.cloud import PacketCloud, packet_cloud
 from tests.networks.probes import PONG, Probe, answers

@@ -26,9 +26,11 @@ from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
-from scheduler.service import images
-from scheduler.service.pool_check import CheckPool, ExercisePool, ExerciseProgress, WatchExercise
-from scheduler.service.service import Caller, CloudService, Request
+from scheduler.requests import images
+from scheduler.requests.answers.pools import ExerciseProgress
+from scheduler.requests.base import Request
+from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
+from scheduler.service.service import Caller, CloudService
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model.database import Row
 from tests.scheduler.lifecycle.world import Shelf, memory_engine

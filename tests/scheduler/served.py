@@ -27,10 +27,11 @@ from scheduler.records import store
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
-from scheduler.service import images, servers
-from scheduler.service.server_details import ServerDetails
-from scheduler.service.service import Caller, CloudService, Request
-from scheduler.service.tasks import ListTasks
+from scheduler.requests import images, servers
+from scheduler.requests.answers.servers import ServerDetails
+from scheduler.requests.base import Request
+from scheduler.requests.tasks import ListTasks
+from scheduler.service.service import Caller, CloudService
 from scheduler.xensim.model.database import Row
 from tests.scheduler.lifecycle.world import Shelf
 from tests.scheduler.xen.simulated import MIB, Simulation, content_of, simulation

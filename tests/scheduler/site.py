@@ -23,6 +23,7 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.drivers.table import LIBVIRT
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.backups import planner
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
@@ -35,9 +36,9 @@ from scheduler.records import store
 from scheduler.records.backups import BackupRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, ServerRecord, TaskRecord, TaskState, VolumeRecord
-from scheduler.service import backups, images, servers, volumes
-from scheduler.service.errors import ServiceError
-from scheduler.service.service import Caller, CloudService, May, Request
+from scheduler.requests import backups, images, servers, volumes
+from scheduler.requests.base import Request
+from scheduler.service.service import Caller, CloudService, May
 from scheduler.xensim.model import storage
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.pool import Account

@@ -14,7 +14,8 @@ from scheduler.drivers.hypervisor import NetworkFacts
 from scheduler.drivers.traits import Traits
 from scheduler.records import store
 from scheduler.records.types import PoolRecord
-from scheduler.service.volumes import CreateVolume, ShowVolume, VolumeDetails
+from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.requests.volumes import CreateVolume, ShowVolume
 from scheduler.testing.pool_memory import MemoryPool
 from tests.scheduler.lifecycle.world import GIB, World
 from tests.scheduler.served import ServedCloud

@@ -11,7 +11,8 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Api, Routes, Rule
 from scheduler.networks.balancers.rules import PROVIDERS
-from scheduler.service.network_quotas import NetworkQuota, SetNetworkQuota, ShowNetworkQuota
+from scheduler.requests.answers.projects import NetworkQuota
+from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
 
 MINOR_VERSION: Final = 13
 """Clients choose features by it. 2.14 brought availability zones, and 2.15 the choice of ciphers."""

@@ -19,7 +19,7 @@ from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network.collection import scope
 from scheduler.lifecycle.display_names import displayed
 from scheduler.records.balancers import CertificateRecord
-from scheduler.service.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 
 _LABELS: Final = ("algorithm", "bit_length", "mode", "secret_type", "payload_content_type")
 """Barbican stores these without acting on them, and its client always sends some."""

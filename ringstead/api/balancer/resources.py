@@ -21,9 +21,9 @@ from ringstead.api.network.lists import neutron_listing, selected
 from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.balancers.wanted import Vip
 from scheduler.records.balancers import BalancerRecord, Common, ListenerRecord, MemberRecord
-from scheduler.service import balancers
-from scheduler.service.balancers import BalancerDetails
-from scheduler.service.service import Request as Operation
+from scheduler.requests import balancers
+from scheduler.requests.answers.networks import BalancerDetails
+from scheduler.requests.base import Request as Operation
 
 R = TypeVar("R", bound=Common)
 A = TypeVar("A")

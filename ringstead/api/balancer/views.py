@@ -18,7 +18,7 @@ from scheduler.records.balancers import (
     MemberRecord,
     MonitorRecord,
 )
-from scheduler.service.balancers import BalancerDetails
+from scheduler.requests.answers.networks import BalancerDetails
 
 
 def time_text(time_s: float) -> str | None:

@@ -30,19 +30,13 @@ from scheduler.records.types import (
     ServerRecord,
     ServerState,
 )
-from scheduler.service import changes
-from scheduler.service.consoles import CreateConsoleToken, NoSerialPort, ShowConsoleLog
-from scheduler.service.images import CaptureImage
-from scheduler.service.security_groups import ChangeServerGroups
-from scheduler.service.servers import (
-    DeleteServer,
-    LockServer,
-    MigrateServer,
-    SetServer,
-    SwitchServer,
-)
-from scheduler.service.service import InProject
-from scheduler.service.shelving import OffloadServer
+from scheduler.requests import server_changes
+from scheduler.requests.base import InProject
+from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
+from scheduler.requests.images import CaptureImage
+from scheduler.requests.security_groups import ChangeServerGroups
+from scheduler.requests.servers import DeleteServer, LockServer, MigrateServer, OffloadServer, SetServer, SwitchServer
+from scheduler.service.consoles import NoSerialPort
 
 Action = Callable[[Call, ServerRecord, Fields], Awaitable[Response | None]]
 
@@ -89,7 +83,7 @@ async def _reboot(call: Call, server: ServerRecord, body: Fields) -> None:
 
 async def _resize(call: Call, server: ServerRecord, body: Fields) -> None:
     flavor, notes = flavor_reference(body.only("flavorRef", DISK_CONFIG)), server_notes(body)
-    await call.ask(changes.ResizeServer(server.id, server.project, flavor, revertible=True, or_hard=True))
+    await call.ask(server_changes.ResizeServer(server.id, server.project, flavor, revertible=True, or_hard=True))
     if notes.changes():
         await call.ask(SetServer(server.id, server.project, notes=notes))
 
@@ -97,7 +91,7 @@ async def _resize(call: Call, server: ServerRecord, body: Fields) -> None:
 async def _rescue(call: Call, server: ServerRecord, body: Fields) -> Response:
     image = body.only("rescue_image_ref", "adminPass").text("rescue_image_ref", "")
     password = wanted_password(call, body)
-    await call.ask(changes.RescueServer(server.id, server.project, image, FirstBoot(password=password)))
+    await call.ask(server_changes.RescueServer(server.id, server.project, image, FirstBoot(password=password)))
     return json_response(password_field(call, password))
 
 
@@ -183,15 +177,15 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "suspend": _power(PowerAction.SUSPEND),
     "resume": _power(PowerAction.RESUME),
     "reboot": _reboot,
-    "shelve": _plain(changes.ShelveServer),
+    "shelve": _plain(server_changes.ShelveServer),
     "shelveOffload": _plain(OffloadServer),
     "unshelve": placing.unshelve,
     "resize": _resize,
-    "confirmResize": _plain(changes.ConfirmResize, 204),
-    "revertResize": _plain(changes.RevertResize),
+    "confirmResize": _plain(server_changes.ConfirmResize, 204),
+    "revertResize": _plain(server_changes.RevertResize),
     "rebuild": rebuild,
     "rescue": _rescue,
-    "unrescue": _plain(changes.UnrescueServer),
+    "unrescue": _plain(server_changes.UnrescueServer),
     "migrate": _migrate,
     "os-migrateLive": _migrate,
     "evacuate": placing.evacuate,

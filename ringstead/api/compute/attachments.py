@@ -17,11 +17,7 @@ from ringstead.api.volume.volumes import device_path
 from scheduler.records.types import (
     ServerRecord,
 )
-from scheduler.service.volumes import (
-    AttachVolume,
-    DetachVolume,
-    ShowVolume,
-)
+from scheduler.requests.volumes import AttachVolume, DetachVolume, ShowVolume
 
 routes = Routes(PREFIX + "/servers/{server}/os-volume_attachments")
 

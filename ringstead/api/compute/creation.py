@@ -25,17 +25,14 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.storage import stored_type
 from scheduler.drivers.traits import Traits
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
 from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.networks.ports import DEFAULT_GROUP, NewCard
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.hosts import ListZones
-from scheduler.service.servers import (
-    CreateServer,
-    DeleteServer,
-)
+from scheduler.requests.hosts import ListZones
+from scheduler.requests.servers import CreateServer, DeleteServer
 
 COUNT_MAX: Final = 100
 USER_DATA_CHARS_MAX: Final = 65535

@@ -10,8 +10,8 @@ from ringstead.api.core.routes import Routes, Rule
 from scheduler.drivers.metrics import Load
 from scheduler.lifecycle.metrics.history import Totals
 from scheduler.lifecycle.networking.status import ServerStatus
-from scheduler.service.servers import ShowServer
-from scheduler.service.stats import ShowServerStats
+from scheduler.requests.servers import ShowServer
+from scheduler.requests.stats import ShowServerStats
 
 routes = Routes(PREFIX + "/servers/{server}/diagnostics")
 

@@ -22,7 +22,7 @@ from scheduler.records.types import (
     TaskRecord,
     TaskState,
 )
-from scheduler.service.tasks import ListTasks
+from scheduler.requests.tasks import ListTasks
 
 _RESULTS: Final = {TaskState.OPEN: None, TaskState.DONE: "Success", TaskState.FAILED: "Error"}
 

@@ -18,8 +18,7 @@ from ringstead.api.core.routes import Routes, Rule
 from scheduler.records.types import (
     FlavorRecord,
 )
-from scheduler.service.flavors import SetFlavor, SetFlavorAccess
-from scheduler.service.images import CreateFlavor, DeleteFlavor, ListFlavors
+from scheduler.requests.images import CreateFlavor, DeleteFlavor, ListFlavors, SetFlavor, SetFlavorAccess
 
 _TRAIT: Final = "trait:"
 _AGGREGATE: Final = "aggregate_instance_extra_specs:"

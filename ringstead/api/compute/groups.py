@@ -11,12 +11,8 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.service.servers import (
-    CreateGroup,
-    DeleteGroup,
-    GroupDetails,
-    ListGroups,
-)
+from scheduler.requests.answers.servers import GroupDetails
+from scheduler.requests.servers import CreateGroup, DeleteGroup, ListGroups
 
 routes = Routes(f"{PREFIX}/os-server-groups")
 

@@ -18,12 +18,11 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.lifecycle.summaries import ServerSummary
-from scheduler.service.fencing import ForceHostDown
-from scheduler.service.hosts import DisableHost, EnableHost, HostDetails, ListHosts
-from scheduler.service.servers import (
-    SummarizeServers,
-)
-from scheduler.service.volume_types import ListStorage, StorageDetails
+from scheduler.requests.answers.hosts import HostDetails
+from scheduler.requests.answers.storage import StorageDetails
+from scheduler.requests.hosts import DisableHost, EnableHost, ForceHostDown, ListHosts
+from scheduler.requests.servers import SummarizeServers
+from scheduler.requests.storage import ListStorage
 
 _BINARY: Final = "nova-compute"
 

@@ -18,8 +18,8 @@ from ringstead.api.core.routes import Routes, Rule
 from scheduler.records.types import (
     ServerRecord,
 )
-from scheduler.service.networks import AddCard, RemoveCard
-from scheduler.service.ports import ListPorts
+from scheduler.requests.networks import AddCard, RemoveCard
+from scheduler.requests.ports import ListPorts
 
 routes = Routes(PREFIX + "/servers/{server}")
 

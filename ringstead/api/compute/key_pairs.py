@@ -16,7 +16,7 @@ from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.first_boot import certificates, keys
 from scheduler.records.first_boot import KeyPairRecord
-from scheduler.service.key_pairs import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
+from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
 
 routes = Routes(f"{PREFIX}/os-keypairs")
 

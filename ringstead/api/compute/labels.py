@@ -20,9 +20,7 @@ from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import (
     ServerRecord,
 )
-from scheduler.service.servers import (
-    SetServer,
-)
+from scheduler.requests.servers import SetServer
 
 routes = Routes(PREFIX)
 

@@ -18,7 +18,7 @@ from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.lifecycle.migrations import MigrationKind, Phase, ServerMigration
 from scheduler.records.types import TaskState
-from scheduler.service.migrations import AbortMigration, ListMigrations
+from scheduler.requests.servers import AbortMigration, ListMigrations
 
 _TYPES: Final = {
     MigrationKind.LIVE: "live-migration",

@@ -12,8 +12,9 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Api, Routes, Rule
-from scheduler.service.hosts import HostDetails, ListHosts
-from scheduler.service.volume_types import ListStorage
+from scheduler.requests.answers.hosts import HostDetails
+from scheduler.requests.hosts import ListHosts
+from scheduler.requests.storage import ListStorage
 
 routes = Routes()
 

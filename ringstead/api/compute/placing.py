@@ -9,10 +9,10 @@ from ringstead.api.core.call import Call, json_response
 from ringstead.api.core.cloud import wanted_zone
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.types import ServerRecord
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.fencing import EvacuateServer
-from scheduler.service.shelving import UnshelveServer
+from scheduler.requests.hosts import EvacuateServer
+from scheduler.requests.servers import UnshelveServer
 
 
 async def unshelve(call: Call, server: ServerRecord, body: Fields) -> None:

@@ -9,11 +9,8 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.lifecycle.image_catalog import LABELS_MAX
 from scheduler.lifecycle.labels import KEYS_MAX
-from scheduler.service.network_quotas import ShowNetworkQuota
-from scheduler.service.quotas import SetQuota, ShowQuota
-from scheduler.service.servers import (
-    ListGroups,
-)
+from scheduler.requests.projects import SetQuota, ShowNetworkQuota, ShowQuota
+from scheduler.requests.servers import ListGroups
 
 _SETTABLE: Final = {"instances": "servers", "cores": "vcpus", "ram": "memory_mib"}
 _FIXED: Final = {"key_pairs": -1, "metadata_items": KEYS_MAX, "server_groups": -1, "server_group_members": -1}

@@ -12,12 +12,12 @@ from ringstead.api.compute.servers import changed_server, find_server, rename, u
 from ringstead.api.compute.versions import at_least, offered, reference, since
 from ringstead.api.core.call import Call, json_response
 from ringstead.api.core.fields import Fields
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import ServerRecord
-from scheduler.service.changes import RebuildServer
-from scheduler.service.errors import ServiceError
-from scheduler.service.images import ShowImage
+from scheduler.requests.images import ShowImage
+from scheduler.requests.server_changes import RebuildServer
 
 
 def _request(call: Call, server: ServerRecord, body: Fields) -> RebuildServer:

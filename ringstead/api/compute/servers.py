@@ -31,14 +31,10 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import check_description
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import ServerRecord
-from scheduler.service.changes import RenameServer
-from scheduler.service.guest_secrets import ForgetPassword, ShowEncryptedPassword, ShowUserData
-from scheduler.service.hosts import ListHostStates
-from scheduler.service.servers import (
-    DeleteServer,
-    SetServer,
-    SummarizeServers,
-)
+from scheduler.requests.guests import ForgetPassword, ShowEncryptedPassword, ShowUserData
+from scheduler.requests.hosts import ListHostStates
+from scheduler.requests.server_changes import RenameServer
+from scheduler.requests.servers import DeleteServer, SetServer, SummarizeServers
 
 routes = Routes(PREFIX)
 

@@ -21,7 +21,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.rights import caller_of, is_admin
 from ringstead.api.forwarding import NO_CONTROLLER
-from scheduler.service.service import Request as Operation
+from scheduler.requests.base import Request as Operation
 
 A = TypeVar("A")
 Json = dict[str, Any]

@@ -12,13 +12,14 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.labels import Labels
 from scheduler.public_names import zone_label as zone_label
 from scheduler.records.types import TaskState
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.hosts import ListZones
-from scheduler.service.service import Request
-from scheduler.service.tasks import WAIT_S_MAX, WaitForTask
+from scheduler.requests.base import Request
+from scheduler.requests.hosts import ListZones
+from scheduler.requests.tasks import WaitForTask
+from scheduler.service.tasks import WAIT_S_MAX
 
 A = TypeVar("A")
 

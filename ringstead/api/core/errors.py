@@ -23,7 +23,8 @@ from proxy.identity.users import (
 )
 from proxy.store.model import Unavailable
 from ring.messages import short_message
-from scheduler.service.errors import ErrorKind, ServiceError, explain
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.service.errors import explain
 
 STATUS_OF_KIND: Final = {
     ErrorKind.INVALID: 400,

@@ -14,7 +14,7 @@ from proxy.identity.projects import Projects
 from proxy.identity.users import NotFound
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
-from scheduler.service.service import Request
+from scheduler.requests.base import Request
 
 T = TypeVar("T")
 

@@ -20,7 +20,8 @@ from proxy.identity.users import User
 from proxy.store.bucket_settings.settings import ContainerSettings
 from scheduler.records.declaration import Owner
 from scheduler.records.kinds import BY_NAME
-from scheduler.service.service import Caller, Resource
+from scheduler.requests.base import Resource
+from scheduler.service.service import Caller
 
 _READS: Final = (".list", "-list", ".show", "-show", ".status", ".download", ".trace")
 _FOR_ADMINS: Final = frozenset(("quota.set", "zone.show"))

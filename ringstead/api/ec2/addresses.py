@@ -14,8 +14,9 @@ from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
 from scheduler.lifecycle.networking.notes import Notes
 from scheduler.records.networks import FloatingIpRecord
-from scheduler.service import routers
-from scheduler.service.networks import ListNetworks
+from scheduler.requests import routers
+from scheduler.requests.answers.networks import FloatingIpDetails
+from scheduler.requests.networks import ListNetworks
 
 actions = Actions()
 
@@ -35,7 +36,7 @@ def _association_id(record: FloatingIpRecord) -> str | None:
     )
 
 
-def _view(address: routers.FloatingIpDetails) -> Json:
+def _view(address: FloatingIpDetails) -> Json:
     return {
         **_allocation(address.record),
         "publicIpv4Pool": address.network,

@@ -15,9 +15,9 @@ from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.display_names import displayed
 from scheduler.records.networks import SubnetRecord
 from scheduler.records.types import ImageRecord, ImageState, Visibility
-from scheduler.service.hosts import ListZones
-from scheduler.service.images import DeleteImage, ListFlavors, ListImages
-from scheduler.service.networks import ListNetworks, ListSubnets
+from scheduler.requests.hosts import ListZones
+from scheduler.requests.images import DeleteImage, ListFlavors, ListImages
+from scheduler.requests.networks import ListNetworks, ListSubnets
 
 ROOT_DEVICE: Final = Traits().root_device
 PLATFORM: Final[Json] = {

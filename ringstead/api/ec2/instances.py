@@ -24,15 +24,17 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import ServerState, VolumeRecord
-from scheduler.service.changes import ResizeServer
-from scheduler.service.consoles import NoSerialPort, ShowConsoleLog
-from scheduler.service.images import CaptureImage
-from scheduler.service.ports import ListPorts, PortDetails
-from scheduler.service.security_groups import ChangeServerGroups
-from scheduler.service.server_details import ServerDetails
-from scheduler.service.servers import DeleteServer, ListServers, SummarizeServers, SwitchServer
-from scheduler.service.usage import ShowUsage
-from scheduler.service.volumes import ListVolumes
+from scheduler.requests.answers.networks import PortDetails
+from scheduler.requests.answers.servers import ServerDetails
+from scheduler.requests.guests import ShowConsoleLog
+from scheduler.requests.images import CaptureImage
+from scheduler.requests.ports import ListPorts
+from scheduler.requests.projects import ShowUsage
+from scheduler.requests.security_groups import ChangeServerGroups
+from scheduler.requests.server_changes import ResizeServer
+from scheduler.requests.servers import DeleteServer, ListServers, SummarizeServers, SwitchServer
+from scheduler.requests.volumes import ListVolumes
+from scheduler.service.consoles import NoSerialPort
 
 TERMINATED_SHOWN_S: Final = 3600.0
 CONSOLE_BYTES_MAX: Final = 64 << 10

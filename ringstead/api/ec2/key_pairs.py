@@ -14,7 +14,7 @@ from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import Kind, ec2_id
 from scheduler.first_boot.keys import generate
 from scheduler.records.first_boot import KeyPairRecord
-from scheduler.service.key_pairs import CreateKeyPair, DeleteKeyPair, ListKeyPairs
+from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs
 
 KEY_CHARS_MAX: Final = 32 * 1024
 

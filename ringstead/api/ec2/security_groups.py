@@ -15,13 +15,13 @@ from ringstead.api.ec2.resources import LISTING, Kind, as_words, ec2_id, from_wo
 from scheduler.lifecycle.networking.notes import Notes
 from scheduler.networks.rules import ALL_PORTS, NewRule, has_ports, is_icmp, meaning, new_rule, protocol_number
 from scheduler.records.networks import Direction, RuleRecord
-from scheduler.service.security_groups import (
+from scheduler.requests.answers.networks import SecurityGroupDetails
+from scheduler.requests.security_groups import (
     AddRules,
     CreateSecurityGroup,
     DeleteSecurityGroup,
     ListSecurityGroups,
     RemoveRule,
-    SecurityGroupDetails,
 )
 
 _PROTOCOLS: Final = {"-1": "any", "all": "any", "0": "hopopt"}

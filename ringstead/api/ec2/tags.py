@@ -22,12 +22,12 @@ from scheduler.lifecycle import volume_operations
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.networking.notes import Notes
 from scheduler.records.types import ImageRecord
-from scheduler.service.project_images import UpdateImage
-from scheduler.service.routers import UpdateFloatingIp
-from scheduler.service.security_groups import UpdateSecurityGroup
-from scheduler.service.servers import SetServer
-from scheduler.service.service import Request
-from scheduler.service.volumes import SetVolume, SetVolumeSnapshot
+from scheduler.requests.base import Request
+from scheduler.requests.images import UpdateImage
+from scheduler.requests.routers import UpdateFloatingIp
+from scheduler.requests.security_groups import UpdateSecurityGroup
+from scheduler.requests.servers import SetServer
+from scheduler.requests.volumes import SetVolume, SetVolumeSnapshot
 
 actions = Actions()
 

@@ -19,7 +19,8 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.task_data import SnapshotData, Uses
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
-from scheduler.service import volumes
+from scheduler.requests import volumes
+from scheduler.requests.answers.storage import VolumeDetails
 
 PLAIN_TYPE: Final = "standard"
 """Of volumes without a type."""
@@ -32,7 +33,7 @@ async def _load(call: Call) -> list[tuple[VolumeRecord, Json]]:
     return [(each.record, _view(each)) for each in await call.ask(volumes.ListVolumes(call.project))]
 
 
-def _view(volume: volumes.VolumeDetails) -> Json:
+def _view(volume: VolumeDetails) -> Json:
     record = volume.record
     work = volume.task.kind.removeprefix("volume-") if volume.task else ""
     return {
@@ -59,7 +60,7 @@ async def _load_snapshots(call: Call) -> list[tuple[SnapshotRecord, Json]]:
     return [(snapshot, _snapshot_view(volume, snapshot)) for volume in found for snapshot in volume.snapshots]
 
 
-def _snapshot_view(volume: volumes.VolumeDetails, record: SnapshotRecord) -> Json:
+def _snapshot_view(volume: VolumeDetails, record: SnapshotRecord) -> Json:
     is_pending = volume.task is not None and Uses.of(volume.task.data).snapshot == record.id
     return {
         "snapshotId": ec2_id("snap", record.id),

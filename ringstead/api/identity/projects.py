@@ -19,7 +19,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.identity.forms import collection, common_fields, entity, link, one_of, self_or_admin, unchanged
-from scheduler.service.projects import ClearProject
+from scheduler.requests.projects import ClearProject
 
 __getattr__ = renamed_in(__name__)
 routes = Routes("/v3")

@@ -8,7 +8,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.image import schemas
-from scheduler.service.image_imports import ListImportMethods
+from scheduler.requests.images import ListImportMethods
 
 VERSION: Final = "v2.7"
 """The one that has `os_hidden` and `os_hash_value`."""

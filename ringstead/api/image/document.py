@@ -17,7 +17,7 @@ from ringstead.api.core.fields import Fields
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.image_catalog import VALUE_CHARACTERS_MAX
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Sharing, Transfer, Visibility
-from scheduler.service.project_images import ImageSettings
+from scheduler.requests.images import ImageSettings
 
 WRITABLE: Final = {
     **dict.fromkeys(("name", "owner", "visibility", "disk_format", "container_format"), "string"),

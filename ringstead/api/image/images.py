@@ -17,19 +17,21 @@ from ringstead.api.core.lists import ordered, page
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.document import document_of, modern_step, patched, refuse_reserved, settings_of
 from ringstead.api.image.filters import matching
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.types import ImageRecord
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.image_imports import ListImportMethods
-from scheduler.service.image_members import STATUSES
-from scheduler.service.images import DeleteImage, ListImages, ShowImage
-from scheduler.service.project_images import (
+from scheduler.requests.images import (
     ActivateImage,
+    DeleteImage,
     DownloadImage,
     ImageSettings,
+    ListImages,
+    ListImportMethods,
     QueueImage,
+    ShowImage,
     UpdateImage,
     UploadImage,
 )
+from scheduler.service.image_members import STATUSES
 
 PATCH_TYPE: Final = "application/openstack-images-v2.1-json-patch"
 OLD_PATCH_TYPE: Final = "application/openstack-images-v2.0-json-patch"

@@ -7,7 +7,7 @@ from ringstead.api.core.cloud import searched_project
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.images import image_of, upload_file
 from scheduler.images.allow_list import URL_CHARACTERS_MAX
-from scheduler.service.image_imports import ImportImage, ImportStagedImage
+from scheduler.requests.images import ImportImage, ImportStagedImage
 
 routes = Routes("/v2")
 

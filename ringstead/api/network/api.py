@@ -13,7 +13,7 @@ from ringstead.api.network import (
     routers,
 )
 from ringstead.api.network.errors import with_neutron_errors
-from scheduler.service.qos_policies import CanLimitBandwidth
+from scheduler.requests.qos_policies import CanLimitBandwidth
 
 EXTENSIONS: Final = {
     "allowed-address-pairs": "Further addresses that a port may send from",

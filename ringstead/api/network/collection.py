@@ -18,7 +18,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.lists import neutron_listing, selected
 from scheduler.lifecycle.networking.notes import Notes, R
 from scheduler.records.stamps import Stamped
-from scheduler.service.service import Request as Operation
+from scheduler.requests.base import Request as Operation
 
 NOTES: Final = ("description", "tags")
 OWNER: Final = ("project_id", "tenant_id")

@@ -10,6 +10,7 @@ from typing import Any, Final
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Handler, Routes
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.networking.errors import (
     GatewayInUse,
     InterfacesOverlap,
@@ -21,7 +22,6 @@ from scheduler.lifecycle.networking.errors import (
 from scheduler.lifecycle.operations import InUse
 from scheduler.networks.errors import AddressTaken, MacTaken, PortInUse, SubnetExhausted
 from scheduler.records.store import NoSuchRecord
-from scheduler.service.errors import ServiceError
 
 _BY_CAUSE: Final[Mapping[type[object], tuple[int, str]]] = {
     AddressTaken: (409, "IpAddressAlreadyAllocated"),

@@ -20,10 +20,11 @@ from ringstead.api.network.collection import (
     update_notes,
 )
 from ringstead.api.network.waiting import in_turn
-from scheduler.service import routers
+from scheduler.requests import routers
+from scheduler.requests.answers.networks import FloatingIpDetails, ForwardingDetails
 
 
-def _forwarding(details: routers.ForwardingDetails) -> Json:
+def _forwarding(details: ForwardingDetails) -> Json:
     record = details.record
     return {
         "id": record.id,
@@ -38,7 +39,7 @@ def _forwarding(details: routers.ForwardingDetails) -> Json:
     }
 
 
-def _floating(details: routers.FloatingIpDetails) -> Json:
+def _floating(details: FloatingIpDetails) -> Json:
     record, fields = details.record, common_fields(details.record)
     return {
         "floating_ip_address": fields.pop("name"),

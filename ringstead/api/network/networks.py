@@ -26,8 +26,9 @@ from ringstead.api.network.waiting import finish
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.subnets import NewNetwork
 from scheduler.records.networks import NetworkState, Protection
-from scheduler.service import networks
-from scheduler.service.network_batches import CreateNetworks
+from scheduler.requests import networks
+from scheduler.requests.answers.networks import NetworkDetails
+from scheduler.requests.network_batches import CreateNetworks
 
 TYPE: Final = "provider:network_type"
 PHYSICAL: Final = "provider:physical_network"
@@ -36,7 +37,7 @@ EXTERNAL: Final = "router:external"
 _STATUS: Final = {NetworkState.CREATING: "BUILD", NetworkState.ACTIVE: "ACTIVE", NetworkState.DELETING: "DOWN"}
 
 
-def _network(details: networks.NetworkDetails, admin: bool) -> Json:
+def _network(details: NetworkDetails, admin: bool) -> Json:
     record = details.record
     provider = {
         TYPE: "vxlan" if record.vni else record.kind,
@@ -88,7 +89,7 @@ async def create_network(call: Call) -> Json:
 
 async def _create_together(
     call: Call, requests: list[networks.CreateProjectNetwork | networks.CreateNetwork]
-) -> list[networks.NetworkDetails]:
+) -> list[NetworkDetails]:
     """In the order of the requests."""
     provided = tuple(each for each in requests if isinstance(each, networks.CreateNetwork))
     allocated = tuple(each for each in requests if isinstance(each, networks.CreateProjectNetwork))

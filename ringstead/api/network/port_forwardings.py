@@ -12,7 +12,7 @@ from ringstead.api.network.collection import OWNER, key_of
 from ringstead.api.network.floating_ips import FLOATING_IPS
 from ringstead.api.network.lists import neutron_listing, selected
 from scheduler.lifecycle.networking.port_forwarding import Forwarding
-from scheduler.service.host_routers import AddPortForwarding, RemovePortForwarding
+from scheduler.requests.routers import AddPortForwarding, RemovePortForwarding
 
 _SIDES = ("external", "internal")
 

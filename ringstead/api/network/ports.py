@@ -24,8 +24,9 @@ from ringstead.api.network.released import released_status
 from scheduler.lifecycle.networking.port_security import WantedPair
 from scheduler.networks.ports import ADDRESSES_MAX, WantedAddress
 from scheduler.records.networks import Protection
-from scheduler.service import ports
-from scheduler.service.network_batches import CreatePorts
+from scheduler.requests import ports
+from scheduler.requests.answers.networks import PortDetails
+from scheduler.requests.network_batches import CreatePorts
 
 INTERFACE: Final = "network:router_interface"
 VIP_PREFIX: Final = "lb-"
@@ -45,7 +46,7 @@ _FIXED: Final[Json] = {
 }
 
 
-def _port(details: ports.PortDetails) -> Json:
+def _port(details: PortDetails) -> Json:
     record, owner = details.record, "compute:nova" if details.record.server_id else details.record.device_owner
     if details.is_vip:
         owner = "Octavia"

@@ -24,7 +24,8 @@ from ringstead.api.network.collection import (
 )
 from scheduler.records.networks import Direction
 from scheduler.records.qos import BandwidthLimitRecord
-from scheduler.service import qos_policies as qos
+from scheduler.requests import qos_policies as qos
+from scheduler.requests.answers.networks import QosPolicyDetails
 
 EXTENSIONS: Final = {
     "qos": "QoS policies with bandwidth limits",
@@ -50,7 +51,7 @@ def _limit(record: BandwidthLimitRecord) -> Json:
     }
 
 
-def _policy(details: qos.QosPolicyDetails) -> Json:
+def _policy(details: QosPolicyDetails) -> Json:
     record, rules = details.record, [_limit(each) for each in details.limits]
     return {**common_fields(record), "shared": record.shared, "is_default": record.is_default, "rules": rules}
 

@@ -14,8 +14,8 @@ from typing import Final
 
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError, api_error
-from scheduler.service.errors import ServiceError
-from scheduler.service.qos_policies import CanLimitBandwidth
+from scheduler.errors import ServiceError
+from scheduler.requests.qos_policies import CanLimitBandwidth
 
 _REFUSALS: Final = (403, 404, 409)
 

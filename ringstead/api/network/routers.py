@@ -34,7 +34,8 @@ from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
 from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.router_config import UNCONFIRMED
-from scheduler.service import host_routers, routers
+from scheduler.requests import routers
+from scheduler.requests.answers.networks import Gateway, RouterDetails
 
 GATEWAY: Final = "external_gateway_info"
 EXTENSIONS: Final = {
@@ -53,7 +54,7 @@ _FIXED: Final[Json] = {
 }
 
 
-def _router(details: routers.RouterDetails) -> Json:
+def _router(details: RouterDetails) -> Json:
     record, addresses = details.record, [{"subnet_id": a.subnet_id, "ip_address": a.address} for a in details.outside]
     gateway = {"network_id": record.network_id, "enable_snat": record.snat, "external_fixed_ips": addresses}
     return {
@@ -78,9 +79,9 @@ ROUTERS: Final = Collection("router", "Router", _read, routers.UpdateRouter)
 routes = ROUTERS.routes()
 
 
-def _gateway(body: Fields) -> routers.Gateway:
+def _gateway(body: Fields) -> Gateway:
     info = body.part(GATEWAY, required=False).only("network_id", "external_fixed_ips", "enable_snat")
-    return routers.Gateway(info.text("network_id", ""), *wanted_addresses(info, "external_fixed_ips", 2))
+    return Gateway(info.text("network_id", ""), *wanted_addresses(info, "external_fixed_ips", 2))
 
 
 def _snat(body: Fields) -> bool | None:
@@ -92,7 +93,7 @@ def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
     return tuple((each.text("destination"), each.text("nexthop")) for each in parts)
 
 
-def _is_present(gateway: routers.Gateway, info: Json | None) -> bool:
+def _is_present(gateway: Gateway, info: Json | None) -> bool:
     if info is None:
         return not gateway.network
     wanted = tuple(gateway.addresses)
@@ -164,7 +165,7 @@ async def add_interface(call: Call) -> Json:
         async with released_status(call, port_id):
             port = await PORTS.find(call, port_id)
             await _await_boot(call)
-            added = await in_turn(call, host_routers.AddRouterPort(*key_of(router), port["id"]))
+            added = await in_turn(call, routers.AddRouterPort(*key_of(router), port["id"]))
         await finish(call, added.task_id, added.record.project)
         return await _interface(call, router, "", port_id)
     subnet = await SUBNETS.find(call, body.text("subnet_id"))
@@ -184,7 +185,7 @@ async def remove_interface(call: Call) -> Json:
     interface = await _interface(call, router, subnet_id, port_id)
     await _await_boot(call)
     if router["ha"] and port_id:
-        work = await call.ask(host_routers.RemoveRouterPort(*key_of(router), port_id))
+        work = await call.ask(routers.RemoveRouterPort(*key_of(router), port_id))
     else:
         work = await in_turn(call, routers.RemoveRouterSubnet(*key_of(router), interface["subnet_id"]))
     await finish(call, work.task_id, work.record.project)
@@ -195,7 +196,7 @@ async def remove_interface(call: Call) -> Json:
 async def add_routes(call: Call) -> Json:
     """Those that it has already are no error."""
     router, body = await ROUTERS.find(call), (await call.body("router")).only("routes")
-    await call.ask(host_routers.ChangeRoutes(*key_of(router), added=_routes(body)))
+    await call.ask(routers.ChangeRoutes(*key_of(router), added=_routes(body)))
     return await ROUTERS.answer(call)
 
 
@@ -203,7 +204,7 @@ async def add_routes(call: Call) -> Json:
 async def remove_routes(call: Call) -> Json:
     """Those that it lacks are no error."""
     router, body = await ROUTERS.find(call), (await call.body("router")).only("routes")
-    await call.ask(host_routers.ChangeRoutes(*key_of(router), removed=_routes(body)))
+    await call.ask(routers.ChangeRoutes(*key_of(router), removed=_routes(body)))
     return await ROUTERS.answer(call)
 
 

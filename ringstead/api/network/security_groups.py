@@ -26,15 +26,16 @@ from ringstead.api.network.collection import (
     update_notes,
 )
 from scheduler.drivers.network_plan import ANY
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule, is_icmp
 from scheduler.records.networks import Direction, RuleRecord
 from scheduler.records.store import NameTaken
-from scheduler.service import security_groups as groups
-from scheduler.service.errors import ServiceError
-from scheduler.service.network_batches import AddRulesToGroups, CreateSecurityGroups
+from scheduler.requests import security_groups as groups
+from scheduler.requests.answers.networks import SecurityGroupDetails
+from scheduler.requests.network_batches import AddRulesToGroups, CreateSecurityGroups
 
 _VERSIONS: Final = {"ipv4": 4, "ipv6": 6}
 
@@ -61,7 +62,7 @@ def _rule(record: RuleRecord, project: str) -> Json:
     }
 
 
-def _group(details: groups.SecurityGroupDetails) -> Json:
+def _group(details: SecurityGroupDetails) -> Json:
     rules = [_rule(each.record, details.record.project) for each in details.rules]
     return {
         **common_fields(details.record),

@@ -22,7 +22,7 @@ from ringstead.api.network.collection import (
 )
 from scheduler.lifecycle.networking.subnet_pools import PoolSettings
 from scheduler.records.networks import SubnetPoolRecord
-from scheduler.service import subnet_pools
+from scheduler.requests import networks
 
 _NUMBERS: Final = ("min_prefixlen", "default_prefixlen", "max_prefixlen", "default_quota")
 _WRITABLE: Final = ("name", "prefixes", "is_default", *_NUMBERS)
@@ -41,10 +41,10 @@ def _pool(record: SubnetPoolRecord) -> Json:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_pool(each) for each in await call.ask(subnet_pools.ListSubnetPools(scope(call)))]
+    return [_pool(each) for each in await call.ask(networks.ListSubnetPools(scope(call)))]
 
 
-SUBNET_POOLS: Final = Collection("subnetpool", "SubnetPool", _read, subnet_pools.UpdateSubnetPool)
+SUBNET_POOLS: Final = Collection("subnetpool", "SubnetPool", _read, networks.UpdateSubnetPool)
 routes = SUBNET_POOLS.routes()
 
 
@@ -62,7 +62,7 @@ async def create_pool(call: Call) -> Json:
     body = (await SUBNET_POOLS.body(call)).only("shared", *_WRITABLE, *OWNER, *NOTES)
     name, shared = body.text("name", ""), body.flag("shared", False)
     made = await call.ask(
-        subnet_pools.CreateSubnetPool(name, owner_of(call, body), _settings(body), shared, notes_of(body))
+        networks.CreateSubnetPool(name, owner_of(call, body), _settings(body), shared, notes_of(body))
     )
     return await SUBNET_POOLS.answer(call, made.id)
 
@@ -72,11 +72,11 @@ async def update_pool(call: Call) -> Json:
     """New prefixes include the old ones."""
     item, body = await SUBNET_POOLS.change(call, *_WRITABLE)
     name = given_text(body, "name")
-    await call.ask(subnet_pools.UpdateSubnetPool(*key_of(item), name, _settings(body), update_notes(call, body)))
+    await call.ask(networks.UpdateSubnetPool(*key_of(item), name, _settings(body), update_notes(call, body)))
     return await SUBNET_POOLS.answer(call)
 
 
 @routes.delete("/{subnetpool}", Rule.MEMBER, 204)
 async def delete_pool(call: Call) -> None:
     """One without subnets."""
-    await call.ask(subnet_pools.DeleteSubnetPool(*key_of(await SUBNET_POOLS.find(call))))
+    await call.ask(networks.DeleteSubnetPool(*key_of(await SUBNET_POOLS.find(call))))

@@ -28,8 +28,9 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.subnets import NewSubnet, SubnetChange
 from scheduler.networks.addresses import parse_cidr, version_of
 from scheduler.records.networks import SubnetRecord
-from scheduler.service import networks
-from scheduler.service.network_batches import CreateSubnets
+from scheduler.requests import networks
+from scheduler.requests.answers.networks import SubnetDetails
+from scheduler.requests.network_batches import CreateSubnets
 
 _WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp", "host_routes")
 _MODES: Final = ("ipv6_address_mode", "ipv6_ra_mode")
@@ -40,7 +41,7 @@ _FIXED: Final[Json] = {
 }
 
 
-def _subnet(details: networks.SubnetDetails) -> Json:
+def _subnet(details: SubnetDetails) -> Json:
     record = details.record
     return {
         **common_fields(record),

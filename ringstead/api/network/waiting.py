@@ -8,10 +8,10 @@ import trio
 
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.types import TaskState
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.service import Request as Operation
-from scheduler.service.tasks import WaitForTask
+from scheduler.requests.base import Request as Operation
+from scheduler.requests.tasks import WaitForTask
 
 A = TypeVar("A")
 

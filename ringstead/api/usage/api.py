@@ -9,8 +9,9 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.usage.report import Period, parse_period, report
 from scheduler.claims.history import Span
-from scheduler.service.servers import ListServers
-from scheduler.service.usage import ShowUsage, UsageHistory
+from scheduler.requests.answers.projects import UsageHistory
+from scheduler.requests.projects import ShowUsage
+from scheduler.requests.servers import ListServers
 
 routes = Routes("/v1")
 compute_routes = Routes("/v2.1/os-simple-tenant-usage")

@@ -20,15 +20,8 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.image_catalog import image_metadata
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import Sharing, Visibility, VolumeRecord
-from scheduler.service.volume_images import UploadVolume
-from scheduler.service.volumes import (
-    ExtendVolume,
-    MoveVolume,
-    ReserveVolume,
-    RevertVolume,
-    SetVolume,
-    UnreserveVolume,
-)
+from scheduler.requests.images import UploadVolume
+from scheduler.requests.volumes import ExtendVolume, MoveVolume, ReserveVolume, RevertVolume, SetVolume, UnreserveVolume
 
 _Action = Callable[[Call, VolumeRecord, Fields], Awaitable[Json | Response | None]]
 

@@ -17,7 +17,8 @@ from ringstead.api.volume.forms import FILTERS, listed
 from ringstead.api.volume.volumes import find_volume, status_of
 from scheduler.lifecycle.task_data import Uses
 from scheduler.records.types import VolumeRecord
-from scheduler.service.volumes import ListVolumes, ReserveVolume, UnreserveVolume, VolumeDetails
+from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.requests.volumes import ListVolumes, ReserveVolume, UnreserveVolume
 
 _SINCE: Final = (3, 27)
 _BRIEF: Final = ("id", "status", "instance", "volume_id")

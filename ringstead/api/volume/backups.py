@@ -25,16 +25,16 @@ from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupState
-from scheduler.service.backups import DeleteBackup
-from scheduler.service.volume_backups import (
+from scheduler.requests.answers.storage import VolumeBackup
+from scheduler.requests.backups import (
     BackUpVolume,
+    DeleteBackup,
     ListVolumeBackups,
     RestoreVolumeBackup,
     SetVolumeBackup,
     ShowVolumeBackup,
-    VolumeBackup,
 )
-from scheduler.service.volumes import CreateVolume
+from scheduler.requests.volumes import CreateVolume
 
 _ERRORS: Final = (BackupState.FAILED, BackupState.DAMAGED)
 

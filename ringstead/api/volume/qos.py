@@ -14,8 +14,14 @@ from ringstead.api.volume.forms import links
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type
 from scheduler.drivers.limits import RATE_MAX
 from scheduler.records.volume_limits import QosSpecRecord
-from scheduler.service.qos_specs import AssociateQosSpec, DeleteQosSpec, DisassociateQosSpec, ListQosSpecs, SetQosSpec
-from scheduler.service.volume_types import ListVolumeTypes
+from scheduler.requests.storage import (
+    AssociateQosSpec,
+    DeleteQosSpec,
+    DisassociateQosSpec,
+    ListQosSpecs,
+    ListVolumeTypes,
+    SetQosSpec,
+)
 
 _IOPS, _BYTES = _KEYS = ("total_iops_sec", "total_bytes_sec")
 _ONE: Final = "/{qos_spec}"

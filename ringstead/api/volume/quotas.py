@@ -10,11 +10,9 @@ from ringstead.api.core.cloud import (
     gibibytes,
 )
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.service.quotas import SetQuota, ShowQuota
-from scheduler.service.volume_backups import ListVolumeBackups
-from scheduler.service.volumes import (
-    ListVolumes,
-)
+from scheduler.requests.backups import ListVolumeBackups
+from scheduler.requests.projects import SetQuota, ShowQuota
+from scheduler.requests.volumes import ListVolumes
 
 _FIXED: Final = dict.fromkeys(("snapshots", "per_volume_gigabytes", "backups", "backup_gigabytes", "groups"), -1)
 _LIMITS: Final = {

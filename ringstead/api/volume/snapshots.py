@@ -26,14 +26,8 @@ from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import (
     SnapshotRecord,
 )
-from scheduler.service.volumes import (
-    DeleteVolumeSnapshot,
-    ListVolumes,
-    SetVolumeSnapshot,
-    ShowVolume,
-    SnapshotVolume,
-    VolumeDetails,
-)
+from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.requests.volumes import DeleteVolumeSnapshot, ListVolumes, SetVolumeSnapshot, ShowVolume, SnapshotVolume
 
 routes = Routes("/snapshots")
 

@@ -14,9 +14,10 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, since
-from scheduler.service.hosts import ListHosts
-from scheduler.service.volume_types import ListVolumeTypes, VolumeTypeDetails
-from scheduler.service.volumes import ListVolumes, VolumeDetails
+from scheduler.requests.answers.storage import VolumeDetails, VolumeTypeDetails
+from scheduler.requests.hosts import ListHosts
+from scheduler.requests.storage import ListVolumeTypes
+from scheduler.requests.volumes import ListVolumes
 
 DEFAULT_TYPE: Final = "__DEFAULT__"
 """Name and ID of the type of volumes that may lie on any storage. In Cinder every volume has a type."""

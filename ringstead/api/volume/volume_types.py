@@ -7,7 +7,7 @@ from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.storage import BACKEND, DEFAULT_TYPE, find_type
-from scheduler.service.volume_types import DeleteVolumeType, SetVolumeType
+from scheduler.requests.storage import DeleteVolumeType, SetVolumeType
 
 routes = Routes("/types")
 

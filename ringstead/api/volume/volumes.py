@@ -37,6 +37,7 @@ from ringstead.api.volume.forms import (
     since,
 )
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, stored_type
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.image_catalog import image_metadata
 from scheduler.lifecycle.labels import Labels
@@ -46,17 +47,9 @@ from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import (
     VolumeRecord,
 )
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.tasks import WaitForTask
-from scheduler.service.volumes import (
-    CreateVolume,
-    DeleteVolume,
-    ListVolumes,
-    SetVolume,
-    ShowVolume,
-    VolumeDetails,
-    VolumeWork,
-)
+from scheduler.requests.answers.storage import VolumeDetails, VolumeWork
+from scheduler.requests.tasks import WaitForTask
+from scheduler.requests.volumes import CreateVolume, DeleteVolume, ListVolumes, SetVolume, ShowVolume
 
 HOLD_S_MAX: Final = 10.0
 _STATUS_OF_TASK: Final = {

@@ -41,8 +41,7 @@ def adopt(
     With a server's name in the place of POOL, that server switches to VM, such as a copy that another tool has restored.
     `ringstead reconcile` lists what is in the pools.
     """
-    from scheduler.service.adoption import AdoptVm
-    from scheduler.service.servers import AdoptServer
+    from scheduler.requests.servers import AdoptServer, AdoptVm
 
     controller = Controller(data, config)
     if any(more.values()) or _means_pool(controller, where, project):
@@ -58,8 +57,8 @@ def adopt(
 
 def _means_pool(controller: Controller, where: str, project: str) -> bool:
     """Which of the command's two forms is meant. A server comes before a pool of its name."""
-    from scheduler.service.pools import ListPools
-    from scheduler.service.servers import ListServers
+    from scheduler.requests.pools import ListPools
+    from scheduler.requests.servers import ListServers
 
     if not any(where in (pool["name"], pool["id"]) for pool in controller.send(ListPools())["pools"]):
         return False
@@ -74,7 +73,7 @@ def _means_pool(controller: Controller, where: str, project: str) -> bool:
 @cloud_command
 def disown(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Stop managing a server and its volumes. The VM keeps running, and nothing is deleted."""
-    from scheduler.service.adoption import DisownServer
+    from scheduler.requests.servers import DisownServer
 
     controller = Controller(data, config)
     answer = controller.send(DisownServer(**wanted))

@@ -140,7 +140,7 @@ class _Recovery:
         return self._rows
 
     def _begin(self, found: Found) -> None:
-        from scheduler.service.backups import RecoverBackup
+        from scheduler.requests.backups import RecoverBackup
 
         if found.record is None or found.problem or self._dry_run:
             self._end(found, found.state, found.problem)

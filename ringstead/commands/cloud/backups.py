@@ -35,7 +35,7 @@ from ringstead.settings.sizes import short_size_text
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
-    from scheduler.service.service import Request
+    from scheduler.requests.base import Request
 
 _RESTORE_OPTIONS: Final = {
     "new_server": {"zone", "network", "stopped"},
@@ -96,7 +96,7 @@ backup.add_command(recover)
 @cloud_command
 def create(name: str | None, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Back up SERVER with its volumes, while it runs."""
-    from scheduler.service.backups import CreateBackup
+    from scheduler.requests.backups import CreateBackup
 
     controller = Controller(data, config)
     answer = controller.send(CreateBackup(name or "", id=str(uuid.uuid4()), **given(**wanted)))
@@ -198,7 +198,7 @@ def status(age_s_max: int | None, project: str | None, data: Path, config: Path 
 @cloud_command
 def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Check every block of a backup against its checksum."""
-    from scheduler.service.backups import VerifyBackup
+    from scheduler.requests.backups import VerifyBackup
 
     controller = Controller(data, config)
     finish(controller, controller.send(VerifyBackup(**wanted)), "backup", wait=wait, as_json=as_json)
@@ -243,7 +243,7 @@ def restore(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted
 
 def _restore_request(target: str, wanted: Mapping[str, Any]) -> Request[Any]:
     """`target` is a key of `_RESTORE_OPTIONS`."""
-    from scheduler.service.backups import RestoreIntoServer, RestoreIntoVolume, RestoreNewServer, RestoreNewVolume
+    from scheduler.requests.backups import RestoreIntoServer, RestoreIntoVolume, RestoreNewServer, RestoreNewVolume
 
     which = (wanted["name"], wanted["project"], wanted[target])
     options = given(**{option: wanted[option] for option in _RESTORE_OPTIONS[target]})
@@ -262,7 +262,7 @@ def _restore_request(target: str, wanted: Mapping[str, Any]) -> Request[Any]:
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Delete a backup. No other backup depends on it."""
-    from scheduler.service.backups import DeleteBackup
+    from scheduler.requests.backups import DeleteBackup
 
     controller = Controller(data, config)
     answer = controller.send(DeleteBackup(**which))
@@ -274,7 +274,7 @@ def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: 
 @cloud_command
 def scan(data: Path, config: Path | None, as_json: bool) -> None:
     """Find backups that the controller's database has lost. It searches the object store."""
-    from scheduler.service.backups import ScanBackups
+    from scheduler.requests.backups import ScanBackups
 
     answer = Controller(data, config).send(ScanBackups())
     say(answer, f"backups found and recorded: {len(answer['backups'])}", as_json=as_json)
@@ -331,7 +331,7 @@ def _summary(found: dict[str, Any]) -> str:
 @_schedule_options
 def schedule_create(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a schedule. Its first backups begin at once."""
-    from scheduler.service.backups import CreateSchedule
+    from scheduler.requests.backups import CreateSchedule
 
     answer = Controller(data, config).send(CreateSchedule(name, project, _settings(wanted)))
     say(answer, _summary(answer["schedule"]), as_json=as_json)
@@ -341,7 +341,7 @@ def schedule_create(name: str, project: str, data: Path, config: Path | None, as
 @_schedule_options
 def schedule_set(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Change a schedule. --server, --volume and --tag each replace their list; an empty value empties it."""
-    from scheduler.service.backups import SetSchedule
+    from scheduler.requests.backups import SetSchedule
 
     answer = Controller(data, config).send(SetSchedule(name, project, _settings(wanted)))
     say(answer, _summary(answer["schedule"]), as_json=as_json)
@@ -377,7 +377,7 @@ def schedule_list(project: str | None, data: Path, config: Path | None, as_json:
 @cloud_command
 def schedule_delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Delete a schedule. Its backups stay."""
-    from scheduler.service.backups import DeleteSchedule
+    from scheduler.requests.backups import DeleteSchedule
 
     answer = Controller(data, config).send(DeleteSchedule(**which))
     say(answer, f"backup schedule {which['name']} is deleted; its backups stay", as_json=as_json)

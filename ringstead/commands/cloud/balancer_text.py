@@ -14,7 +14,7 @@ from ringstead.settings.sizes import decimal_size_text
 
 if TYPE_CHECKING:
     from scheduler.records.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
-    from scheduler.service.balancers import BalancerDetails
+    from scheduler.requests.answers.networks import BalancerDetails
 
 WIDTH: Final = 80
 PORTS_LISTED_MAX: Final = 3

@@ -27,8 +27,8 @@ from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMonitor, PoolSettings
-    from scheduler.service.balancers import BalancerDetails
-    from scheduler.service.service import InProject
+    from scheduler.requests.answers.networks import BalancerDetails
+    from scheduler.requests.base import InProject
 
 ACTIVE_S_MAX: Final = 60.0
 POLL_S: Final = 0.5
@@ -192,14 +192,14 @@ def _new_listener(options: dict[str, Any]) -> NewListener:
 
 
 def _show(controller: Controller, name: str, project: str) -> BalancerDetails:
-    from scheduler.service.balancers import ShowBalancer
+    from scheduler.requests.balancers import ShowBalancer
 
     return controller.call(ShowBalancer(name, project))
 
 
 def _as_json(details: BalancerDetails) -> dict[str, Any]:
     from ringstead.services.controller import wire
-    from scheduler.service.balancers import ShowBalancer
+    from scheduler.requests.balancers import ShowBalancer
 
     encoded = wire.encode_answer(ShowBalancer(""), details)
     parts = encoded.pop("configuration")
@@ -208,7 +208,7 @@ def _as_json(details: BalancerDetails) -> dict[str, Any]:
 
 def _change(request: InProject[Any], options: dict[str, Any]) -> None:
     """Send a change, and print how the load balancer is afterwards."""
-    from scheduler.service.routers import UpdateFloatingIp
+    from scheduler.requests.routers import UpdateFloatingIp
 
     controller = Controller(options["data"], options["config"])
     name = getattr(controller.call(request), "id", request.name)
@@ -258,7 +258,7 @@ def create(name: str, project: str, subnet: str, address: str | None, groups: tu
     A member without a port gets the listener's, or 80 behind a certificate.
     """
     from scheduler.networks.balancers.wanted import Vip
-    from scheduler.service.balancers import CreateBalancer
+    from scheduler.requests.balancers import CreateBalancer
 
     vip, listeners = Vip(subnet, address=address or ""), (_new_listener(options),)
     _change(CreateBalancer(name, project, vip, listeners, security_groups=_listed(groups) or ()), options)
@@ -269,7 +269,7 @@ def create(name: str, project: str, subnet: str, address: str | None, groups: tu
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List load balancers and their health."""
-    from scheduler.service.balancers import ListBalancers
+    from scheduler.requests.balancers import ListBalancers
 
     listed = Controller(data, config).call(ListBalancers(**given(project=project)))
     if as_json:
@@ -302,7 +302,7 @@ def set_(
 ) -> None:
     """Change a load balancer. You can set its name, state, floating address and security groups."""
     from scheduler.networks.balancers.wanted import Settings
-    from scheduler.service.balancers import UpdateBalancer
+    from scheduler.requests.balancers import UpdateBalancer
 
     _change(UpdateBalancer(name, project, Settings(new_name=new_name, enabled=enabled), _listed(groups)), options)
 
@@ -311,7 +311,7 @@ def set_(
 @_common
 def delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a load balancer with its listeners. Its servers stay."""
-    from scheduler.service.balancers import DeleteBalancer
+    from scheduler.requests.balancers import DeleteBalancer
 
     record = Controller(data, config).call(DeleteBalancer(name, project))
     say({"id": record.id, "name": record.name}, f"load balancer {record.name} is deleted", as_json=as_json)
@@ -322,7 +322,7 @@ def delete(name: str, project: str, data: Path, config: Path | None, as_json: bo
 @_common
 def add_listener(name: str, project: str, **options: Any) -> None:
     """Listen on another port, with members of its own."""
-    from scheduler.service.balancers import AddListener
+    from scheduler.requests.balancers import AddListener
 
     _change(AddListener(name, project, _new_listener(options)), options)
 
@@ -334,7 +334,7 @@ def add_listener(name: str, project: str, **options: Any) -> None:
 @click.argument("port")
 def set_listener(name: str, project: str, port: str, **options: Any) -> None:
     """Change a listener's certificates, clients or limits. PORT may be 53/udp."""
-    from scheduler.service.balancers import UpdateListener
+    from scheduler.requests.balancers import UpdateListener
 
     _change(UpdateListener(name, project, port, _listener_settings(options)), options)
 
@@ -344,7 +344,7 @@ def set_listener(name: str, project: str, port: str, **options: Any) -> None:
 @click.argument("port")
 def remove_listener(name: str, project: str, port: str, **options: Any) -> None:
     """Remove a listener. Its members are removed too, unless another listener has them."""
-    from scheduler.service.balancers import RemoveListener
+    from scheduler.requests.balancers import RemoveListener
 
     _change(RemoveListener(name, project, port, with_pool=True), options)
 
@@ -355,7 +355,7 @@ def remove_listener(name: str, project: str, port: str, **options: Any) -> None:
 @_common
 def set_pool(name: str, project: str, listener: str | None, **options: Any) -> None:
     """Change how a listener chooses among its members."""
-    from scheduler.service.balancers import UpdateMemberPool
+    from scheduler.requests.balancers import UpdateMemberPool
 
     _change(UpdateMemberPool(name, project, listener or "", _pool_settings(options)), options)
 
@@ -366,7 +366,7 @@ def set_pool(name: str, project: str, listener: str | None, **options: Any) -> N
 @_common
 def set_check(name: str, project: str, listener: str | None, **options: Any) -> None:
     """Replace or remove the health check of a listener's members."""
-    from scheduler.service.balancers import AddMonitor, RemoveMonitor
+    from scheduler.requests.balancers import AddMonitor, RemoveMonitor
 
     if not options["check"]:
         raise UsageError("name the new health check with --check")
@@ -385,7 +385,7 @@ def set_check(name: str, project: str, listener: str | None, **options: Any) -> 
 def add_member(name: str, project: str, members: tuple[str, ...], listener: str | None, **options: Any) -> None:
     """Add servers or addresses as members. Without a port, they use the port of the other members."""
     from scheduler.networks.balancers.wanted import MemberSettings, NewMember
-    from scheduler.service.balancers import AddMembers
+    from scheduler.requests.balancers import AddMembers
 
     settings = MemberSettings(weight=options["weight"], backup=options["backup"])
     wanted = tuple(NewMember.parse(each, settings) for each in members)
@@ -401,7 +401,7 @@ def add_member(name: str, project: str, members: tuple[str, ...], listener: str 
 def set_member(name: str, project: str, member: str, listener: str | None, **options: Any) -> None:
     """Change a member, which is named as `show` lists it."""
     from scheduler.networks.balancers.wanted import MemberSettings
-    from scheduler.service.balancers import UpdateMember
+    from scheduler.requests.balancers import UpdateMember
 
     settings = MemberSettings(weight=options["weight"], backup=options["backup"], enabled=options["enabled"])
     _change(UpdateMember(name, project, member, listener or "", settings), options)
@@ -413,6 +413,6 @@ def set_member(name: str, project: str, member: str, listener: str | None, **opt
 @click.argument("member")
 def remove_member(name: str, project: str, member: str, listener: str | None, **options: Any) -> None:
     """Remove a member, which is named as `show` lists it."""
-    from scheduler.service.balancers import RemoveMember
+    from scheduler.requests.balancers import RemoveMember
 
     _change(RemoveMember(name, project, member, listener or ""), options)

@@ -114,8 +114,8 @@ def nic() -> None:
 @cloud_command
 def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Add a NIC. Configure its address in the guest afterwards."""
-    from scheduler.service.networks import AddCard
-    from scheduler.service.servers import ShowServer
+    from scheduler.requests.networks import AddCard
+    from scheduler.requests.servers import ShowServer
 
     controller = Controller(data, config)
     answer = controller.send(AddCard(card=new_card(parse_card(network)), **wanted))
@@ -133,7 +133,7 @@ def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool
 @cloud_command
 def remove(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Remove a NIC and free its addresses. Name it by its network, address or MAC."""
-    from scheduler.service.networks import RemoveCard
+    from scheduler.requests.networks import RemoveCard
 
     controller = Controller(data, config)
     finish(controller, controller.send(RemoveCard(**which)), "server", wait=wait, as_json=as_json)

@@ -55,7 +55,7 @@ def add(
     Name one PKCS#12 file, or PEM files with the certificate, its key and its chain in any order.
     """
     from scheduler.networks.balancers.certificates import FILE_BYTES_MAX
-    from scheduler.service.certificates import CreateCertificate
+    from scheduler.requests.certificates import CreateCertificate
 
     content = b"\n".join(each.read(FILE_BYTES_MAX + 1) for each in files)[: FILE_BYTES_MAX + 1]
     passphrase = passphrase_file.readline(1024).rstrip("\r\n") if passphrase_file else ""
@@ -68,7 +68,7 @@ def add(
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List certificates, when they expire, and who uses them."""
-    from scheduler.service.certificates import ListCertificates
+    from scheduler.requests.certificates import ListCertificates
 
     listed = Controller(data, config).call(ListCertificates(**given(project=project)))
     if as_json:
@@ -87,7 +87,7 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @cloud_command
 def delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a certificate that no listener uses."""
-    from scheduler.service.certificates import DeleteCertificate
+    from scheduler.requests.certificates import DeleteCertificate
 
     record = Controller(data, config).call(DeleteCertificate(name, project))
     say(asdict(record), f"certificate {record.name} is deleted", as_json=as_json)

@@ -23,7 +23,7 @@ from ringstead.commands.cloud.hardware import hardware_options, take_hardware
 from ringstead.commands.options import ImportedChoice
 
 if TYPE_CHECKING:
-    from scheduler.service.service import Request
+    from scheduler.requests.base import Request
 
 
 def firmware_option(function: F) -> F:
@@ -69,7 +69,7 @@ def _run(request: Request[Any], data: Path, config: Path | None, as_json: bool, 
 @_of_server
 def resize(name: str, project: str, flavor: str | None, disk_bytes: int | None, **options: Any) -> None:
     """Change a server's flavor, or grow its root disk. A running server is shut down and started again."""
-    from scheduler.service.changes import ResizeServer
+    from scheduler.requests.server_changes import ResizeServer
 
     _run(ResizeServer(name, project, **given(flavor=flavor), disk_bytes=disk_size(disk_bytes)), **options)
 
@@ -79,7 +79,7 @@ def resize(name: str, project: str, flavor: str | None, disk_bytes: int | None, 
 @click.argument("new_name")
 def rename(name: str, project: str, new_name: str, **options: Any) -> None:
     """Rename a server. Its guest keeps its host name."""
-    from scheduler.service.changes import RenameServer
+    from scheduler.requests.server_changes import RenameServer
 
     _run(RenameServer(name, project, new_name), **options)
 
@@ -92,7 +92,7 @@ def rename(name: str, project: str, new_name: str, **options: Any) -> None:
 def rebuild(name: str, project: str, image: str | None, firmware: str | None, **options: Any) -> None:
     """Reinstall a server. Everything on its root disk is lost; addresses, volumes, keys and user data stay."""
     from scheduler.records.types import Firmware
-    from scheduler.service.changes import RebuildServer
+    from scheduler.requests.server_changes import RebuildServer
 
     first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)
     _run(RebuildServer(name, project, image or "", first_boot, Firmware(firmware or "")), **options)
@@ -104,7 +104,7 @@ def rebuild(name: str, project: str, image: str | None, firmware: str | None, **
 @_of_server
 def rescue(name: str, project: str, image: str | None, **options: Any) -> None:
     """Boot a server from a rescue system. Its own disks are attached for repair."""
-    from scheduler.service.changes import RescueServer
+    from scheduler.requests.server_changes import RescueServer
 
     first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)
     _run(RescueServer(name, project, image or "", first_boot), **options)
@@ -114,7 +114,7 @@ def rescue(name: str, project: str, image: str | None, **options: Any) -> None:
 @_of_server
 def unrescue(name: str, project: str, **options: Any) -> None:
     """End a rescue: the server boots from its own disk again."""
-    from scheduler.service.changes import UnrescueServer
+    from scheduler.requests.server_changes import UnrescueServer
 
     _run(UnrescueServer(name, project), **options)
 
@@ -127,8 +127,7 @@ _drivers_option = click.option("--drivers", is_flag=True, help="The second CD dr
 @_of_server
 def eject(name: str, project: str, drivers: bool = False, **options: Any) -> None:
     """Take an ISO out of a server's CD drive."""
-    from scheduler.service.changes import EjectIso
-    from scheduler.service.hardware import ChangeCd
+    from scheduler.requests.server_changes import ChangeCd, EjectIso
 
     _run(ChangeCd(name, project, drivers=True) if drivers else EjectIso(name, project), **options)
 
@@ -139,7 +138,7 @@ def eject(name: str, project: str, drivers: bool = False, **options: Any) -> Non
 @click.argument("image")
 def insert(name: str, project: str, image: str, drivers: bool, **options: Any) -> None:
     """Put an ISO into a server's CD drive, in place of what is in it."""
-    from scheduler.service.hardware import ChangeCd
+    from scheduler.requests.server_changes import ChangeCd
 
     if not image:
         raise click.BadParameter("name an ISO", param_hint="IMAGE")
@@ -154,7 +153,7 @@ def hardware(name: str, project: str, **options: Any) -> None:
 
     `--machine-type latest` gives it the newest machine type that all hosts have, and the I/O settings of new servers.
     """
-    from scheduler.service.hardware import ChangeHardware
+    from scheduler.requests.server_changes import ChangeHardware
 
     wanted = take_hardware(options)
     _run(ChangeHardware(name, project, wanted), **options)

@@ -25,7 +25,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast, overload
 
 import click
 
@@ -40,7 +40,7 @@ from ringstead.settings.sizes import short_size_text
 from scheduler.errors import RequestError
 
 if TYPE_CHECKING:
-    from scheduler.service.service import Request
+    from scheduler.requests.base import Request
 
 __getattr__ = renamed_in(__name__)
 
@@ -78,13 +78,19 @@ class Controller:
         self._config = config
         self._path: Path | None = None
 
-    def send(self, request: Request[Any]) -> dict[str, Any]:
+    @overload
+    def send(self, request: Request[Any]) -> dict[str, Any]: ...
+    @overload
+    def send(self, request: Request[A], *, typed: Literal[True]) -> A: ...
+    def send(self, request: Request[A], *, typed: bool = False) -> dict[str, Any] | A:
         """The answer as the JSON that `--json` prints. Raises RingsteadError with what the controller refuses.
 
         A controller of an earlier release gets the old message, if one says all that the request says.
         """
         from ringstead.services.controller import wire
 
+        if typed:
+            return self.call(request)
         try:
             return self.ask(wire.OPERATION, **wire.encode_request(request))
         except OldController:

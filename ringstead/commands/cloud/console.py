@@ -41,8 +41,8 @@ def console(
     The pool's password is not needed. With --json or in a pipe, and without --port and --url, it only prints the
     console's address in the pool.
     """
-    from scheduler.service.consoles import CreateConsoleToken
-    from scheduler.service.servers import FindConsole
+    from scheduler.requests.guests import CreateConsoleToken
+    from scheduler.requests.servers import FindConsole
 
     if only_url and port is not None:
         raise UsageError("give --port or --url, not both")
@@ -102,7 +102,7 @@ def _attach(name: str, url: str) -> None:
 @cloud_command
 def log(name: str, lines: int | None, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Print a server's serial console output. It shows the last 256 KiB, as plain text."""
-    from scheduler.service.consoles import ShowConsoleLog
+    from scheduler.requests.guests import ShowConsoleLog
 
     text = Controller(data, config).call(ShowConsoleLog(name, project, lines))
     if text or as_json:

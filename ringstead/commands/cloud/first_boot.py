@@ -154,7 +154,7 @@ def create(
     as_json: bool,
 ) -> None:
     """Store a public key as NAME, for `server create --ssh-key NAME`."""
-    from scheduler.service.key_pairs import CreateKeyPair
+    from scheduler.requests.guests import CreateKeyPair
 
     if public_key is not None and private_key is None:
         line = _keys_in(public_key)
@@ -208,7 +208,7 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @cloud_command
 def show(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Print a key pair's public key."""
-    from scheduler.service.key_pairs import ShowKeyPair
+    from scheduler.requests.guests import ShowKeyPair
 
     pair = Controller(data, config).send(ShowKeyPair(name, project))["keypair"]
     say(pair, pair["public_key"], as_json=as_json)
@@ -220,7 +220,7 @@ def show(name: str, project: str, data: Path, config: Path | None, as_json: bool
 @cloud_command
 def delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a key pair. Servers that were given the key keep it."""
-    from scheduler.service.key_pairs import DeleteKeyPair
+    from scheduler.requests.guests import DeleteKeyPair
 
     answer = Controller(data, config).send(DeleteKeyPair(name, project))
     say(answer, f"key pair {name} is deleted", as_json=as_json)

@@ -21,9 +21,10 @@ from ringstead.one_machine.layout import DataDirectory, Shape, is_simulated, loa
 from scheduler.drivers.replication import COPIES, RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.drivers.table import is_own_nodes
-from scheduler.service.hosts import DisableHost, ListHosts
-from scheduler.service.pools import ListPools, PoolDetails, RemovePool
-from scheduler.service.storage import AddStorage
+from scheduler.requests.answers.pools import PoolDetails
+from scheduler.requests.hosts import DisableHost, ListHosts
+from scheduler.requests.pools import ListPools, RemovePool
+from scheduler.requests.storage import AddStorage
 from storage_node.device.files.old_format import format_of
 from storage_node.errors import DeviceError
 

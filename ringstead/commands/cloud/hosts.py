@@ -31,7 +31,7 @@ from ringstead.settings.sizes import short_size_text
 
 if TYPE_CHECKING:
     from scheduler.records.bmcs import BmcRecord
-    from scheduler.service.fencing import SetHostBmc
+    from scheduler.requests.hosts import SetHostBmc
 
 BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
 
@@ -64,7 +64,7 @@ host.add_command(host_stats)
 @cloud_command
 def host_set(name: str, vcpu_ratio: float | None, data: Path, config: Path | None, as_json: bool, **bmc: Any) -> None:
     """Set a host's vCPU ratio and fencing. A BMC's login is tested before it is stored."""
-    from scheduler.service.hosts import SetHost
+    from scheduler.requests.hosts import SetHost
 
     request = _bmc_request(name, **bmc)
     if request is None and vcpu_ratio is None:
@@ -93,7 +93,7 @@ def _bmc_request(
     fence_after: int | None,
 ) -> SetHostBmc | None:
     from scheduler.bmc.login import BmcAddress
-    from scheduler.service.fencing import SetHostBmc
+    from scheduler.requests.hosts import SetHostBmc
 
     verify = verify_setting((fingerprint,) if fingerprint else (), ca_file, insecure, system_ca)
     new_login = bmc_password or (bmc, bmc_user, bmc_password_file, verify) != (None,) * 4
@@ -125,7 +125,7 @@ def _fencing_text(bmc: BmcRecord | None) -> str:
 @cloud_command
 def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Show a host and its fencing. For a dead host, it shows how to recover servers that have a disk there."""
-    from scheduler.service.fencing import ShowHostFencing
+    from scheduler.requests.hosts import ShowHostFencing
 
     controller = Controller(data, config)
     fencing = controller.call(ShowHostFencing(name))
@@ -166,7 +166,7 @@ def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: boo
 
     Never give --is-off for a host that may still run: two hosts would write to one disk.
     """
-    from scheduler.service.fencing import FenceHost
+    from scheduler.requests.hosts import FenceHost
 
     controller = Controller(data, config)
     if not is_off and not as_json:
@@ -213,7 +213,7 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
 
 def _host_switch(verb: str, help_text: str, done: str) -> None:
     def run(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-        from scheduler.service.hosts import DisableHost, EnableHost
+        from scheduler.requests.hosts import DisableHost, EnableHost
 
         answer = Controller(data, config).send(EnableHost(name) if verb == "enable" else DisableHost(name))
         if answer["warning"]:
@@ -239,7 +239,7 @@ def evacuate(name: str, data: Path, config: Path | None, as_json: bool, wait: bo
     A server with all its disks on the ring also restarts elsewhere if the host only does not answer. Copies of disks on
     the ring move too, if another host can take them.
     """
-    from scheduler.service.hosts import EvacuateHost
+    from scheduler.requests.hosts import EvacuateHost
 
     controller = Controller(data, config)
     report_drain(controller, controller.send(EvacuateHost(name)), f"host {name}", wait=wait, as_json=as_json)
@@ -255,7 +255,7 @@ def rebalance(zone: str | None, dry_run: bool, data: Path, config: Path | None, 
 
     Servers that asked for a zone stay in it; those with snapshots or in an affinity group stay where they are.
     """
-    from scheduler.service.hosts import Rebalance
+    from scheduler.requests.hosts import Rebalance
 
     controller = Controller(data, config)
     answer = controller.send(Rebalance(**given(zone=zone), dry_run=dry_run))

@@ -116,7 +116,7 @@ def _imported(controller: Controller, name: str, source: str) -> ImageRecord | N
     from scheduler.images.publishers import SOURCE
     from scheduler.lifecycle.operations import check_name
     from scheduler.records.types import ImageState
-    from scheduler.service.images import ListImages
+    from scheduler.requests.images import ListImages
 
     check_name("image", name)
     found = next((each for each in controller.call(ListImages()) if each.name == name and not each.project), None)
@@ -128,6 +128,6 @@ def _imported(controller: Controller, name: str, source: str) -> ImageRecord | N
 
 
 def _say_present(controller: Controller, image: ImageRecord, as_json: bool) -> None:
-    from scheduler.service.images import ShowImage
+    from scheduler.requests.images import ShowImage
 
     say(controller.send(ShowImage(image.id)), f"image {image.name} already exists", as_json=as_json)

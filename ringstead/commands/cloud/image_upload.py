@@ -33,7 +33,7 @@ from scheduler.images.scratch import scratch_folder as scratch_folder
 from scheduler.lifecycle.operations import check_name
 from scheduler.records.templates import DataDisk
 from scheduler.records.types import Firmware
-from scheduler.service.images import ListImages, RegisterImage
+from scheduler.requests.images import ListImages, RegisterImage
 
 
 @dataclass(frozen=True, slots=True)

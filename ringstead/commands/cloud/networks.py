@@ -152,7 +152,7 @@ def create(
     """Create a network."""
     from scheduler.lifecycle.networking.subnets import NewNetwork
     from scheduler.records.networks import Protection
-    from scheduler.service.networks import CreateNetwork
+    from scheduler.requests.networks import CreateNetwork
 
     if cidr is None and (wanted["gateway"] is not None or wanted["range"] or wanted["dns"]):
         raise UsageError("--gateway, --range and --dns describe a subnet: give --subnet too")
@@ -175,7 +175,7 @@ def create(
 @cloud_command
 def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Create a network's VLAN in pools that were added later."""
-    from scheduler.service.networks import ExtendNetwork
+    from scheduler.requests.networks import ExtendNetwork
 
     controller = Controller(data, config)
     finish(controller, controller.send(ExtendNetwork(**which)), "network", wait=wait, as_json=as_json)
@@ -255,7 +255,7 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Delete an unused network with its subnets. Its VLAN is deleted too, if Ringstead created it."""
-    from scheduler.service.networks import DeleteNetwork
+    from scheduler.requests.networks import DeleteNetwork
 
     controller = Controller(data, config)
     answer = controller.send(DeleteNetwork(**which))
@@ -279,7 +279,7 @@ def subnet_create(
     name: str, project: str, network: str, cidr: str, data: Path, config: Path | None, as_json: bool, **wanted: Any
 ) -> None:
     """Create an IPv4 or IPv6 subnet, such as 10.0.0.0/24."""
-    from scheduler.service.networks import CreateSubnet
+    from scheduler.requests.networks import CreateSubnet
 
     answer = Controller(data, config).send(CreateSubnet(name, project, network, _new_subnet(cidr, wanted)))
     made = answer["subnet"]
@@ -298,7 +298,7 @@ def subnet_create(
 def subnet_set(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Switch DHCP on or off, or replace a subnet's DNS servers or routes."""
     from scheduler.lifecycle.networking.subnets import SubnetChange
-    from scheduler.service.networks import UpdateSubnet
+    from scheduler.requests.networks import UpdateSubnet
 
     if any(wanted[key] and wanted[f"no_{key}"] for key in ("dns", "routes")):
         raise UsageError("--no-dns cannot be combined with --dns, nor --no-routes with --route")
@@ -336,6 +336,6 @@ def subnet_list(project: str | None, data: Path, config: Path | None, as_json: b
 @cloud_command
 def subnet_delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Delete an unused subnet."""
-    from scheduler.service.networks import DeleteSubnet
+    from scheduler.requests.networks import DeleteSubnet
 
     say(Controller(data, config).send(DeleteSubnet(**which)), f"subnet {which['name']} is deleted", as_json=as_json)

@@ -26,7 +26,7 @@ from ringstead.commands.cloud.client import Controller, cloud_command, show_pair
 @cloud_command
 def node_ports(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Show or set what guests reach on the nodes. This applies to routers and load balancers on libvirt hosts."""
-    from scheduler.service.node_ports import SetNodePorts, ShowNodePorts
+    from scheduler.requests.ports import SetNodePorts, ShowNodePorts
 
     request = SetNodePorts(**wanted)
     found = Controller(data, config).call(ShowNodePorts() if request == SetNodePorts() else request)

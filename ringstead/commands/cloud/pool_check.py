@@ -27,7 +27,7 @@ from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
     from scheduler.drivers.checks import Finding
-    from scheduler.service.pool_check import ExerciseProgress
+    from scheduler.requests.answers.pools import ExerciseProgress
 
 EXIT_FAILURES: Final = 3
 _COLOURS: Final = {"ok": "green", "warning": "yellow", "failure": "red", "skipped": None}
@@ -62,7 +62,7 @@ def pool_check(
 
     Exit codes: 0 nothing failed, 3 something failed, 1 the check could not run.
     """
-    from scheduler.service.pool_check import CheckPool, ExercisePool
+    from scheduler.requests.pools import CheckPool, ExercisePool
 
     if (image or sr) and not exercise:
         raise UsageError("--image and --sr need --exercise")
@@ -95,7 +95,7 @@ def pool_check(
 
 def _follow(controller: Controller, progress: ExerciseProgress, screen: _Screen) -> None:
     """Until it has ended. Ctrl-C stops its steps, and is raised after the removal; a second one does not wait for that."""
-    from scheduler.service.pool_check import WatchExercise
+    from scheduler.requests.pools import WatchExercise
 
     before, stop, step, since = len(screen.findings), False, "", time.monotonic()
     while not progress.ended:

@@ -87,7 +87,7 @@ def pool_add(
     of this cluster's compute nodes, and takes neither.
     """
     from scheduler.drivers.table import is_own_nodes
-    from scheduler.service.pools import AddPool
+    from scheduler.requests.pools import AddPool
 
     verify = verify_setting(pins, ca_file, insecure) or "system"
     if is_own_nodes(url):
@@ -164,7 +164,7 @@ def pool_set(
 
     A new login is tried first, and stored only if the same pool accepts it. What is not given stays as it is.
     """
-    from scheduler.service.pools import SetPool
+    from scheduler.requests.pools import SetPool
 
     networks = {}
     for pair in pairs:
@@ -190,7 +190,7 @@ def pool_set(
 @cloud_command
 def pool_remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Remove a pool that holds nothing of this cluster. Its other VMs are not touched."""
-    from scheduler.service.pools import RemovePool
+    from scheduler.requests.pools import RemovePool
 
     answer = Controller(data, config).send(RemovePool(name))
     say(answer, f"pool {name} is removed", as_json=as_json)
@@ -205,7 +205,7 @@ def reconcile(fix: bool, data: Path, config: Path | None, as_json: bool) -> None
     Each difference is seen twice, a moment apart, before it is reported. What is not this cluster's is listed as
     foreign and never touched, copies of its servers included. Exit code 1 if differences are left.
     """
-    from scheduler.service.pools import Reconcile
+    from scheduler.requests.pools import Reconcile
 
     answer = Controller(data, config).send(Reconcile(fix))
     found = answer["differences"]

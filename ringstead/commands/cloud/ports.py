@@ -123,7 +123,7 @@ def _replacement(values: tuple[str, ...], none: bool, option: str) -> tuple[str,
 def set_(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Change a port's protection. PORT is its name or the id that `list` prints."""
     from scheduler.lifecycle.networking.port_security import WantedPair
-    from scheduler.service.ports import UpdatePort
+    from scheduler.requests.ports import UpdatePort
 
     addresses = _replacement(wanted["allowed_address"], wanted["no_allowed_address"], "allowed-address")
     changes = given(

@@ -91,7 +91,7 @@ def remove(name: str, data: Path, config: Path | None) -> None:
     has_cloud |= bool(Assignment.read(config.absolute().parent.parent if config else data).peers)
     clear_cloud = None
     if has_cloud:
-        from scheduler.service.projects import ClearProject
+        from scheduler.requests.projects import ClearProject
 
         clear = partial(Controller(data, beside).send, ClearProject(name))
         clear()  # refuses a project that has resources, before its deletion begins

@@ -24,7 +24,7 @@ from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
-    from scheduler.service.qos_policies import Limit
+    from scheduler.requests.qos_policies import Limit
 
 _KILOBITS: Final = {"G": 1_000_000, "M": 1_000, "k": 1}
 _DIRECTIONS: Final = ("egress", "ingress")
@@ -63,7 +63,7 @@ def _policy_options(function: Any) -> Any:
 def _limits(options: dict[str, Any]) -> tuple[Limit, ...]:
     """Removes them from the options."""
     from scheduler.records.networks import Direction
-    from scheduler.service.qos_policies import Limit
+    from scheduler.requests.qos_policies import Limit
 
     return tuple(Limit(Direction(each), *limit) for each in _DIRECTIONS if (limit := options.pop(each)))
 
@@ -95,7 +95,7 @@ def qos() -> None:
 @cloud_command
 def create(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a QoS policy."""
-    from scheduler.service.qos_policies import CreateQosPolicy
+    from scheduler.requests.qos_policies import CreateQosPolicy
 
     limits = tuple(each for each in _limits(wanted) if each.rate_kbps)
     _say_policy(
@@ -110,7 +110,7 @@ def create(name: str, project: str, data: Path, config: Path | None, as_json: bo
 @cloud_command
 def set_(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Change a QoS policy, for all ports that have it."""
-    from scheduler.service.qos_policies import UpdateQosPolicy
+    from scheduler.requests.qos_policies import UpdateQosPolicy
 
     limits = _limits(wanted)
     request = UpdateQosPolicy(name, project, limits=limits, **given(**wanted))
@@ -148,8 +148,8 @@ def _target_options(function: Any) -> Any:
 
 
 def _put(controller: Controller, policy: str, as_json: bool, project: str, network: str, port: str) -> None:
-    from scheduler.service.networks import UpdateNetwork
-    from scheduler.service.ports import UpdatePort
+    from scheduler.requests.networks import UpdateNetwork
+    from scheduler.requests.ports import UpdatePort
 
     if bool(network) == bool(port):
         raise UsageError("give either --network or --port")
@@ -186,7 +186,7 @@ def detach(data: Path, config: Path | None, as_json: bool, **target: Any) -> Non
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Delete an unused QoS policy."""
-    from scheduler.service.qos_policies import DeleteQosPolicy
+    from scheduler.requests.qos_policies import DeleteQosPolicy
 
     deleted = Controller(data, config).send(DeleteQosPolicy(**which))["answer"]
     say({"qos_policy": deleted}, f"QoS policy {which['name']} is deleted", as_json=as_json)

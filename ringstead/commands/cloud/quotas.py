@@ -50,8 +50,7 @@ def quota(
     **networking: int | None,
 ) -> None:
     """Show a project's quotas and usage. With options, set the quotas."""
-    from scheduler.service.network_quotas import SetNetworkQuota, ShowNetworkQuota
-    from scheduler.service.quotas import SetQuota, ShowQuota
+    from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota, ShowQuota
 
     wanted = {
         "servers": servers,

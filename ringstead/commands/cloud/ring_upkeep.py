@@ -18,7 +18,7 @@ from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
 
 if TYPE_CHECKING:
-    from scheduler.service.ring_upkeep import Replacement, RingUpkeep
+    from scheduler.requests.answers.storage import Replacement, RingUpkeep
 
 _server_option = click.option("--server", "is_server", is_flag=True, help="NAME is a server: take all its disks.")
 
@@ -32,7 +32,7 @@ def ring() -> None:
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool) -> None:
     """Show the ring's settings, and the copies that are moving."""
-    from scheduler.service.ring_upkeep import ShowRingUpkeep
+    from scheduler.requests.storage import ShowRingUpkeep
 
     _show(Controller(data, config).call(ShowRingUpkeep()), as_json)
 
@@ -59,7 +59,7 @@ def set_(
     as_json: bool,
 ) -> None:
     """Set the pace of repairs, scrubs and replacements."""
-    from scheduler.service.ring_upkeep import SetRingUpkeep
+    from scheduler.requests.storage import SetRingUpkeep
 
     rate = None if repair_rate is None else 0 if repair_rate == "unlimited" else max(1, round(parse_rate(repair_rate)))
     request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after)
@@ -103,7 +103,7 @@ def _line(each: Replacement) -> tuple[str, str]:
 @cloud_command
 def scrub(name: str, is_server: bool, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Compare the copies of a volume or a server now."""
-    from scheduler.service.ring_upkeep import ScrubRingDisks
+    from scheduler.requests.storage import ScrubRingDisks
 
     disks = Controller(data, config).call(ScrubRingDisks(name, project, is_server))
     text = f"scrubbing {', '.join(disks)}; `ringstead status` reports any damage that cannot be repaired"
@@ -123,7 +123,7 @@ def recover(
 
     That copy may lack recent writes. If one of the other hosts can come back, wait for it instead.
     """
-    from scheduler.service.ring_upkeep import RecoverRingDisks
+    from scheduler.requests.storage import RecoverRingDisks
 
     controller, request = Controller(data, config), RecoverRingDisks(name, project, is_server)
     plans = controller.call(request)

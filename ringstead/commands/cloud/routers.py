@@ -27,7 +27,7 @@ from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
-    from scheduler.service.service import Request
+    from scheduler.requests.base import Request
 
 
 def _state_text(thing: dict[str, Any]) -> str:
@@ -96,7 +96,7 @@ def router() -> None:
 @cloud_command
 def create(external: str | None, image: str | None, flavor: str | None, **arguments: Any) -> None:
     """Create a router. A router VM is also a server of the same name."""
-    from scheduler.service.routers import CreateRouter
+    from scheduler.requests.routers import CreateRouter
 
     _work(CreateRouter, external=external or "", image=image or "", flavor=flavor or "", **arguments)
 
@@ -127,7 +127,7 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @cloud_command
 def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show a router's addresses and routes, and where it runs."""
-    from scheduler.service.routers import ShowRouter
+    from scheduler.requests.routers import ShowRouter
 
     answer = Controller(data, config).send(ShowRouter(name, project or ""))
     if as_json:
@@ -173,7 +173,8 @@ def set_(
 ) -> None:
     """Rename a router, or change its external gateway."""
     from scheduler.networks.ports import WantedAddress
-    from scheduler.service.routers import Gateway, ShowRouter, UpdateRouter
+    from scheduler.requests.answers.networks import Gateway
+    from scheduler.requests.routers import ShowRouter, UpdateRouter
 
     if external and no_external:
         raise UsageError("give --external or --no-external, not both")
@@ -197,7 +198,7 @@ def set_(
 @cloud_command
 def add_subnet(**arguments: Any) -> None:
     """Make a router the gateway of another subnet."""
-    from scheduler.service.routers import AddRouterSubnet
+    from scheduler.requests.routers import AddRouterSubnet
 
     _work(AddRouterSubnet, **arguments)
 
@@ -210,7 +211,7 @@ def add_subnet(**arguments: Any) -> None:
 @cloud_command
 def remove_subnet(**arguments: Any) -> None:
     """Disconnect a router from a subnet."""
-    from scheduler.service.routers import RemoveRouterSubnet
+    from scheduler.requests.routers import RemoveRouterSubnet
 
     _work(RemoveRouterSubnet, **arguments)
 
@@ -222,7 +223,7 @@ def remove_subnet(**arguments: Any) -> None:
 @cloud_command
 def add_port(**arguments: Any) -> None:
     """Connect a router through a port that has no server."""
-    from scheduler.service.host_routers import AddRouterPort
+    from scheduler.requests.routers import AddRouterPort
 
     _work(AddRouterPort, wait=False, **arguments)
 
@@ -234,7 +235,7 @@ def add_port(**arguments: Any) -> None:
 @cloud_command
 def remove_port(**arguments: Any) -> None:
     """Delete one of a router's ports."""
-    from scheduler.service.host_routers import RemoveRouterPort
+    from scheduler.requests.routers import RemoveRouterPort
 
     _work(RemoveRouterPort, wait=False, **arguments)
 
@@ -247,7 +248,7 @@ def remove_port(**arguments: Any) -> None:
 @cloud_command
 def add_route(destination: str, next_hop: str, **arguments: Any) -> None:
     """Add a static route. Packets for the CIDR DESTINATION go to NEXT_HOP, a machine on one of the router's subnets."""
-    from scheduler.service.host_routers import ChangeRoutes
+    from scheduler.requests.routers import ChangeRoutes
 
     _work(ChangeRoutes, wait=False, added=((destination, next_hop),), **arguments)
 
@@ -260,8 +261,7 @@ def add_route(destination: str, next_hop: str, **arguments: Any) -> None:
 def remove_route(destination: str, **arguments: Any) -> None:
     """Remove the static route to a CIDR."""
     from scheduler.networks.addresses import parse_cidr
-    from scheduler.service.host_routers import ChangeRoutes
-    from scheduler.service.routers import ShowRouter
+    from scheduler.requests.routers import ChangeRoutes, ShowRouter
 
     controller = Controller(arguments["data"], arguments["config"])
     router = controller.call(ShowRouter(arguments["name"], arguments["project"])).record
@@ -278,7 +278,7 @@ def remove_route(destination: str, **arguments: Any) -> None:
 @cloud_command
 def delete(**arguments: Any) -> None:
     """Delete a router with its ports. A router VM's server is deleted too."""
-    from scheduler.service.routers import DeleteRouter
+    from scheduler.requests.routers import DeleteRouter
 
     _work(DeleteRouter, **arguments)
 
@@ -297,7 +297,7 @@ def floating_create(
     network: str, address: str | None, project: str, data: Path, config: Path | None, as_json: bool
 ) -> None:
     """Reserve an address of an external network, and print it."""
-    from scheduler.service.routers import CreateFloatingIp
+    from scheduler.requests.routers import CreateFloatingIp
 
     answer = Controller(data, config).send(CreateFloatingIp(address or "", project, network))
     say(answer, answer["floating_ip"]["name"], as_json=as_json)
@@ -327,7 +327,7 @@ def floating_list(project: str | None, data: Path, config: Path | None, as_json:
 
 
 def _find_floating(controller: Controller, address: str, project: str | None) -> dict[str, Any]:
-    from scheduler.service.routers import ListFloatingIps
+    from scheduler.requests.routers import ListFloatingIps
 
     for each in controller.send(ListFloatingIps(project or ""))["floating_ips"]:
         if address in (each["name"], each["id"]):
@@ -381,7 +381,7 @@ def floating_show(address: str, project: str | None, data: Path, config: Path | 
 def forward(address: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Forward ports of an address to a server. PORTS is one port, or a range like 8000-8010."""
     from scheduler.lifecycle.networking.port_forwarding import Forwarding
-    from scheduler.service.host_routers import AddPortForwarding
+    from scheduler.requests.routers import AddPortForwarding
 
     controller = Controller(data, config)
     made = controller.call(AddPortForwarding(address, project, Forwarding(**given(**wanted))))
@@ -400,7 +400,7 @@ def unforward(
     address: str, protocol: str, ports: tuple[int, int], project: str, data: Path, config: Path | None, as_json: bool
 ) -> None:
     """Stop forwarding a port or a range. Its connections end."""
-    from scheduler.service.host_routers import RemovePortForwarding
+    from scheduler.requests.routers import RemovePortForwarding
 
     controller, named = Controller(data, config), f"{protocol} {_range_text(*ports)}"
     found = _find_floating(controller, address, project)
@@ -423,7 +423,7 @@ def attach(
     address: str, server: str | None, port: str | None, data: Path, config: Path | None, as_json: bool, **wanted: Any
 ) -> None:
     """Forward an address to a server. This takes it from the server that has it."""
-    from scheduler.service.routers import AttachFloatingIp, UpdateFloatingIp
+    from scheduler.requests.routers import AttachFloatingIp, UpdateFloatingIp
 
     if (server is None) == (not port):
         raise UsageError("name a server, or a port with --port")
@@ -439,7 +439,7 @@ def attach(
 @cloud_command
 def detach(address: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Stop forwarding an address or its ports. The project keeps it."""
-    from scheduler.service.routers import DetachFloatingIp
+    from scheduler.requests.routers import DetachFloatingIp
 
     say(Controller(data, config).send(DetachFloatingIp(address, project)), f"{address} is detached", as_json=as_json)
 
@@ -450,6 +450,6 @@ def detach(address: str, project: str, data: Path, config: Path | None, as_json:
 @cloud_command
 def floating_delete(address: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Release an address."""
-    from scheduler.service.routers import DeleteFloatingIp
+    from scheduler.requests.routers import DeleteFloatingIp
 
     say(Controller(data, config).send(DeleteFloatingIp(address, project)), f"{address} is released", as_json=as_json)

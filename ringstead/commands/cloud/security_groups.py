@@ -74,7 +74,7 @@ def security_group() -> None:
 @cloud_command
 def create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a security group."""
-    from scheduler.service.security_groups import CreateSecurityGroup, ShowSecurityGroup
+    from scheduler.requests.security_groups import CreateSecurityGroup, ShowSecurityGroup
 
     controller = Controller(data, config)
     answer = controller.send(CreateSecurityGroup(**wanted))
@@ -138,7 +138,7 @@ def allow(name: str, project: str, egress: bool, data: Path, config: Path | None
     """Add a rule. PROTOCOL is any, a name such as tcp, or a number. PORTS is 22 or 8000-8010; without it, all."""
     from scheduler.networks.rules import NewRule
     from scheduler.records.networks import Direction
-    from scheduler.service.security_groups import AddRule
+    from scheduler.requests.security_groups import AddRule
 
     rule = NewRule(Direction.EGRESS if egress else Direction.INGRESS, **given(**wanted))
     answer = Controller(data, config).send(AddRule(name, project, rule))
@@ -158,7 +158,7 @@ def allow(name: str, project: str, egress: bool, data: Path, config: Path | None
 @cloud_command
 def revoke(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Remove a rule, by the id that `show` prints."""
-    from scheduler.service.security_groups import RemoveRule
+    from scheduler.requests.security_groups import RemoveRule
 
     answer = Controller(data, config).send(RemoveRule(**which))
     say(answer, f"revoked: {_rule_text(answer['rule'])}", as_json=as_json)
@@ -171,7 +171,7 @@ def revoke(data: Path, config: Path | None, as_json: bool, **which: Any) -> None
 @cloud_command
 def attach(name: str, server: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Put a server into a security group."""
-    from scheduler.service.security_groups import ChangeServerGroups
+    from scheduler.requests.security_groups import ChangeServerGroups
 
     answer = Controller(data, config).send(ChangeServerGroups(server, project, add=(name,)))
     say(answer, f"server {server} is in security group {name}", as_json=as_json)
@@ -184,7 +184,7 @@ def attach(name: str, server: str, project: str, data: Path, config: Path | None
 @cloud_command
 def detach(name: str, server: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Take a server out of a security group."""
-    from scheduler.service.security_groups import ChangeServerGroups
+    from scheduler.requests.security_groups import ChangeServerGroups
 
     answer = Controller(data, config).send(ChangeServerGroups(server, project, remove=(name,)))
     say(answer, f"server {server} has left security group {name}", as_json=as_json)
@@ -196,7 +196,7 @@ def detach(name: str, server: str, project: str, data: Path, config: Path | None
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Delete an unused security group."""
-    from scheduler.service.security_groups import DeleteSecurityGroup
+    from scheduler.requests.security_groups import DeleteSecurityGroup
 
     answer = Controller(data, config).send(DeleteSecurityGroup(**which))
     say(answer, f"security group {which['name']} is deleted", as_json=as_json)

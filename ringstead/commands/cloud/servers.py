@@ -321,7 +321,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 @cloud_command
 def delete(names: tuple[str, ...], project: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     """Delete servers with their own disks. Volumes stay."""
-    from scheduler.service.servers import DeleteServer
+    from scheduler.requests.servers import DeleteServer
 
     controller = Controller(data, config)
     answers = [controller.send(DeleteServer(name, project)) for name in names]
@@ -339,7 +339,7 @@ def _power_command(verb: str, action: str, help_text: str, hard: str = "") -> No
         name: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool, force: bool = False
     ) -> None:
         from scheduler.drivers.hypervisor import PowerAction
-        from scheduler.service.servers import SwitchServer
+        from scheduler.requests.servers import SwitchServer
 
         controller = Controller(data, config)
         chosen = hard if force else action
@@ -392,7 +392,7 @@ def set_(
 ) -> None:
     """Set a server's tags, metadata and restart policy."""
     from scheduler.lifecycle.labels import Labels
-    from scheduler.service.servers import SetServer
+    from scheduler.requests.servers import SetServer
 
     labels["metadata"] |= _leave_zone_metadata(leave_zone)
     if restart is None and start_order is None and not any(labels.values()):
@@ -421,7 +421,7 @@ def migrate(
     wait: bool,
 ) -> None:
     """Move a running server to another host. Disks that the new host cannot reach move too."""
-    from scheduler.service.servers import MigrateServer
+    from scheduler.requests.servers import MigrateServer
 
     controller = Controller(data, config)
     answer = controller.send(MigrateServer(name, project, **given(host=host, zone=zone, storage=storage)))
@@ -446,7 +446,7 @@ def snapshot(
     wait: bool,
 ) -> None:
     """Create or delete a snapshot of a server's disks."""
-    from scheduler.service.servers import DeleteServerSnapshot, SnapshotServer
+    from scheduler.requests.servers import DeleteServerSnapshot, SnapshotServer
 
     controller = Controller(data, config)
     request = DeleteServerSnapshot if remove else SnapshotServer
@@ -462,7 +462,7 @@ def snapshot(
 @cloud_command
 def revert(name: str, snapshot: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     """Revert a server's disks to SNAPSHOT. Everything written since is lost."""
-    from scheduler.service.servers import RevertServer
+    from scheduler.requests.servers import RevertServer
 
     controller = Controller(data, config)
     answer = controller.send(RevertServer(name, project, snapshot))
@@ -521,7 +521,7 @@ def group() -> None:
 @cloud_command
 def group_create(name: str, policy: str | None, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Create a server group; servers join it when they are created."""
-    from scheduler.service.servers import CreateGroup
+    from scheduler.requests.servers import CreateGroup
 
     answer = Controller(data, config).send(CreateGroup(name, project, **given(policy=policy)))
     say(answer, f"server group {name}: {answer['group']['policy']}", as_json=as_json)
@@ -553,7 +553,7 @@ def group_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def group_delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete an empty server group."""
-    from scheduler.service.servers import DeleteGroup
+    from scheduler.requests.servers import DeleteGroup
 
     answer = Controller(data, config).send(DeleteGroup(name, project))
     say(answer, f"server group {name} is deleted", as_json=as_json)

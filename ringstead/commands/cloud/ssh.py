@@ -33,7 +33,7 @@ from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from ringstead.one_machine.hosts.folder import HostsFolder
-    from scheduler.service.server_details import ServerDetails
+    from scheduler.requests.answers.servers import ServerDetails
 
 SSH_PORT: Final = 22
 POLL_S: Final = 0.5
@@ -109,7 +109,7 @@ def _await_guest(
     controller: Controller, server: ServerDetails, switch: Path | None, timeout_s: float
 ) -> tuple[ServerDetails, Way]:
     """Without a timeout, the first address is taken untried. Raises RingsteadError."""
-    from scheduler.service.servers import ShowServer
+    from scheduler.requests.servers import ShowServer
 
     name, progress = server.record.name, Progress()
     try:
@@ -136,7 +136,7 @@ def _await_guest(
 
 def _login_user(controller: Controller, server: ServerDetails) -> str:
     """The user that the server's image names; empty if the image names none, or is gone."""
-    from scheduler.service.images import ShowImage
+    from scheduler.requests.images import ShowImage
 
     record = server.record
     with suppress(RingsteadError):
@@ -186,7 +186,7 @@ def _hosts_of_up(data: Path, config: Path | None, server: ServerDetails) -> Host
 
 def _refuse_simulated(controller: Controller, data: Path, server: ServerDetails) -> None:
     from ringstead.one_machine.layout import DataDirectory, is_simulated, load_shape
-    from scheduler.service.pools import ListPools
+    from scheduler.requests.pools import ListPools
 
     shape = load_shape(DataDirectory(data))
     if any(pool.name == server.pool and is_simulated(shape, pool.record.url) for pool in controller.call(ListPools())):
@@ -227,7 +227,7 @@ def ssh(
     config: Path | None,
 ) -> None:
     """Wait for a server's guest, and log in or run COMMAND. The exit code is that of ssh."""
-    from scheduler.service.servers import ShowServer
+    from scheduler.requests.servers import ShowServer
 
     if user is not None and not _USER.fullmatch(user):
         raise UsageError(f"{short(user)!r} is not a user name")

@@ -25,7 +25,7 @@ _FIGURES: Final = ("CPU", "MEMORY", "READ/S", "WRITE/S", "IN/S", "OUT/S")
 @cloud_command
 def server_stats(name: str | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show the CPU, memory, disk and network load of servers."""
-    from scheduler.service.stats import ListServerStats, ShowServerStats
+    from scheduler.requests.stats import ListServerStats, ShowServerStats
 
     controller, where = Controller(data, config), given(project=project)
     found = [controller.call(ShowServerStats(name, **where))[0]] if name else controller.call(ListServerStats(**where))
@@ -46,7 +46,7 @@ def server_stats(name: str | None, project: str | None, data: Path, config: Path
 @cloud_command
 def host_stats(name: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show the CPU, memory, disk and network load of hosts."""
-    from scheduler.service.stats import ListHostStats, ShowHostStats
+    from scheduler.requests.stats import ListHostStats, ShowHostStats
 
     controller = Controller(data, config)
     hosts = [controller.call(ShowHostStats(name))[0]] if name else controller.call(ListHostStats())

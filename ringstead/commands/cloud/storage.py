@@ -49,7 +49,7 @@ def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: A
 
     An attached volume can only be converted, with --storage.
     """
-    from scheduler.service.volumes import MoveVolume
+    from scheduler.requests.volumes import MoveVolume
 
     controller = Controller(data, config)
     finish(controller, controller.send(MoveVolume(**given(**wanted))), "volume", wait=wait, as_json=as_json)
@@ -116,7 +116,7 @@ def _defining_command(verb: str, help_text: str) -> None:
     @click.option("--bandwidth", metavar="RATE", help="Bytes a second for each volume, such as 100MiB; 0: no limit.")
     @cloud_command
     def run(data: Path, config: Path | None, as_json: bool, bandwidth: str | None, **wanted: Any) -> None:
-        from scheduler.service.volume_types import SetVolumeType
+        from scheduler.requests.storage import SetVolumeType
 
         rate = None if bandwidth is None else 0 if bandwidth == "0" else max(1, round(parse_rate(bandwidth)))
         controller = Controller(data, config)
@@ -167,7 +167,7 @@ def type_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def type_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a volume type that no volume has."""
-    from scheduler.service.volume_types import DeleteVolumeType
+    from scheduler.requests.storage import DeleteVolumeType
 
     answer = Controller(data, config).send(DeleteVolumeType(name))
     say(answer, f"volume type {name} is deleted", as_json=as_json)

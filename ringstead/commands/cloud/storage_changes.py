@@ -99,7 +99,7 @@ def ceph(user: str, secret_file: Path | None, **wanted: Any) -> None:
 
 def _add(kind: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     from scheduler.drivers.storage import StorageKind, StorageSpec
-    from scheduler.service.storage import AddStorage
+    from scheduler.requests.storage import AddStorage
 
     _say(Controller(data, config).call(AddStorage(StorageSpec(kind=StorageKind(kind), **wanted))), "added on", as_json)
 
@@ -127,7 +127,7 @@ def set_(
 ) -> None:
     """Change a storage's tags, or how hosts reach it."""
     from scheduler.drivers.storage import StorageChange
-    from scheduler.service.storage import SetStorage
+    from scheduler.requests.storage import SetStorage
 
     secret = _secret(name, secret_file) if user or secret_file else "" if user == "" else None
     change = StorageChange(tuple(filter(None, tags)) if tags else None, addresses or None, user, secret, repair)
@@ -141,7 +141,7 @@ def set_(
 @cloud_command
 def remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Remove unused storage from its hosts. Nothing on it is deleted."""
-    from scheduler.service.storage import RemoveStorage
+    from scheduler.requests.storage import RemoveStorage
 
     _say(Controller(data, config).call(RemoveStorage(name)), "removed from", as_json)
 
@@ -154,7 +154,7 @@ def default(storage: str | None, data: Path, config: Path | None, as_json: bool)
 
     `automatic` means the ring unless the cluster has shared storage. Existing disks stay where they are.
     """
-    from scheduler.service.storage import SetDefaultStorage, ShowDefaultStorage
+    from scheduler.requests.storage import SetDefaultStorage, ShowDefaultStorage
 
     found = Controller(data, config).call(SetDefaultStorage(storage) if storage else ShowDefaultStorage())
     where = "on the ring" if found.is_ring else "on shared storage if there is room, and otherwise on local storage"

@@ -66,7 +66,7 @@ def task_wait(number: int, data: Path, config: Path | None, as_json: bool) -> No
 @cloud_command
 def task_run(number: int, wait: bool, data: Path, config: Path | None, as_json: bool) -> None:
     """Continue a held task. If it has run already, it runs again, and may destroy what was written since."""
-    from scheduler.service.tasks import RunTask
+    from scheduler.requests.tasks import RunTask
 
     controller = Controller(data, config)
     state = controller.send(RunTask(number))["task"]
@@ -80,7 +80,7 @@ def task_run(number: int, wait: bool, data: Path, config: Path | None, as_json: 
 @cloud_command
 def task_drop(number: int, data: Path, config: Path | None, as_json: bool) -> None:
     """End a held task without changing any pool."""
-    from scheduler.service.tasks import DropTask
+    from scheduler.requests.tasks import DropTask
 
     state = Controller(data, config).send(DropTask(number))["task"]
     text = f"task {number}, {task_title(state)}: dropped; `ringstead reconcile` compares the records with the pools"

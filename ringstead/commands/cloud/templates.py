@@ -12,7 +12,7 @@ from ringstead.commands.cloud.client import Controller, cloud_command, say, tabl
 from ringstead.commands.groups import Group
 
 if TYPE_CHECKING:
-    from scheduler.service.templates import TemplateDetails
+    from scheduler.requests.answers.images import TemplateDetails
 
 
 @click.group(cls=Group)
@@ -33,7 +33,7 @@ def _users(found: TemplateDetails) -> str:
 @cloud_command
 def list_(project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """List the pools' templates."""
-    from scheduler.service.templates import ListTemplates
+    from scheduler.requests.images import ListTemplates
 
     found = Controller(data, config).call(ListTemplates(project))
     if as_json:
@@ -53,7 +53,7 @@ def list_(project: str, data: Path, config: Path | None, as_json: bool) -> None:
 def set_(name: str, public: bool | None, data: Path, config: Path | None, as_json: bool, **projects: Any) -> None:
     """Set who may create servers from a template. This applies to the templates of that name in all pools."""
     from scheduler.records.types import Visibility
-    from scheduler.service.templates import SetTemplate
+    from scheduler.requests.images import SetTemplate
 
     visibility = None if public is None else Visibility.PUBLIC if public else Visibility.PRIVATE
     found = Controller(data, config).call(SetTemplate(name, visibility, **projects))

@@ -37,7 +37,7 @@ def trace(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None
     Without a port it follows a ping. Write IPv6 as [fd00::5]:22. No packet is sent. The exit code is 1 if the connection
     is blocked.
     """
-    from scheduler.service.trace import TraceConnection
+    from scheduler.requests.ports import TraceConnection
 
     found = Controller(data, config).call(TraceConnection(**given(**wanted)))
     if as_json:

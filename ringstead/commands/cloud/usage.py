@@ -49,7 +49,7 @@ def usage(
     settings = cluster_settings(data, config)
     cloud = {}
     if not objects_only and (config or (data / "config" / "controller.toml").exists()):
-        from scheduler.service.usage import ShowUsage
+        from scheduler.requests.projects import ShowUsage
 
         cloud = Controller(data, config).send(ShowUsage(period.start_s, period.end_s, project))["projects"]
     elif not objects_only:

@@ -70,7 +70,7 @@ def volume_create(
     name: str, volume_type: str | None, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any
 ) -> None:
     """Create a volume."""
-    from scheduler.service.volumes import CreateVolume
+    from scheduler.requests.volumes import CreateVolume
 
     if wanted["size_bytes"] is None and not wanted["image"] and not wanted["source"]:
         raise UsageError("a volume needs a --size, or an --image or --source whose size it takes")
@@ -147,7 +147,7 @@ def volume_show(name: str, project: str | None, data: Path, config: Path | None,
 @cloud_command
 def attach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Attach a volume to SERVER, running or not."""
-    from scheduler.service.volumes import AttachVolume
+    from scheduler.requests.volumes import AttachVolume
 
     controller = Controller(data, config)
     finish(controller, controller.send(AttachVolume(**wanted)), "volume", wait=wait, as_json=as_json)
@@ -160,7 +160,7 @@ def attach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @cloud_command
 def detach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Detach a volume from the server that has it."""
-    from scheduler.service.volumes import DetachVolume
+    from scheduler.requests.volumes import DetachVolume
 
     controller = Controller(data, config)
     finish(controller, controller.send(DetachVolume(**wanted)), "volume", wait=wait, as_json=as_json)
@@ -174,7 +174,7 @@ def detach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @cloud_command
 def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Grow a volume to SIZE. In a XenAPI pool it must be detached."""
-    from scheduler.service.volumes import ExtendVolume
+    from scheduler.requests.volumes import ExtendVolume
 
     controller = Controller(data, config)
     finish(controller, controller.send(ExtendVolume(**wanted)), "volume", wait=wait, as_json=as_json)
@@ -189,7 +189,7 @@ def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @cloud_command
 def volume_snapshot(remove: bool, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Create or delete a snapshot of a volume."""
-    from scheduler.service.volumes import DeleteVolumeSnapshot, SnapshotVolume
+    from scheduler.requests.volumes import DeleteVolumeSnapshot, SnapshotVolume
 
     controller = Controller(data, config)
     request = DeleteVolumeSnapshot if remove else SnapshotVolume
@@ -207,7 +207,7 @@ def volume_adopt(data: Path, config: Path | None, as_json: bool, wait: bool, **w
 
     DISK is a UUID or name in a pool. The volume is new, or has lost its own disk.
     """
-    from scheduler.service.volumes import AdoptVolume
+    from scheduler.requests.volumes import AdoptVolume
 
     controller = Controller(data, config)
     finish(controller, controller.send(AdoptVolume(**wanted)), "volume", wait=wait, as_json=as_json)
@@ -220,7 +220,7 @@ def volume_adopt(data: Path, config: Path | None, as_json: bool, wait: bool, **w
 @cloud_command
 def volume_delete(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Delete a detached volume with its snapshots."""
-    from scheduler.service.volumes import DeleteVolume
+    from scheduler.requests.volumes import DeleteVolume
 
     controller = Controller(data, config)
     answer = controller.send(DeleteVolume(**wanted))
@@ -286,7 +286,7 @@ def image_create(
     if server is not None:
         if checksum or firmware or image_format not in ("auto", "raw", "vhd"):
             raise UsageError("a server's disk is saved as raw or vhd, without --checksum and --firmware")
-        from scheduler.service.images import CaptureImage
+        from scheduler.requests.images import CaptureImage
 
         wanted = given(format=None if image_format == "auto" else image_format)
         answer = controller.send(
@@ -359,7 +359,7 @@ def image_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def image_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete an image; servers made from it keep their disks."""
-    from scheduler.service.images import DeleteImage
+    from scheduler.requests.images import DeleteImage
 
     answer = Controller(data, config).send(DeleteImage(name))
     say(answer, f"image {name} is deleted", as_json=as_json)
@@ -385,7 +385,7 @@ def flavor() -> None:
 @cloud_command
 def flavor_create(name: str, memory_bytes: int, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a flavor."""
-    from scheduler.service.images import CreateFlavor
+    from scheduler.requests.images import CreateFlavor
 
     if memory_bytes % (1 << 20):
         raise UsageError(f"memory of {memory_bytes} bytes is not a whole number of MiB; write 512M or 2G")
@@ -421,7 +421,7 @@ def flavor_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def flavor_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a flavor; servers keep the sizes that they were made with."""
-    from scheduler.service.images import DeleteFlavor
+    from scheduler.requests.images import DeleteFlavor
 
     answer = Controller(data, config).send(DeleteFlavor(name))
     say(answer, f"flavor {name} is deleted", as_json=as_json)

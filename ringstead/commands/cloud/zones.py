@@ -168,7 +168,7 @@ def _print_compute(compute: dict[str, Any]) -> None:
 @cloud_command
 def drain(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     """Move all servers out of a zone, with their disks. Its hosts take none until `zone enable`."""
-    from scheduler.service.hosts import DrainZone
+    from scheduler.requests.hosts import DrainZone
 
     controller = Controller(data, config)
     report_drain(controller, controller.send(DrainZone(name)), f"zone {zone_text(name)}", wait=wait, as_json=as_json)
@@ -179,7 +179,7 @@ def drain(name: str, data: Path, config: Path | None, as_json: bool, wait: bool)
 @cloud_command
 def enable(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Allow new servers in a zone again."""
-    from scheduler.service.hosts import EnableZone
+    from scheduler.requests.hosts import EnableZone
 
     answer = Controller(data, config).send(EnableZone(name))
     say(answer, f"{len(answer['hosts'])} hosts in zone {zone_text(name)} take servers", as_json=as_json)
@@ -193,7 +193,7 @@ def _gather(name: str, data: Path, config: Path | None) -> dict[str, Any]:
     from scheduler.errors import RequestError
     from scheduler.lifecycle.requests import parse_zone
     from scheduler.placement.resources import zone_name
-    from scheduler.service.hosts import ShowZone
+    from scheduler.requests.hosts import ShowZone
 
     try:
         wanted = parse_zone(name)

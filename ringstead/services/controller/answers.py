@@ -20,40 +20,38 @@ from scheduler.records.json_fields import JsonFields
 from scheduler.records.stamps import without_stamps
 from scheduler.records.templates import data_images
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
-from scheduler.service import (
-    adoption,
+from scheduler.requests import (
     backups,
-    changes,
-    clones,
-    consoles,
-    fencing,
-    hardware,
-    host_routers,
+    guests,
     hosts,
     images,
-    key_pairs,
-    network_quotas,
     networks,
     pools,
     projects,
-    quotas,
     routers,
     security_groups,
+    server_changes,
     server_imports,
     servers,
+    storage,
     tasks,
-    usage,
-    volume_types,
     volumes,
 )
-from scheduler.service.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
-from scheduler.service.images import ImageDetails, ImageWork
-from scheduler.service.pools import PoolDetails, Reconciled
-from scheduler.service.quotas import Statistics
-from scheduler.service.server_details import ServerDetails
-from scheduler.service.servers import GroupDetails, PlacementReport, ServerWork
-from scheduler.service.service import Request
-from scheduler.service.volumes import VolumeDetails, VolumeWork
+from scheduler.requests.answers.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
+from scheduler.requests.answers.images import ImageDetails, ImageWork
+from scheduler.requests.answers.networks import (
+    CardWork,
+    FloatingIpDetails,
+    NetworkDetails,
+    RouterDetails,
+    RouterWork,
+    SecurityGroupDetails,
+)
+from scheduler.requests.answers.pools import PoolDetails, Reconciled
+from scheduler.requests.answers.projects import Statistics
+from scheduler.requests.answers.servers import ConsoleToken, GroupDetails, PlacementReport, ServerDetails, ServerWork
+from scheduler.requests.answers.storage import BackupWork, ScheduleDetails, VolumeDetails, VolumeWork
+from scheduler.requests.base import Request
 
 Writer = Callable[[Any], Answer]
 Writers = Mapping[type[Request[Any]], Writer]
@@ -155,7 +153,7 @@ def server_work(work: ServerWork) -> Answer:
     return answer
 
 
-def console_token(local_url: str, public_url: str, made: consoles.ConsoleToken) -> Answer:
+def console_token(local_url: str, public_url: str, made: ConsoleToken) -> Answer:
     """A token as URLs of the console endpoint."""
     query = f"?token={made.token}"
     return {"url": public_url + query, "local_url": local_url + query, "expires_s": made.expires_s}
@@ -340,39 +338,39 @@ def _flat(details: Any) -> Answer:
     return plain(details.record) | {k: value for k, value in values.items() if k not in ("record", "task_id")}
 
 
-def _network(details: networks.NetworkDetails) -> Answer:
+def _network(details: NetworkDetails) -> Answer:
     return {**_flat(details), "kind": details.record.kind, "subnets": [_flat(each) for each in details.subnets]}
 
 
-def _network_work(details: networks.NetworkDetails) -> Answer:
+def _network_work(details: NetworkDetails) -> Answer:
     return {"network": _network(details), "task": details.task_id}
 
 
-def _card_work(card: networks.CardWork) -> Answer:
+def _card_work(card: CardWork) -> Answer:
     return {"server": server(card.server), "task": card.task_id, "mac": card.mac}
 
 
-def _security_group(details: security_groups.SecurityGroupDetails) -> Answer:
+def _security_group(details: SecurityGroupDetails) -> Answer:
     return {**_flat(details), "rules": [_flat(each) for each in details.rules]}
 
 
-def _router(details: routers.RouterDetails) -> Answer:
+def _router(details: RouterDetails) -> Answer:
     return {**_flat(details), "state": "pending" if details.problem else "active"}
 
 
-def _router_work(work: routers.RouterWork) -> Answer:
+def _router_work(work: RouterWork) -> Answer:
     return {"router": plain(work.record), "task": work.task_id}
 
 
-def _floating(details: routers.FloatingIpDetails) -> Answer:
+def _floating(details: FloatingIpDetails) -> Answer:
     return {**_flat(details), "state": "detached" if not details.router else "pending" if details.problem else "active"}
 
 
-def _backup_work(work: backups.BackupWork) -> Answer:
+def _backup_work(work: BackupWork) -> Answer:
     return {"backup": plain(work.backup), "task": work.task_id}
 
 
-def _schedule(details: backups.ScheduleDetails) -> Answer:
+def _schedule(details: ScheduleDetails) -> Answer:
     return {**plain(details.record), "covers": list(details.covers), "next_s": details.next_s}
 
 
@@ -394,10 +392,10 @@ def _all(write: Writer, *requests: type[Request[Any]]) -> Writers:
 WRITERS: Final[Writers] = {
     **_all(server_work, servers.CreateServer, servers.DeleteServer, servers.SwitchServer, servers.MigrateServer),
     **_all(server_work, servers.SnapshotServer, servers.DeleteServerSnapshot, servers.RevertServer),
-    **_all(server_work, servers.AdoptServer, adoption.AdoptVm, adoption.DisownServer, server_imports.EndImport),
-    **_all(server_work, changes.ResizeServer, changes.RenameServer, changes.RebuildServer),
-    **_all(server_work, changes.RescueServer, changes.UnrescueServer, changes.EjectIso),
-    **_all(server_work, hardware.ChangeHardware, hardware.ChangeCd),
+    **_all(server_work, servers.AdoptServer, servers.AdoptVm, servers.DisownServer, server_imports.EndImport),
+    **_all(server_work, server_changes.ResizeServer, server_changes.RenameServer, server_changes.RebuildServer),
+    **_all(server_work, server_changes.RescueServer, server_changes.UnrescueServer, server_changes.EjectIso),
+    **_all(server_work, server_changes.ChangeHardware, server_changes.ChangeCd),
     servers.ExplainPlacement: placement,
     servers.ListServers: _many("servers", server),
     servers.ShowServer: shown_server,
@@ -405,17 +403,17 @@ WRITERS: Final[Writers] = {
     servers.FindConsole: _one("url", str),
     **_all(_one("group"), servers.CreateGroup, servers.DeleteGroup),
     servers.ListGroups: _many("groups", group),
-    **_all(_one("keypair"), key_pairs.CreateKeyPair, key_pairs.ShowKeyPair, key_pairs.DeleteKeyPair),
-    key_pairs.ListKeyPairs: _many("keypairs"),
+    **_all(_one("keypair"), guests.CreateKeyPair, guests.ShowKeyPair, guests.DeleteKeyPair),
+    guests.ListKeyPairs: _many("keypairs"),
     # Volumes, images and flavors.
     **_all(volume_work, volumes.CreateVolume, volumes.AdoptVolume, volumes.DeleteVolume, volumes.MoveVolume),
     **_all(volume_work, volumes.AttachVolume, volumes.DetachVolume, volumes.ExtendVolume),
     **_all(volume_work, volumes.SnapshotVolume, volumes.DeleteVolumeSnapshot),
     volumes.ListVolumes: _many("volumes", volume),
     volumes.ShowVolume: _one("volume", volume),
-    **_all(_one("type"), volume_types.SetVolumeType, volume_types.DeleteVolumeType),
-    volume_types.ListVolumeTypes: _many("types"),
-    volume_types.ListStorage: _many("srs", lambda sr: {**plain(sr), "survives_host": sr.shared}),
+    **_all(_one("type"), storage.SetVolumeType, storage.DeleteVolumeType),
+    storage.ListVolumeTypes: _many("types"),
+    storage.ListStorage: _many("srs", lambda sr: {**plain(sr), "survives_host": sr.shared}),
     **_all(_one("image", image), images.RegisterImage, images.DeleteImage),
     images.ListImages: _many("images", image),
     images.ShowImage: shown_image,
@@ -428,7 +426,7 @@ WRITERS: Final[Writers] = {
     backups.ShowBackup: _one("backup"),
     backups.ShowProtection: _many("sources"),
     backups.ScanBackups: lambda scan: {**_many("backups")(scan.found), "problems": list(scan.problems)},
-    **_all(server_work, backups.RestoreNewServer, backups.RestoreIntoServer, clones.CloneServer),
+    **_all(server_work, backups.RestoreNewServer, backups.RestoreIntoServer, servers.CloneServer),
     **_all(volume_work, backups.RestoreNewVolume, backups.RestoreIntoVolume),
     **_all(_one("schedule", _schedule), backups.CreateSchedule, backups.SetSchedule, backups.DeleteSchedule),
     backups.ListSchedules: _many("schedules", _schedule),
@@ -448,7 +446,7 @@ WRITERS: Final[Writers] = {
     security_groups.ChangeServerGroups: _one("server", lambda found: {"id": found.id, "name": found.name}),
     **_all(_router_work, routers.CreateRouter, routers.DeleteRouter),
     **_all(_router_work, routers.AddRouterSubnet, routers.RemoveRouterSubnet),
-    **_all(_router_work, host_routers.AddRouterPort, host_routers.RemoveRouterPort, host_routers.ChangeRoutes),
+    **_all(_router_work, routers.AddRouterPort, routers.RemoveRouterPort, routers.ChangeRoutes),
     routers.ListRouters: _many("routers", _router),
     routers.ShowRouter: _one("router", _router),
     **_all(_one("floating_ip"), routers.CreateFloatingIp, routers.DeleteFloatingIp),
@@ -461,16 +459,16 @@ WRITERS: Final[Writers] = {
     hosts.ListHosts: _many("hosts", asdict),
     **_all(switched_host, hosts.DisableHost, hosts.EnableHost),
     hosts.SetHost: _one("host"),
-    **_all(drain, hosts.EvacuateHost, hosts.DrainZone, fencing.FenceHost),
+    **_all(drain, hosts.EvacuateHost, hosts.DrainZone, hosts.FenceHost),
     hosts.Rebalance: levelling,
     hosts.ListZones: _many("zones", asdict),
     hosts.ShowZone: zone,
     hosts.EnableZone: _one("hosts", list),
     # Projects and tasks.
     projects.ClearProject: lambda _: {},
-    **_all(asdict, quotas.ShowQuota, quotas.SetQuota, network_quotas.ShowNetworkQuota, network_quotas.SetNetworkQuota),
-    quotas.ShowStatistics: statistics,
-    usage.ShowUsage: lambda found: {"projects": found.totals()},
+    **_all(asdict, projects.ShowQuota, projects.SetQuota, projects.ShowNetworkQuota, projects.SetNetworkQuota),
+    projects.ShowStatistics: statistics,
+    projects.ShowUsage: lambda found: {"projects": found.totals()},
     **_all(awaited_task, tasks.WaitForTask, tasks.RunTask, tasks.DropTask),
     tasks.ListTasks: _many("tasks", task),
 }

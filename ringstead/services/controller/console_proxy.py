@@ -16,9 +16,10 @@ from trio_websocket import ConnectionClosed, WebSocketRequest, wrap_server_strea
 
 from ringstead.errors import ConfigError
 from ringstead.services.controller.websocket_relay import relay
+from scheduler.errors import ErrorKind
 from scheduler.lifecycle.tools import Tools
 from scheduler.service.consoles import open_console
-from scheduler.service.errors import ErrorKind, explain
+from scheduler.service.errors import explain
 
 log = structlog.get_logger("ringstead.console")
 

@@ -22,9 +22,11 @@ from ringstead.processes.control import Answer, Operation
 from ringstead.services.controller import answers, wire
 from ringstead.services.controller.old_messages.reading import Message, Reader
 from ringstead.services.controller.old_messages.table import READERS
-from scheduler.service.consoles import CreateConsoleToken
-from scheduler.service.errors import ErrorKind, explain
-from scheduler.service.service import Caller, CloudService, Resource
+from scheduler.errors import ErrorKind
+from scheduler.requests.base import Resource
+from scheduler.requests.guests import CreateConsoleToken
+from scheduler.service.errors import explain
+from scheduler.service.service import Caller, CloudService
 
 OPERATOR: Final = Caller("operator", admin=True)
 """Whoever can connect to the socket: only the user that the cluster runs as."""

@@ -19,22 +19,14 @@ import trio
 from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family, leave, take_away, take_away_restricted
 from ringstead.services.controller.control_api import OPERATOR
 from scheduler.drivers.metrics import Load
-from scheduler.errors import SchedulerError
+from scheduler.errors import SchedulerError, ServiceError
 from scheduler.lifecycle.health.report import CloudHealth
 from scheduler.lifecycle.metrics.history import Totals
 from scheduler.lifecycle.safety.ring import RingHealth
-from scheduler.service.disk_safety import ShowRingHealth
-from scheduler.service.errors import ServiceError
-from scheduler.service.health import ShowCloudHealth
+from scheduler.requests.answers.hosts import HostStats, ServerStats, StorageUsage
+from scheduler.requests.stats import ListHostStats, ListServerStats, ListStorageUsage, ShowCloudHealth
+from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import CloudService
-from scheduler.service.stats import (
-    HostStats,
-    ListHostStats,
-    ListServerStats,
-    ListStorageUsage,
-    ServerStats,
-    StorageUsage,
-)
 
 WRITE_S: Final = 10.0
 SERVERS_PER_FILE: Final = 500

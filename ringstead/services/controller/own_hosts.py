@@ -17,10 +17,10 @@ from ringstead.services.controller.control_api import OPERATOR
 from ringstead.settings.hosts_file import read_hosts, read_nodes
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.table import LIBVIRT, is_own_nodes
+from scheduler.errors import ServiceError
 from scheduler.libvirt.hosts import Member
 from scheduler.networks.nodes import Nodes
-from scheduler.service.errors import ServiceError
-from scheduler.service.pools import AddPool, ListPools
+from scheduler.requests.pools import AddPool, ListPools
 from scheduler.service.service import CloudService
 
 POOL: Final = "hosts"

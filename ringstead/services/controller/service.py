@@ -62,7 +62,7 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database, lengthen_sqlite_log
 from scheduler.drivers import network_plan, table
 from scheduler.drivers.hypervisor import Hypervisor
-from scheduler.errors import RequestError, SchedulerError
+from scheduler.errors import RequestError, SchedulerError, ServiceError
 from scheduler.first_boot.keys import public_keys
 from scheduler.images.allow_list import AllowList
 from scheduler.libvirt.connect import ClusterHosts
@@ -83,9 +83,8 @@ from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
-from scheduler.service.errors import ServiceError
-from scheduler.service.images import CreateFlavor, ListFlavors
-from scheduler.service.pools import AddPool, ListPools
+from scheduler.requests.images import CreateFlavor, ListFlavors
+from scheduler.requests.pools import AddPool, ListPools
 from scheduler.service.service import CloudService
 from storage_node.cluster_time import MajorityClock
 

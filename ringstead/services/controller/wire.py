@@ -16,11 +16,11 @@ converted. Errors name fields but never quote values, which may be passwords.
 from __future__ import annotations
 
 import base64
-import importlib
-import pkgutil
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from dataclasses import is_dataclass
 from functools import cache, partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
 from cattrs import Converter
@@ -29,7 +29,7 @@ from cattrs.errors import ClassValidationError, ForbiddenExtraKeysError, Iterabl
 from scheduler.records.json_fields import JsonFields
 
 if TYPE_CHECKING:
-    from scheduler.service.service import Request
+    from scheduler.requests.base import Request
 
 A = TypeVar("A")
 
@@ -55,6 +55,7 @@ class _WrongType(Exception):
 
 def encode_request(request: Request[Any]) -> dict[str, Any]:
     """The arguments of OPERATION."""
+    request.load_types()
     return {"type": type(request).__name__, "fields": _converter(strict=True).unstructure(request)}
 
 
@@ -82,18 +83,11 @@ def decode_request(message: Mapping[str, Any]) -> Request[Any]:
 
 @cache
 def request_classes() -> Mapping[str, type[Request[Any]]]:
-    """Every request of `scheduler.service` by its name, except those that carry a function or a stream."""
-    import scheduler.service
-    from scheduler.service.service import Request
+    """Every request of `scheduler.requests` by its name, except those that carry a function or a stream."""
+    from scheduler.service.service import handlers
 
-    found: dict[str, type[Request[Any]]] = {}
-    for module in pkgutil.walk_packages(scheduler.service.__path__, "scheduler.service."):
-        for name, each in vars(importlib.import_module(module.name)).items():
-            if isinstance(each, type) and issubclass(each, Request) and each.__module__ == module.name:
-                assert name not in found, f"two requests are called {name}"
-                if hasattr(each, "action") and _is_data(each) and _is_data(answer_type(each)):
-                    found[name] = each
-    return found
+    ours = [each for each in handlers() if each.__module__.startswith("scheduler.requests.")]
+    return {each.__name__: each for each in ours if _is_data(each) and _is_data(answer_type(each))}
 
 
 def _is_data(annotation: object) -> bool:
@@ -123,7 +117,16 @@ def _causes(error: Exception, path: str) -> Iterator[tuple[str, Exception]]:
 
 def answer_type(request_class: type[Request[Any]]) -> Any:
     """What a request is answered with: the `A` of its `Request[A]`."""
-    return get_args(request_class.__orig_bases__[0])[0]  # type: ignore[attr-defined]
+    request_class.load_types()
+    (answer,) = get_args(request_class.__orig_bases__[0])  # type: ignore[attr-defined]
+    return _resolved(answer, request_class.__module__)
+
+
+@cache
+def _resolved(answer: object, module: str) -> Any:
+    annotated = SimpleNamespace(__annotations__={"answer": answer})
+    # Without a local namespace, `typing` reuses what the same name meant in another module.
+    return get_type_hints(annotated, vars(sys.modules[module]), {})["answer"]
 
 
 def encode_answer(request: Request[A], answer: A) -> Any:

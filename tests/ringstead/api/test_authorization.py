@@ -19,7 +19,7 @@ from scheduler.lifecycle.self_service import SelfService
 from scheduler.records import store
 from scheduler.records.networks import Direction
 from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
-from scheduler.service.networks import CreateProjectNetwork
+from scheduler.requests.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.scheduler.served import IMAGE
 from tests.support.balancers import allow_balancers, certificate_pem

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.layout import read_layout
 from scheduler.networks.ports import ADDRESSES_MAX, NewCard
 from scheduler.records import store
 from scheduler.records.networks import PortRecord
-from scheduler.service import backups, servers
-from scheduler.service.errors import ServiceError
+from scheduler.requests import backups, servers
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_network import Neutron
 from tests.ringstead.api.test_routers import api, connect, edge, hosts, message  # noqa: F401 (fixtures)

@@ -10,6 +10,7 @@ import pytest
 from sqlalchemy import event
 
 from scheduler.drivers.network_plan import Route, autoconfigured
+from scheduler.errors import ServiceError
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot, put_first_boot, record_first_boot, record_pending
 from scheduler.lifecycle.backups import description
@@ -24,8 +25,7 @@ from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.networks import AddressRecord, Protection, SubnetRecord
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service import networks
-from scheduler.service.errors import ServiceError
+from scheduler.requests import networks
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_overlays import NETWORKS, PORTS, SUBNETS, post
 from tests.scheduler.served import served_cloud

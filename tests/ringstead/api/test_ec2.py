@@ -16,9 +16,9 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.api import ACTIONS
 from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.service.images import CreateFlavor
-from scheduler.service.networks import CreateProjectNetwork
-from scheduler.service.routers import CreateRouter
+from scheduler.requests.images import CreateFlavor
+from scheduler.requests.networks import CreateProjectNetwork
+from scheduler.requests.routers import CreateRouter
 from tests.ringstead.api.support import served_api
 
 pytestmark = pytest.mark.slow

@@ -22,7 +22,7 @@ from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
-from scheduler.service.images import CreateFlavor
+from scheduler.requests.images import CreateFlavor
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_ec2 import ec2_of

@@ -14,7 +14,7 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.bmc import power
-from scheduler.service.hosts import DisableHost, EnableHost
+from scheduler.requests.hosts import DisableHost, EnableHost
 from tests.ringstead.api.compute.conftest import SERVERS
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import ServedApi, served_api

@@ -13,14 +13,13 @@ import pytest
 import trio
 
 from ringstead.api.image.images import FILE_TYPE, OLD_PATCH_TYPE, PATCH_TYPE
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.records.types import Firmware
-from scheduler.service.errors import ServiceError
-from scheduler.service.images import CaptureImage, ShowImage
-from scheduler.service.servers import CreateServer
-from scheduler.service.volume_images import UploadVolume
-from scheduler.service.volumes import CreateVolume
+from scheduler.requests.images import CaptureImage, ShowImage, UploadVolume
+from scheduler.requests.servers import CreateServer
+from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.backups.test_volume_content import Delay
 

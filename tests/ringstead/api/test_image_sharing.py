@@ -12,19 +12,19 @@ import pytest
 
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Project
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records import store
 from scheduler.records.deleted_images import DeletedImageRecord
 from scheduler.records.tables import IMAGES as IMAGES_TABLE
+from scheduler.requests import images
+from scheduler.requests.images import SetFlavorAccess, ShowImage
+from scheduler.requests.projects import ClearProject
+from scheduler.requests.server_changes import RebuildServer, RescueServer
+from scheduler.requests.servers import CreateServer
+from scheduler.requests.volumes import CreateVolume
 from scheduler.service import image_members
-from scheduler.service.changes import RebuildServer, RescueServer
-from scheduler.service.errors import ServiceError
-from scheduler.service.flavors import SetFlavorAccess
-from scheduler.service.images import ShowImage
-from scheduler.service.projects import ClearProject
-from scheduler.service.servers import CreateServer
 from scheduler.service.service import Caller
-from scheduler.service.volumes import CreateVolume
 from tests.proxy.identity.test_roles import before_call
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.ringstead.api.test_image import DISK, IMAGES, patch, queue, upload
@@ -144,7 +144,7 @@ async def test_a_member_added_during_its_deletion_does_not_stay(api: ServedApi, 
         partial(root.delete, "/identity/v3/projects/old"),
     )
     if stalled == "grant":
-        before_call(monkeypatch, image_members.AddImageMember, "perform", 1, delete)
+        before_call(monkeypatch, images.AddImageMember, "perform", 1, delete)
         assert (await grant()).status_code == 400
     else:
         before_call(monkeypatch, Projects, "delete", 1, grant)
@@ -162,7 +162,7 @@ async def test_a_stalled_membership_does_not_stay_with_a_later_project(api: Serv
         await projects.delete("old")
         await projects.create(Project("old"))
 
-    before_call(monkeypatch, image_members.AddImageMember, "perform", 1, replace_project)
+    before_call(monkeypatch, images.AddImageMember, "perform", 1, replace_project)
     assert (await root.post(members, json={"member": "old"})).status_code == 400
     assert (await root.get(members)).json()["members"] == []
 

@@ -12,11 +12,11 @@ import httpx
 import pytest
 import trio
 
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.ports import NewCard
-from scheduler.service import networks, servers
-from scheduler.service.errors import ServiceError
+from scheduler.requests import networks, servers
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.networks.test_pools import find, open_ports
 

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from scheduler.drivers.network_plan import SERVICE_MAC, Route, Translation, autoconfigured
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.subnet_pools import lowest_free
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.ports import NewCard
-from scheduler.service.errors import ServiceError
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_network import Neutron
 from tests.ringstead.api.test_routers import api, connect, edge, hosts, message, planned  # noqa: F401 (fixtures)

@@ -13,6 +13,7 @@ import trio
 from ringstead.commands.cloud.client import Controller
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
+from scheduler.errors import ServiceError
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.lifecycle.actions.server_build import network_of
 from scheduler.lifecycle.networking import keeper
@@ -20,12 +21,11 @@ from scheduler.lifecycle.networking.overlays import VNI_FIRST, free_vni
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, RuleRecord
-from scheduler.service import networks, ports
-from scheduler.service.errors import ServiceError
-from scheduler.service.hosts import DisableHost
-from scheduler.service.network_quotas import SetNetworkQuota
-from scheduler.service.pools import SetPool
-from scheduler.service.qos_policies import CreateQosPolicy
+from scheduler.requests import networks, ports
+from scheduler.requests.hosts import DisableHost
+from scheduler.requests.pools import SetPool
+from scheduler.requests.projects import SetNetworkQuota
+from scheduler.requests.qos_policies import CreateQosPolicy
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_front_ends import ringstead
 from tests.scheduler.served import served_cloud

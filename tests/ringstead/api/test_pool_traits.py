@@ -13,7 +13,7 @@ from ringstead.services.controller.control_api import control_operations
 from scheduler.disk_ids import is_companion
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.traits import DiskLimits
-from scheduler.service.volume_types import ListVolumeTypes
+from scheduler.requests.storage import ListVolumeTypes
 from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_server
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api

@@ -14,6 +14,7 @@ from ringstead.cli import cli
 from ringstead.commands.cloud.client import Controller
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.network_plan import Route, Router, Translation
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.networking import keeper, port_forwarding
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
@@ -21,8 +22,9 @@ from scheduler.networks.ports import WantedAddress, release_addresses
 from scheduler.records import store
 from scheduler.records.networks import FloatingIpRecord, PortRecord
 from scheduler.records.types import PoolRecord
-from scheduler.service import networks, ports, routers, servers
-from scheduler.service.errors import ServiceError
+from scheduler.requests import networks, ports, servers
+from scheduler.requests.routers import AddRouterSubnet, CreateRouter, DeleteRouter, ShowRouter, UpdateRouter
+from scheduler.service import routers
 from tests.ringstead.api.identity.openstack import openstack
 from tests.ringstead.api.support import PASSWORD, served_api
 from tests.ringstead.api.test_network import Neutron
@@ -105,7 +107,7 @@ async def test_a_router_reaches_the_hosts_without_a_server(api, hosts):
     assert "detach it first" in message(await neutron.send("DELETE", f"routers/{router}", 409))
     await neutron.send("DELETE", f"ports/{port['id']}", 204)
     assert (await neutron.send("DELETE", f"routers/{router}", 409))["NeutronError"]["type"] == "RouterInUse"
-    await api.cloud.ask(routers.DeleteRouter(router, "demo"))
+    await api.cloud.ask(DeleteRouter(router, "demo"))
     assert (hosts[0].plan.routers, await api.cloud.ask(ports.ListPorts())) == ({}, ())
 
 
@@ -118,11 +120,11 @@ async def test_a_problem_on_its_host_is_shown_in_full_only_to_administrators(api
     shown = (await neutron.send("GET", f"routers/{router}"))["router"]
     assert (shown["status"], "br0" in shown["ringstead:problem"]) == ("ERROR", False)
     assert [each["status"] for each in (await neutron.send("GET", "floatingips"))["floatingips"]] == ["DOWN"]
-    assert (await api.cloud.ask(routers.ShowRouter(router))).problem == "host h1: no device br0"
+    assert (await api.cloud.ask(ShowRouter(router))).problem == "host h1: no device br0"
     hosts[0].status = replace(hosts[0].status, problems={})
     del hosts[0]._apply
     await keeper.apply_for(api.cloud.controller.tools)
-    assert (await api.cloud.ask(routers.ShowRouter(router))).problem == routers.NOT_RUNNING
+    assert (await api.cloud.ask(ShowRouter(router))).problem == routers.NOT_RUNNING
 
 
 async def test_the_gateway_changes_and_only_administrators_switch_source_nat_off(api, hosts):
@@ -261,7 +263,7 @@ async def test_one_project_cannot_take_all_forwarded_ports_of_a_shared_router(ap
     """It gets a share, and the next project can still forward."""
     shared = networks.CreateNetwork("shared", "admin", NewNetwork(shared=True), NewSubnet("10.7.0.0/24"))
     network = (await api.cloud.ask(shared)).record.id
-    await api.cloud.ask(routers.CreateRouter("edge", "admin", "public", "", "", ("shared",)))
+    await api.cloud.ask(CreateRouter("edge", "admin", "public", "", "", ("shared",)))
     for project in ("greedy", "modest"):
         neutron = Neutron(await api.user(project))
         port = await neutron.create("port", network_id=network)
@@ -358,7 +360,7 @@ async def test_a_cluster_with_both_kinds_of_pool(hosts, tmp_path):
         await cloud.ask(networks.CreateNetwork("lan", "demo", NewNetwork(overlay=True), NewSubnet("10.1.0.0/24")))
 
         async def is_on_hosts(name, **fields):
-            work = await cloud.ask(routers.CreateRouter(name, "demo", "", "small", "", **fields))
+            work = await cloud.ask(CreateRouter(name, "demo", "", "small", "", **fields))
             await cloud.idle()
             return work.record.on_hosts
 
@@ -369,9 +371,9 @@ async def test_a_cluster_with_both_kinds_of_pool(hosts, tmp_path):
         assert not await is_on_hosts("usual")
         assert await is_on_hosts("named", subnets=("lan",))
         for request, why in (
-            (routers.AddRouterSubnet("usual", "demo", "lan"), "a router VM cannot reach.* is an overlay"),
-            (routers.AddRouterSubnet("named", "demo", "vlan"), "libvirt hosts cannot reach.*VLAN"),
-            (routers.UpdateRouter("usual", "demo", routes=(("0.0.0.0/0", "10.2.0.9"),)), "is a VM"),
+            (AddRouterSubnet("usual", "demo", "lan"), "a router VM cannot reach.* is an overlay"),
+            (AddRouterSubnet("named", "demo", "vlan"), "libvirt hosts cannot reach.*VLAN"),
+            (UpdateRouter("usual", "demo", routes=(("0.0.0.0/0", "10.2.0.9"),)), "is a VM"),
         ):
             with pytest.raises(ServiceError, match=why):
                 await cloud.ask(request)

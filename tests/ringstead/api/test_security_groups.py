@@ -15,14 +15,14 @@ from ringstead.cli import cli
 from ringstead.processes.control import control_path, serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.network_plan import AddressPair, Bandwidth, Rule
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.subnets import NewNetwork
 from scheduler.records import store
 from scheduler.records.networks import PortRecord, Protection
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service import networks
-from scheduler.service.errors import ServiceError
-from scheduler.service.security_groups import ChangeServerGroups
+from scheduler.requests import networks
+from scheduler.requests.security_groups import ChangeServerGroups
 from tests.ringstead.api.identity.openstack import openstack
 from tests.ringstead.api.support import PASSWORD, served_api
 from tests.ringstead.api.test_ec2 import ec2_of

@@ -13,7 +13,7 @@ from botocore.config import Config
 from proxy.metering.counters import Counters
 from proxy.metering.ledger import Ledger
 from ringstead.api.usage.report import parse_period, report
-from scheduler.service.servers import DeleteServer
+from scheduler.requests.servers import DeleteServer
 from tests.ringstead.api.support import served_api
 from tests.support.small_cluster import small_cluster
 

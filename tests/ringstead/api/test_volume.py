@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from scheduler.records.types import TaskState
-from scheduler.service.volumes import AttachVolume, CreateVolume
+from scheduler.requests.volumes import AttachVolume, CreateVolume
 from tests.ringstead.api.support import served_api
 
 pytestmark = pytest.mark.slow

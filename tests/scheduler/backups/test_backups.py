@@ -17,7 +17,7 @@ from scheduler.lifecycle.tasks import forget_closed
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
-from scheduler.service import backups, quotas, servers, volumes
+from scheduler.requests import backups, projects, servers, volumes
 from tests.scheduler.site import MIB, Site
 from tests.support.sizes import full_size_only
 
@@ -130,7 +130,7 @@ async def test_a_new_server_without_room_for_its_volumes_is_removed(site: Site) 
     await site.volume("data")
     await site.server("web", volumes=["data"])
     await site.backup("night", server="web")
-    await site.ask(quotas.SetQuota("demo", volumes=1))
+    await site.ask(projects.SetQuota("demo", volumes=1))
     assert "volume twin-data could not" in (await site.attempt(backups.RestoreNewServer("night", "demo", "twin"))).error
     assert [each.name for kind in (ServerRecord, VolumeRecord) for each in site.records(kind)] == ["web", "data"]
     assert "name one: root, data" in await site.refused(backups.RestoreNewVolume("night", "demo", "one"))

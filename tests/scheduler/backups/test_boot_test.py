@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from scheduler.drivers.hypervisor import DiskSpec, PowerAction, ServerSpec, TryAgain
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.backups import boot_test
 from scheduler.placement.claim import Batch, Claim, HostShare
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import ServerRecord
-from scheduler.service import backups, quotas, servers
-from scheduler.service.errors import ServiceError
+from scheduler.requests import backups, projects, servers
 from scheduler.xensim.model import guest
 from tests.scheduler.site import MIB, Site
 from tests.scheduler.xen.simulated import Image
@@ -30,7 +30,7 @@ async def left(site: Site) -> list[str]:
 async def test_a_guest_must_come_up_only_if_it_did_before(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The result names the evidence. The server has no NIC, is booked, needs no quota, and is removed."""
     await site.server("web")
-    await site.ask(quotas.SetQuota("demo", servers=1))
+    await site.ask(projects.SetQuota("demo", servers=1))
     await site.backup("night", server="web")
     started, boot = [], guest.boot
 

@@ -22,10 +22,10 @@ from scheduler.records.backups import BackupRecord
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.tables import TASKS
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
-from scheduler.service import backups, images, servers, volumes
-from scheduler.service.clones import CloneServer
-from scheduler.service.volume_backups import BackUpVolume
-from scheduler.service.volume_images import UploadVolume
+from scheduler.requests import backups, images, servers, volumes
+from scheduler.requests.backups import BackUpVolume
+from scheduler.requests.images import UploadVolume
+from scheduler.requests.servers import CloneServer
 from tests.scheduler.libvirt.idle import MIB, domains_of, until, write_through_qemu
 from tests.scheduler.site import Site, running_site
 from tests.support.exports import exported

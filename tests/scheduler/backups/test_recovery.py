@@ -29,7 +29,7 @@ from scheduler.backups.repository import Repository
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.tables import BACKUPS
 from scheduler.records.types import TaskRecord, TaskState
-from scheduler.service import backups, volumes
+from scheduler.requests import backups, volumes
 from tests.proxy.sites.conftest import minio, peer, plain, plain_or_none, there  # noqa: F401
 
 pytestmark = pytest.mark.slow

@@ -26,9 +26,9 @@ from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.tables import TASKS, VOLUMES
 from scheduler.records.types import Firmware, ImageRecord, ImageState, SnapshotRecord, TaskRecord, VolumeRecord
-from scheduler.service import backups, changes, images, servers, volumes
-from scheduler.service.volume_backups import BackUpVolume, RestoreVolumeBackup
-from scheduler.service.volume_images import UploadVolume
+from scheduler.requests import backups, images, server_changes, servers, volumes
+from scheduler.requests.backups import BackUpVolume, RestoreVolumeBackup
+from scheduler.requests.images import UploadVolume
 from tests.scheduler.site import MIB, Site
 from tests.scheduler.xen.simulated import content_of
 from tests.support.task_actions import ACTION_NAMES, ACTIONS
@@ -208,7 +208,7 @@ async def test_a_restore_does_not_overtake_the_commands_backup(
     snapshots, export = Delay(monkeypatch, "snapshot_for_backup"), Delay(monkeypatch, "export_backup")
     await site.ask(backups.CreateBackup("new", "demo", **source))
     restore = (backups.RestoreIntoServer if restored == "web" else backups.RestoreIntoVolume)("old", "demo", restored)
-    others = [servers.RevertServer("web", "demo", "any"), changes.RebuildServer("web", "demo")]
+    others = [servers.RevertServer("web", "demo", "any"), server_changes.RebuildServer("web", "demo")]
     for request in (restore, *(others if saved == "web" else ())):
         assert "backup new has not taken its snapshots" in await site.refused(request)
     snapshots.go.set()

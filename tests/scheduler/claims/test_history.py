@@ -9,7 +9,7 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.errors import SchedulerError
 from scheduler.placement.claim import Batch, DiskShare, HostLimit, Role, SrLimit
 from scheduler.records.schema import open_database, sqlite_url
-from scheduler.service.usage import UsageHistory
+from scheduler.requests.answers.projects import UsageHistory
 from tests.scheduler.claims.test_claims import GIB, server, volume
 
 

@@ -8,11 +8,11 @@ from dataclasses import replace
 import pytest
 import trio
 
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.actions.level import plan_moves
 from scheduler.lifecycle.operations import BlockDevice
 from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.service import changes, hosts, images, servers, volumes
-from scheduler.service.errors import ServiceError
+from scheduler.requests import hosts, images, server_changes, servers, volumes
 from tests.scheduler.lifecycle.world import GIB, MIB
 from tests.scheduler.spanning import QEMU, SpanningCloud, spanning_cloud, spanning_world
 
@@ -75,7 +75,7 @@ async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.a
     with pytest.raises(ServiceError, match="at most 2 GiB"):
         await cloud.ask(volumes.ExtendVolume("data", "demo", 3 * GIB))
     with pytest.raises(ServiceError, match="at most 2 GiB"):
-        await cloud.ask(changes.ResizeServer("web", "demo", disk_bytes=3 * GIB))
+        await cloud.ask(server_changes.ResizeServer("web", "demo", disk_bytes=3 * GIB))
 
 
 async def test_a_pool_limits_storage_moves(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:

@@ -20,7 +20,7 @@ from scheduler.first_boot.servers import FirstBoot
 from scheduler.images.prepare import prepare
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewCard
-from scheduler.service.networks import CreateNetwork
+from scheduler.requests.networks import CreateNetwork
 from tests.scheduler.first_boot.test_drive import run
 from tests.scheduler.served import served_cloud
 from tests.scheduler.xen.simulated import GIB, MIB, Image, free_port

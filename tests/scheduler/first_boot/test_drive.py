@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot import keys
 from scheduler.first_boot.drive import config_drive
 from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.service import key_pairs, servers
-from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.requests import guests, servers
 from tests.scheduler.served import served_cloud
 from tests.support.guest import built
 
@@ -61,7 +61,7 @@ def read_with_cloud_init(drive: bytes, folder: Path) -> list[Any]:
 async def test_cloud_init_reads_the_drive_in_the_pool(tmp_path: Path) -> None:
     """Both data sources find the host name, each key once, the user data and the VM's card."""
     async with served_cloud(tmp_path) as cloud:
-        await cloud.ask(key_pairs.CreateKeyPair("zoe", "demo", KEY))
+        await cloud.ask(guests.CreateKeyPair("zoe", "demo", KEY))
         user_data = "#cloud-config\r\npackages: [nginx]\r\n".encode("utf-16")
         await cloud.create("Web 1", first_boot=FirstBoot("", ("zoe",), (OTHER_KEY, KEY), user_data))
         drive, server = cloud.disk("Web 1 config drive"), await cloud.server("Web 1")
@@ -138,7 +138,7 @@ async def test_the_drive_goes_with_its_server(tmp_path: Path) -> None:
 async def test_a_refused_first_boot_leaves_no_server(tmp_path: Path) -> None:
     """Another project's key pair, a damaged key, a bad host name and broken YAML are refused at once."""
     async with served_cloud(tmp_path) as cloud:
-        await cloud.ask(key_pairs.CreateKeyPair("bob", "other", KEY))
+        await cloud.ask(guests.CreateKeyPair("bob", "other", KEY))
         for wanted, kind in (
             (FirstBoot(key_pairs=("bob",)), ErrorKind.NOT_FOUND),
             (FirstBoot(public_keys=(KEY[:40],)), ErrorKind.INVALID),

@@ -19,8 +19,8 @@ from scheduler.networks.ports import NewCard
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord, Protection, RouterRecord
 from scheduler.records.types import Firmware, ServerRecord
-from scheduler.service import backups, changes, networks, routers, security_groups
-from scheduler.service.adoption import AdoptVm, DisownServer
+from scheduler.requests import backups, networks, routers, security_groups, server_changes
+from scheduler.requests.servers import AdoptVm, DisownServer
 from tests.scheduler.first_boot.test_drive import KEY, OTHER_KEY
 from tests.scheduler.lifecycle.test_adopt_vm import operators_vm
 from tests.scheduler.site import Site
@@ -50,8 +50,8 @@ async def network(site: Site, name: str, vlan: int, **wanted: Any) -> None:
 
 async def rescue_and_return(site: Site, name: str) -> None:
     """With nothing done in between."""
-    await site.do(changes.RescueServer(name, "demo", "debian"))
-    await site.do(changes.UnrescueServer(name, "demo"))
+    await site.do(server_changes.RescueServer(name, "demo", "debian"))
+    await site.do(server_changes.UnrescueServer(name, "demo"))
 
 
 async def test_user_data_does_not_run_on_restored_disks(site: Site) -> None:
@@ -60,7 +60,7 @@ async def test_user_data_does_not_run_on_restored_disks(site: Site) -> None:
     await site.server("other", first_boot=SETUP)
     web, other = told(site, "web"), told(site, "other")
     await site.backup("night", server="web")
-    await site.do(changes.RebuildServer("web", "demo", first_boot=FirstBoot(public_keys=(OTHER_KEY,))))
+    await site.do(server_changes.RebuildServer("web", "demo", first_boot=FirstBoot(public_keys=(OTHER_KEY,))))
     for name in ("web", "other"):
         await site.do(backups.RestoreIntoServer("night", "demo", name))
     del other["user_data"]
@@ -73,7 +73,7 @@ async def test_a_rebuild_configures_unmanaged_cards_too(site: Site) -> None:
     await network(site, "lan", 1)
     await site.server("web")
     await site.do(networks.AddCard("web", "demo", NewCard("lan")))
-    await site.do(changes.RebuildServer("web", "demo"))
+    await site.do(server_changes.RebuildServer("web", "demo"))
     assert [each["type"] for each in told(site, "web")["network_data.json"]["networks"]] == ["ipv4_dhcp", "ipv4"]
 
 
@@ -150,6 +150,6 @@ async def test_a_router_keeps_its_agent_and_its_servers_name(site: Site) -> None
     """User data would replace the agent, so a rebuild refuses it."""
     await network(site, "public", 1, external=True)
     await site.do(routers.CreateRouter("edge", "demo", "public", "small", "debian"))
-    assert "is a router" in await site.refused(changes.RebuildServer("edge", "demo", first_boot=SETUP))
-    await site.do(changes.RenameServer("edge", "demo", "rim"))
+    assert "is a router" in await site.refused(server_changes.RebuildServer("edge", "demo", first_boot=SETUP))
+    await site.do(server_changes.RenameServer("edge", "demo", "rim"))
     assert [each.name for each in site.records(RouterRecord)] == ["rim"]

@@ -14,7 +14,7 @@ from scheduler.lifecycle.observed.image_copies import sweep
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
-from scheduler.service import changes, images, servers, volumes
+from scheduler.requests import images, server_changes, servers, volumes
 from scheduler.xen.api.tasks import Tasks
 from tests.scheduler.images.samples import ISO
 from tests.scheduler.served import IMAGE, served_cloud
@@ -88,7 +88,7 @@ async def test_installing_from_an_iso(tmp_path: Path) -> None:
         assert cloud.disk("a root") == bytes(8 * MIB)
         assert await cloud.differences() == []
         await cloud.do(servers.SnapshotServer("a", "demo", "installed"))
-        await cloud.do(changes.EjectIso("a", "demo"))
+        await cloud.do(server_changes.EjectIso("a", "demo"))
         await cloud.do(servers.RevertServer("a", "demo", "installed"))
         assert "ejected" in (await cloud.do(servers.MigrateServer("b", "demo", zone="z2"))).data["notices"][0]
         await cloud.do(servers.DeleteServer("c", "demo"))
@@ -119,5 +119,8 @@ async def test_a_windows_template_keeps_its_devices(tmp_path: Path) -> None:
         assert [(vm["has_vendor_device"], len(vm["VTPMs"])) for vm in (uefi, bios)] == [(True, 1), (True, 0)]
         assert "EFI-variables-backend" not in uefi["NVRAM"]
         root = cloud.rows("VDI", "uefi root")
-        assert "has a TPM" in (await cloud.attempt(changes.RebuildServer("uefi", "demo", firmware=Firmware.BIOS))).error
+        assert (
+            "has a TPM"
+            in (await cloud.attempt(server_changes.RebuildServer("uefi", "demo", firmware=Firmware.BIOS))).error
+        )
         assert (cloud.rows("VDI", "uefi root"), uefi["power_state"]) == (root, "Running")

@@ -17,6 +17,7 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.checks import Status
+from scheduler.errors import ServiceError
 from scheduler.libvirt.verbs.snapshots import Snapshots
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
@@ -31,11 +32,11 @@ from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, ServerState
-from scheduler.service import adoption, images, servers
-from scheduler.service.consoles import CreateConsoleToken, ShowConsoleLog, open_console
-from scheduler.service.errors import ServiceError
-from scheduler.service.networks import CreateNetwork
-from scheduler.service.pool_check import CheckPool, ExercisePool, WatchExercise
+from scheduler.requests import images, servers
+from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
+from scheduler.requests.networks import CreateNetwork
+from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
+from scheduler.service.consoles import open_console
 from scheduler.service.service import CloudService
 from tests.ringstead.api.support import served_api
 from tests.scheduler.libvirt.idle import MIB, domains_of, until
@@ -147,9 +148,9 @@ async def test_a_running_server_is_disowned_and_adopted(api, hosts):
     vm_uuid = (await cloud.server("web")).record.vm_uuid
     (host,) = (each for each in hosts.hosts if domains_of(each))
     before = host.virsh("domid", vm_uuid)
-    await cloud.do(adoption.DisownServer("web", "demo"))
+    await cloud.do(servers.DisownServer("web", "demo"))
     assert host.virsh("list", "--persistent", "--uuid") == vm_uuid
-    await cloud.do(adoption.AdoptVm("again", "demo", "hosts", "web"))
+    await cloud.do(servers.AdoptVm("again", "demo", "hosts", "web"))
     assert ((await cloud.server("again")).record.state, host.virsh("domid", vm_uuid)) == (ServerState.ACTIVE, before)
     await cloud.do(servers.DeleteServer("again", "demo"))
     assert domains_of(host) == []

@@ -17,7 +17,7 @@ from scheduler.drivers.stalls import Ending, StallReason
 from scheduler.libvirt.calls.servers import Power
 from scheduler.libvirt.calls.takeover import TakeOver
 from scheduler.records.types import ServerState
-from scheduler.service import servers
+from scheduler.requests import servers
 from tests.scheduler.libvirt.idle import booted, boots_of, domains_of, start_idle, until
 from tests.scheduler.libvirt.test_cloud import libvirt_cloud
 from tests.scheduler.libvirt.test_ring_guests import DOMAIN, Site

@@ -7,15 +7,14 @@ from xml.etree.ElementTree import fromstring
 import pytest
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import ServiceError
 from scheduler.libvirt.calls.hardware import SetHardware
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import Firmware
-from scheduler.service.changes import EjectIso, RebuildServer
-from scheduler.service.errors import ServiceError
-from scheduler.service.hardware import ChangeCd, ChangeHardware
-from scheduler.service.images import CaptureImage
-from scheduler.service.servers import MigrateServer, SnapshotServer, SwitchServer
-from scheduler.service.volumes import AttachVolume, CreateVolume
+from scheduler.requests.images import CaptureImage
+from scheduler.requests.server_changes import ChangeCd, ChangeHardware, EjectIso, RebuildServer
+from scheduler.requests.servers import MigrateServer, SnapshotServer, SwitchServer
+from scheduler.requests.volumes import AttachVolume, CreateVolume
 from tests.scheduler.libvirt.idle import MIB, booted, until
 from tests.scheduler.libvirt.test_cloud import libvirt_cloud
 from tests.support.guest import idle_disk

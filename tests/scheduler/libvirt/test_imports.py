@@ -11,18 +11,19 @@ import trio
 from bench.exports import Content, vma
 from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import PowerAction, WrongState
+from scheduler.errors import ServiceError
 from scheduler.libvirt.nvram import Nvram
 from scheduler.lifecycle.networking.subnets import NewNetwork
 from scheduler.records import store
 from scheduler.records.networks import Protection
 from scheduler.records.types import ServerRecord, ServerState
+from scheduler.requests import servers
+from scheduler.requests.networks import CreateNetwork
+from scheduler.requests.projects import SetQuota
+from scheduler.requests.server_imports import EndImport, PlanImport, UploadImport
+from scheduler.requests.stats import ShowCloudHealth
 from scheduler.server_import.reading import describe
-from scheduler.service import servers
-from scheduler.service.errors import ServiceError
-from scheduler.service.health import ShowCloudHealth
-from scheduler.service.networks import CreateNetwork
-from scheduler.service.quotas import SetQuota
-from scheduler.service.server_imports import EndImport, NewImport, PlanImport, UploadImport
+from scheduler.service.server_imports import NewImport
 from scheduler.service.service import Caller
 from tests.scheduler.libvirt.idle import MIB
 from tests.scheduler.libvirt.test_cloud import libvirt_cloud

@@ -20,8 +20,8 @@ from scheduler.libvirt.agent.storage.tracking import Mark, Tracking, unpacked
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.wire import FRAME_BYTES_MAX, pack
 from scheduler.records.types import VolumeRecord
-from scheduler.service import backups, servers, volumes
-from scheduler.service.volume_images import UploadVolume
+from scheduler.requests import backups, servers, volumes
+from scheduler.requests.images import UploadVolume
 from tests.scheduler.backups.test_libvirt import PROMPTING, add_image, server
 from tests.scheduler.libvirt.idle import place_of, start_idle, write_through_qemu
 from tests.scheduler.site import running_site

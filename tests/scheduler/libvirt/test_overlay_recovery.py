@@ -10,6 +10,7 @@ import trio
 
 from scheduler.drivers.hypervisor import PowerAction, Refused
 from scheduler.drivers.storage import StorageKind, StorageSpec
+from scheduler.errors import ServiceError
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.network.local import port_device
@@ -19,13 +20,12 @@ from scheduler.networks import ports
 from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState, TaskState
-from scheduler.service import servers
-from scheduler.service.adoption import AdoptVm
-from scheduler.service.errors import ServiceError
-from scheduler.service.fencing import FenceHost
-from scheduler.service.networks import AddCard, CreateNetwork
-from scheduler.service.ports import CreatePort
-from scheduler.service.security_groups import DeleteSecurityGroup
+from scheduler.requests import servers
+from scheduler.requests.hosts import FenceHost
+from scheduler.requests.networks import AddCard, CreateNetwork
+from scheduler.requests.ports import CreatePort
+from scheduler.requests.security_groups import DeleteSecurityGroup
+from scheduler.requests.servers import AdoptVm
 from tests.scheduler.libvirt.idle import domains_of, until
 from tests.scheduler.libvirt.test_cloud import libvirt_cloud
 from tests.support.hosts import TestHosts, needs_hosts

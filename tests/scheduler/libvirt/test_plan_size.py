@@ -7,7 +7,7 @@ from scheduler.libvirt.wire import pack
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, Vip
-from scheduler.service import balancers, certificates, networks
+from scheduler.requests import balancers, certificates, networks
 from tests.support.balancers import certificate_pem
 from tests.support.model_hosts import model_cloud, model_hosts
 

@@ -14,16 +14,16 @@ import trio
 from scheduler.drivers.hypervisor import PowerState
 from scheduler.drivers.replication import RING_SR, Replication, RingSettings
 from scheduler.drivers.storage import StorageChange, StorageKind, StorageSpec
+from scheduler.errors import ServiceError
 from scheduler.libvirt import takeover
 from scheduler.libvirt.agent.files import read_record
 from scheduler.libvirt.calls.ring import RingConfig, Store
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.hosts import Member
 from scheduler.records.types import TaskState
-from scheduler.service import hosts, images, servers, storage, volumes
-from scheduler.service.errors import ServiceError
-from scheduler.service.fencing import ForceHostDown
-from scheduler.service.ring_upkeep import RecoverRingDisks, ScrubRingDisks
+from scheduler.requests import hosts, images, servers, storage, volumes
+from scheduler.requests.hosts import ForceHostDown
+from scheduler.requests.storage import RecoverRingDisks, ScrubRingDisks
 from tests.scheduler.libvirt.idle import MIB, booted, domains_of, until, write_through_qemu
 from tests.scheduler.served import ServedCloud
 from tests.support.guest import idle_disk

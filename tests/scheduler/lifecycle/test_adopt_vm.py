@@ -11,8 +11,8 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records import tables
 from scheduler.records.networks import AddressRecord, PortRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
-from scheduler.service import backups, networks, quotas, servers, volumes
-from scheduler.service.adoption import AdoptVm, DisownServer
+from scheduler.requests import backups, networks, projects, servers, volumes
+from scheduler.requests.servers import AdoptVm, DisownServer
 from scheduler.xen.verbs.guests import vm_record
 from tests.scheduler.site import MIB, Site
 from tests.support.sizes import full_size_only
@@ -94,7 +94,7 @@ async def test_what_cannot_be_adopted_stays_as_it_was(site: Site) -> None:
     """No quota or a wrong address undoes it; a card whose address does not fit is left alone."""
     await operators_vm(site, "192.168.0.0/24")
     before = state(site)
-    await site.ask(quotas.SetQuota("poor", volumes=0))
+    await site.ask(projects.SetQuota("poor", volumes=0))
     assert "quota" in await site.refused(AdoptVm("", "poor", "p1", "legacy"))
     assert "not adopted" in await site.refused(AdoptVm("", "demo", "p1", "legacy", addresses=("172.16.0.1",)))
     assert "no VM" in await site.refused(AdoptVm("", "demo", "p2", "legacy"))

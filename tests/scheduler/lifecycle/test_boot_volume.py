@@ -9,7 +9,7 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, NewServer
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import ServerRecord
-from scheduler.service import backups, changes, images, servers, volumes
+from scheduler.requests import backups, images, server_changes, servers, volumes
 from tests.scheduler.site import MIB, Site
 
 pytestmark = pytest.mark.slow
@@ -25,12 +25,12 @@ async def test_the_volume_survives_all_that_happens_to_its_server(site: Site) ->
     for request in (
         volumes.DetachVolume("system", "demo"),
         servers.SnapshotServer("web", "demo", "one"),
-        changes.RebuildServer("web", "demo", "debian"),
-        changes.ResizeServer("web", "demo", disk_bytes=16 * MIB),
+        server_changes.RebuildServer("web", "demo", "debian"),
+        server_changes.ResizeServer("web", "demo", disk_bytes=16 * MIB),
     ):
         assert "boots from volume system" in await site.refused(request)
     await site.ask(images.CreateFlavor("large", 512, 2, 64 * MIB))
-    await site.do(changes.ResizeServer("web", "demo", "large"))
+    await site.do(server_changes.ResizeServer("web", "demo", "large"))
     await site.do(servers.MigrateServer("web", "demo", zone="z2"))
     assert [disk.name for disk in (await site.backup("night", server="web")).disks] == ["root"]
     site.write("system", 0)

@@ -12,15 +12,15 @@ import pytest
 import trio
 
 from scheduler.drivers.hypervisor import NextHost, PowerAction, Refused
+from scheduler.errors import ServiceError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.clones import steps
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import Firmware, ServerRecord, ServerState, VolumeRecord
-from scheduler.service import quotas, servers, volumes
-from scheduler.service.clones import CloneServer
-from scheduler.service.errors import ServiceError
+from scheduler.requests import projects, servers, volumes
+from scheduler.requests.servers import CloneServer
 from scheduler.service.service import Caller
 from tests.scheduler.site import Site, running_site
 from tests.scheduler.xen.simulated import MIB
@@ -121,7 +121,7 @@ async def test_a_refused_clone_leaves_no_record_and_no_claim(site: Site) -> None
     assert "cannot clone from a snapshot" in await site.refused(clone(snapshot="old"))
     await site.do(servers.SwitchServer(*WEB, PowerAction.START))
     assert "at one instant" in await site.refused(clone())
-    await site.ask(quotas.SetQuota("demo", servers=1))
+    await site.ask(projects.SetQuota("demo", servers=1))
     assert "quota" in await site.refused(clone(no_volumes=True))
     await site.ask(servers.LockServer(*WEB, True, ""))
     with pytest.raises(ServiceError, match="is locked"):

@@ -7,7 +7,7 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.records.types import TaskState
-from scheduler.service.quotas import ShowStatistics
+from scheduler.requests.projects import ShowStatistics
 from scheduler.service.service import Caller
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import World

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.default_flavors import DEFAULT_FLAVORS, add_to_new_cloud
 from scheduler.records import store
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.types import FlavorRecord, ServerRecord
-from scheduler.service.errors import ServiceError
-from scheduler.service.images import CreateFlavor, ListFlavors
+from scheduler.requests.images import CreateFlavor, ListFlavors
 from tests.scheduler.served import served_cloud
 
 TINY, _, MEDIUM, LARGE = DEFAULT_FLAVORS

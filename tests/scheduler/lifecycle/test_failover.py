@@ -7,18 +7,17 @@ import trio
 
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.stalls import Ending
+from scheduler.errors import ServiceError
 from scheduler.libvirt.calls.servers import Power
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.failover.forecast import forecast
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import LEAVE_ZONE
-from scheduler.service import hosts, servers
-from scheduler.service.errors import ServiceError
-from scheduler.service.fencing import FenceHost, ShowHostFencing
-from scheduler.service.health import ShowCloudHealth
-from scheduler.service.maintenance import BeginMaintenance, EndMaintenance
-from scheduler.service.ring_upkeep import SetRingUpkeep
-from scheduler.service.servers import CreateGroup
+from scheduler.requests import hosts, servers
+from scheduler.requests.hosts import BeginMaintenance, EndMaintenance, FenceHost, ShowHostFencing
+from scheduler.requests.servers import CreateGroup
+from scheduler.requests.stats import ShowCloudHealth
+from scheduler.requests.storage import SetRingUpkeep
 from tests.sim.areas.failover.cloud import Cloud, model_cloud
 from tests.sim.areas.failover.hosts import Host
 from tests.sim.world import World

@@ -9,6 +9,7 @@ import pytest
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.stalls import Stall, StallReason
+from scheduler.errors import ServiceError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.health.cloud import cloud_health
 from scheduler.lifecycle.health.facts import FAILOVER_SHOWN_S, SUBJECTS_MAX, read_facts
@@ -20,12 +21,11 @@ from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 from scheduler.records.networks import RouterRecord
 from scheduler.records.types import TaskRecord, TaskState
-from scheduler.service.changes import ResizeServer
-from scheduler.service.errors import ServiceError
-from scheduler.service.health import ShowCloudHealth, ShowCloudLoss
-from scheduler.service.hosts import DisableHost, EvacuateHost, ListHosts, ShowZone
-from scheduler.service.images import CreateFlavor
-from scheduler.service.servers import CreateServer, SetServer, SwitchServer
+from scheduler.requests.hosts import DisableHost, EvacuateHost, ListHosts, ShowZone
+from scheduler.requests.images import CreateFlavor
+from scheduler.requests.server_changes import ResizeServer
+from scheduler.requests.servers import CreateServer, SetServer, SwitchServer
+from scheduler.requests.stats import ShowCloudHealth, ShowCloudLoss
 from scheduler.service.service import Caller
 from tests.scheduler.ring_copies import ring_cloud, silence
 from tests.scheduler.served import served_cloud

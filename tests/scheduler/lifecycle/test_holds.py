@@ -9,6 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState, TryAgain, Unreachable
+from scheduler.errors import ServiceError
 from scheduler.lifecycle import (
     held_operations,
     holds,
@@ -25,10 +26,9 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_guard import NONCES_KEPT, seen_marks
 from scheduler.lifecycle.task_kinds import all_kinds
 from scheduler.records.types import ServerState, TaskRecord, TaskState, VolumeRecord
-from scheduler.service import quotas, servers, volumes
-from scheduler.service.errors import ServiceError
+from scheduler.requests import projects, servers, volumes
+from scheduler.requests.tasks import DropTask, RunTask
 from scheduler.service.service import Caller
-from scheduler.service.tasks import DropTask, RunTask
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import GIB, Step, World
 
@@ -273,7 +273,7 @@ async def test_the_operator_runs_a_held_task(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(controller.run)
         cloud = world.service(controller)
-        assert (await cloud.ask(ROOT, quotas.ShowStatistics())).held_tasks == 1
+        assert (await cloud.ask(ROOT, projects.ShowStatistics())).held_tasks == 1
         await cloud.ask(ROOT, RunTask(task.id))
         assert (await controller.await_task(task.id, 60)).state is TaskState.DONE
         for request in (RunTask(task.id), DropTask(task.id), DropTask(1 << 70)):

@@ -9,13 +9,13 @@ import trio
 
 from scheduler.drivers.hypervisor import PowerAction, Refused
 from scheduler.drivers.replication import RingSettings
+from scheduler.errors import ServiceError
 from scheduler.lifecycle import returns
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import LEAVE_ZONE, TaskRecord
-from scheduler.service import hosts, servers, volumes
-from scheduler.service.errors import ServiceError
-from scheduler.service.health import ShowCloudLoss
-from scheduler.service.maintenance import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
+from scheduler.requests import hosts, servers, volumes
+from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
+from scheduler.requests.stats import ShowCloudLoss
 from tests.scheduler.service.test_ring_upkeep import hosts_of, ring_cloud
 from tests.scheduler.spanning import SpanningCloud, ring_world, spanning_cloud
 

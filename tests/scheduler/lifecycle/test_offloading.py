@@ -8,6 +8,7 @@ import pytest
 
 from ringstead.services.controller import answers
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.change_operations import unshelve_server
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.observed.repair import compare, repair
@@ -15,12 +16,10 @@ from scheduler.lifecycle.operations import Busy
 from scheduler.placement.claim import Quota
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service import changes, images, servers
-from scheduler.service.aggregates import CreateAggregate, SetAggregate
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.flavors import SetFlavor
-from scheduler.service.hosts import DisableHost, EvacuateHost
-from scheduler.service.shelving import OffloadServer, UnshelveServer
+from scheduler.requests import images, server_changes, servers
+from scheduler.requests.hosts import CreateAggregate, DisableHost, EvacuateHost, SetAggregate
+from scheduler.requests.images import SetFlavor
+from scheduler.requests.servers import OffloadServer, UnshelveServer
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.spanning import SpanningCloud, spanning_cloud
@@ -34,7 +33,7 @@ async def cloud() -> AsyncIterator[SpanningCloud]:
     async with spanning_cloud() as made:
         await made.ask(images.CreateFlavor("big", 3000, 2, GIB))
         await made.create("web", flavor="big", zone="", host="h1", storage="local")
-        await made.do(changes.ShelveServer(*WEB))
+        await made.do(server_changes.ShelveServer(*WEB))
         await made.do(OffloadServer(*WEB))
         await made.look()
         yield made
@@ -79,7 +78,7 @@ async def test_it_leaves_a_host_that_would_not_get_it_now(cloud: SpanningCloud, 
         await cloud.ask(SetAggregate("fast", add_host=host, labels=Labels(metadata={"ssd": "yes"})))
     await cloud.ask(SetFlavor("big", aggregate_metadata={"ssd": "yes"}))
     await cloud.create("db", flavor="big", zone="", host="h2", storage="local")
-    for asked in (changes.ShelveServer, OffloadServer):
+    for asked in (server_changes.ShelveServer, OffloadServer):
         await cloud.do(asked("db", "demo"))
     await cloud.ask(DisableHost("h2") if is_disabled else SetAggregate("fast", remove_host="h2"))
     await cloud.do(UnshelveServer("db", "demo"))
@@ -125,10 +124,10 @@ async def test_a_drain_moves_it_to_a_full_host(cloud: SpanningCloud) -> None:
 @pytest.mark.parametrize(
     "asked",
     [
-        changes.ResizeServer(*WEB, "small"),
-        changes.RebuildServer(*WEB),
-        changes.RescueServer(*WEB),
-        changes.ShelveServer(*WEB),
+        server_changes.ResizeServer(*WEB, "small"),
+        server_changes.RebuildServer(*WEB),
+        server_changes.RescueServer(*WEB),
+        server_changes.ShelveServer(*WEB),
         servers.RevertServer(*WEB, "any"),
         OffloadServer(*WEB),
     ],

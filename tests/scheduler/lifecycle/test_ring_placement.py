@@ -10,16 +10,15 @@ import pytest
 
 from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.new_server import BlockDevice
 from scheduler.lifecycle.storage_choice import read_default
 from scheduler.records.types import TaskRecord
-from scheduler.service import servers, volumes
-from scheduler.service.errors import ServiceError
-from scheduler.service.hosts import EvacuateHost
-from scheduler.service.quotas import ShowStatistics
-from scheduler.service.storage import SetDefaultStorage
-from scheduler.service.volume_types import ListStorage, SetVolumeType
+from scheduler.requests import servers, volumes
+from scheduler.requests.hosts import EvacuateHost
+from scheduler.requests.projects import ShowStatistics
+from scheduler.requests.storage import ListStorage, SetDefaultStorage, SetVolumeType
 from scheduler.testing.hypervisor_memory import no_fault
 from tests.scheduler.lifecycle.world import GIB, MIB, memory_engine
 from tests.scheduler.spanning import SpanningCloud, ring_world, spanning_cloud

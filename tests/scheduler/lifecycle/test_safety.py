@@ -10,13 +10,13 @@ import pytest
 from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.safety.disks import Copy, Safety, judge, worst
-from scheduler.service.disk_safety import ShowRingHealth
-from scheduler.service.errors import ServiceError
-from scheduler.service.hosts import ShowZone
-from scheduler.service.servers import ShowServer
+from scheduler.requests.hosts import ShowZone
+from scheduler.requests.servers import ShowServer
+from scheduler.requests.storage import ShowRingHealth
+from scheduler.requests.volumes import AttachVolume, ListVolumes, SnapshotVolume
 from scheduler.service.service import Caller
-from scheduler.service.volumes import AttachVolume, ListVolumes, SnapshotVolume
 from tests.scheduler.ring_copies import change_disk, ring_cloud, set_copies, silence
 from tests.scheduler.spanning import spanning_cloud
 

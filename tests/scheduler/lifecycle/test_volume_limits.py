@@ -10,11 +10,11 @@ import trio
 
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.drivers.traits import NO_LIMITS, DiskLimits
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.operations import BlockDevice
 from scheduler.records.types import TaskState, VolumeRecord
-from scheduler.service import servers, volumes
-from scheduler.service.errors import ServiceError
-from scheduler.service.volume_types import SetVolumeType
+from scheduler.requests import servers, volumes
+from scheduler.requests.storage import SetVolumeType
 from tests.scheduler.lifecycle.world import GIB, MIB, World
 from tests.scheduler.spanning import SpanningCloud, spanning_cloud, spanning_world
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from scheduler.records.types import TaskState, VolumeRecord
-from scheduler.service import servers, volume_types, volumes
+from scheduler.requests import servers, storage, volumes
 from tests.scheduler.site import Site
 from tests.support.sizes import full_size_only
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 async def test_types_decide_where_volumes_are_made_and_moved(site: Site) -> None:
     """By SR in one pool and by tag in the other; alone and with a server; with all bytes."""
     here, there = (next(sr for sr in site.sim.rows("SR", index) if not sr["shared"]) for index in (0, 1))
-    await site.ask(volume_types.SetVolumeType("fast", (here.uuid,), ("nvme",)))
+    await site.ask(storage.SetVolumeType("fast", (here.uuid,), ("nvme",)))
     content = await site.volume("data", type="fast")
     assert site.vdi("data")["SR"] == here.ref
     assert "no SR of type fast" in await site.refused(volumes.MoveVolume("data", "demo", zone="z2"))
@@ -29,10 +29,10 @@ async def test_types_decide_where_volumes_are_made_and_moved(site: Site) -> None
     await site.do(servers.MigrateServer("web", "demo", zone="z1"))
     assert site.vdi("data")["SR"] == here.ref
     await site.do(volumes.DetachVolume("data", "demo"))
-    assert "has the type" in await site.refused(volume_types.DeleteVolumeType("fast"))
-    shared = next(sr for sr in await site.ask(volume_types.ListStorage()) if sr.shared and sr.pool == "p1")
+    assert "has the type" in await site.refused(storage.DeleteVolumeType("fast"))
+    shared = next(sr for sr in await site.ask(storage.ListStorage()) if sr.shared and sr.pool == "p1")
     await site.do(volumes.MoveVolume("data", "demo", sr=shared.id, type=""))
-    await site.ask(volume_types.DeleteVolumeType("fast"))
+    await site.ask(storage.DeleteVolumeType("fast"))
     assert (site.records(VolumeRecord)[0].sr_id, site.read("data"), await site.leftovers()) == (shared.id, content, [])
 
 

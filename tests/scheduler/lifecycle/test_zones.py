@@ -11,13 +11,14 @@ import trio
 
 from ring.topology import Device, Topology
 from ringstead.services.controller.topology import with_compute
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.operations import check_zone
 from scheduler.lifecycle.pool_notes import DatabaseNotes
 from scheduler.lifecycle.pools import topology_devices
 from scheduler.records.types import HostRecord, SrRecord
 from scheduler.records.zones import ReportedZonesRecord
-from scheduler.service import changes, hosts, images, pools, servers, volume_types, volumes
-from scheduler.service.errors import ServiceError
+from scheduler.requests import hosts, images, pools, server_changes, servers, volumes
+from scheduler.requests.storage import ListStorage
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.spanning import SpanningCloud, spanning_cloud
 
@@ -37,7 +38,7 @@ async def test_everything_is_listed_in_its_own_zone(autojump_clock: trio.abc.Clo
     ]
     assert (await cloud.ask(pools.ListPools()))[0].zone == "r1z1,r1z2,r1z3"
     assert [(each.name, each.hypervisor) for each in await cloud.ask(hosts.ListHosts("z2"))] == [("h2", "kvm")]
-    storage = {each.name: each.zone for each in await cloud.ask(volume_types.ListStorage())}
+    storage = {each.name: each.zone for each in await cloud.ask(ListStorage())}
     assert (storage["h3-local"], storage["shared"]) == ("r1z3", "r1z1,r1z2")
     for listing in (servers.ListServers(zone="z3"), servers.SummarizeServers()):
         assert [(each.zone, each.host) for each in await cloud.ask(listing)] == [("r1z3", "h3")]
@@ -112,8 +113,8 @@ async def test_a_resize_finds_room_in_another_zone(autojump_clock: trio.abc.Cloc
     await cloud.look()
     await cloud.ask(images.CreateFlavor("large", 6000, 1, GIB))
     with pytest.raises(ServiceError, match="no other host of its zone"):
-        await cloud.do(changes.ResizeServer("bound", "demo", "large"))
-    await cloud.do(changes.ResizeServer("web", "demo", "large"))
+        await cloud.do(server_changes.ResizeServer("bound", "demo", "large"))
+    await cloud.do(server_changes.ResizeServer("web", "demo", "large"))
     assert (await cloud.server("web")).host == other
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from scheduler.drivers.network_plan import Port
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.libvirt import plan_size
 from scheduler.libvirt.network.leases.protocol import LEASES_MAX
 from scheduler.libvirt.wire import pack
@@ -13,9 +14,8 @@ from scheduler.networks import host_limits
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMember, NewPool, Vip
 from scheduler.networks.ports import GROUPS_MAX
 from scheduler.networks.rules import NewRule
-from scheduler.service import balancers, networks, ports, routers, security_groups
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.network_quotas import SetNetworkQuota, ShowNetworkQuota
+from scheduler.requests import balancers, networks, ports, routers, security_groups
+from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
 from tests.scheduler.served import served_cloud
 from tests.support.model_hosts import model_cloud, model_hosts
 

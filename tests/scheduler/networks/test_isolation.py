@@ -20,8 +20,8 @@ from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks import flows, layout
 from scheduler.records.networks import Direction
-from scheduler.service import networks, routers, servers
-from scheduler.service import security_groups as groups
+from scheduler.requests import networks, routers, servers
+from scheduler.requests import security_groups as groups
 from scheduler.xen.verbs import traffic as driver
 from scheduler.xensim.model import packets, traffic
 from scheduler.xensim.model.database import Row

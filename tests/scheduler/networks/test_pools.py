@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
@@ -17,9 +18,8 @@ from scheduler.lifecycle.operations import NewServer
 from scheduler.networks import router_agent, router_config
 from scheduler.networks.ports import NewCard
 from scheduler.records.networks import Direction, Protection
-from scheduler.service import changes, hosts, networks, routers, servers
-from scheduler.service import security_groups as groups
-from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.requests import hosts, networks, routers, server_changes, servers
+from scheduler.requests import security_groups as groups
 from scheduler.xensim.dispatch import serve
 from scheduler.xensim.model import guest, traffic
 from scheduler.xensim.model.database import Row
@@ -297,7 +297,7 @@ async def test_a_router_confirms_a_change_while_it_runs(cloud: ServedCloud, monk
     with monkeypatch.context() as patch:
         patch.setattr(router_config, "user_data", lambda: "#!/bin/sh\nold-agent\n")
         await cloud.do(routers.CreateRouter("edge", "demo", "public", "small", "debian"))
-    await cloud.do(changes.RebuildServer("edge", "demo"))
+    await cloud.do(server_changes.RebuildServer("edge", "demo"))
     assert router_agent.STATUS.encode() in cloud.disk("edge config drive")
     await cloud.do(routers.AddRouterSubnet("edge", "demo", "lan"))
     pool, vm, _ = find(cloud, "edge")

@@ -11,7 +11,7 @@ from scheduler.records import store
 from scheduler.records.networks import RuleRecord
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.types import PoolRecord
-from scheduler.service import security_groups as groups
+from scheduler.requests import security_groups as groups
 from tests.support.model_hosts import model_cloud, model_hosts
 
 SAMPLE = Path(__file__).parents[2] / "compat/2/release.tar.xz"

@@ -18,8 +18,8 @@ from scheduler.networks.rules import NewRule
 from scheduler.records import store
 from scheduler.records.networks import Direction, RuleRecord
 from scheduler.records.types import PoolRecord
-from scheduler.service import networks, ports, qos_policies, servers
-from scheduler.service import security_groups as groups
+from scheduler.requests import networks, ports, qos_policies, servers
+from scheduler.requests import security_groups as groups
 from tests.scheduler.networks.test_pools import FILTERED, create, filtered_web, find, open_ports, refused, vlan
 from tests.scheduler.served import ServedCloud, served_cloud
 

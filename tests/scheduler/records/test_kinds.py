@@ -16,7 +16,8 @@ from scheduler.records.declaration import Owner, Stored
 from scheduler.records.kinds import BY_NAME, KINDS
 from scheduler.records.store import from_row
 from scheduler.records.types import Visibility
-from scheduler.service.service import Caller, Resource
+from scheduler.requests.base import Resource
+from scheduler.service.service import Caller
 
 
 @dataclass(frozen=True, slots=True)

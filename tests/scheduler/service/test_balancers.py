@@ -35,9 +35,10 @@ from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.networks import AddressRecord, PortRecord, Protection, SubnetRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.service import balancers, certificates, networks, ports
-from scheduler.service.network_quotas import SetNetworkQuota
-from scheduler.service.projects import ClearProject
+from scheduler.requests import balancers, networks, ports
+from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.requests.projects import ClearProject, SetNetworkQuota
+from scheduler.service import certificates
 from scheduler.service.service import Caller
 from tests.scheduler.site import Site, running_site
 from tests.support.balancers import allow_balancers, certificate_pem, report
@@ -85,7 +86,7 @@ async def test_a_usual_one_reaches_the_plan_and_leaves_nothing_behind(site):
     """A server becomes a member by its name, and ports and protocols follow from the listener."""
     await site.server("web1", network="lan")
     before = rows(site)
-    await site.ask(certificates.CreateCertificate("www", "demo", certificate_pem()))
+    await site.ask(CreateCertificate("www", "demo", certificate_pem()))
     tls = NewListener(443, "", NewPool(members=(NewMember.parse("web1"),)), ListenerSettings(certificate="www"))
     await create(site, HTTP, tls)
     balancer = await planned(site)
@@ -103,16 +104,16 @@ async def test_a_usual_one_reaches_the_plan_and_leaves_nothing_behind(site):
 
     [pem] = balancer.listeners[1].certificates
     assert "PRIVATE KEY" in pem
-    assert pem.splitlines()[-3] not in repr([rows(site), await site.ask(certificates.ListCertificates()), balancer])
+    assert pem.splitlines()[-3] not in repr([rows(site), await site.ask(ListCertificates()), balancer])
     without_key = await built(site, b"another cluster key")
     assert [each.port for each in without_key.plan.balancers[balancer.id].listeners] == [80]
     assert "add the certificate again" in without_key.problems[balancer.id][0]
 
-    assert "web uses certificate www" in await site.refused(certificates.DeleteCertificate("www", "demo"))
+    assert "web uses certificate www" in await site.refused(DeleteCertificate("www", "demo"))
     assert "load balancers (1), certificates (1)" in await site.refused(ClearProject("demo"))
     assert "cascade" in await site.refused(balancers.DeleteBalancer(*WEB, cascade=False))
     await site.ask(balancers.DeleteBalancer(*WEB))
-    await site.ask(certificates.DeleteCertificate("www", "demo"))
+    await site.ask(DeleteCertificate("www", "demo"))
     assert rows(site) == before
 
 
@@ -235,7 +236,7 @@ async def test_an_operator_cannot_give_them_to_an_impossible_project(site):
     await site.do(networks.CreateNetwork("all", "admin", NewNetwork(vlan=2, shared=True), NewSubnet("10.2.0.0/24")))
     for request in (
         balancers.CreateBalancer("web", "two\nlines", Vip("all")),
-        certificates.CreateCertificate("www", "two\nlines", certificate_pem()),
+        CreateCertificate("www", "two\nlines", certificate_pem()),
     ):
         assert "project" in await site.refused(request)
 
@@ -252,7 +253,7 @@ async def test_projects_take_turns_at_having_certificates_read(site, monkeypatch
     monkeypatch.setattr(certificates, "parse_apart", parse)
     async with trio.open_nursery() as nursery:
         for project in ("greedy", "greedy", "greedy", "modest"):
-            nursery.start_soon(site.refused, certificates.CreateCertificate("www", project, project.encode()))
+            nursery.start_soon(site.refused, CreateCertificate("www", project, project.encode()))
             await trio.testing.wait_all_tasks_blocked()
         assert read == ["greedy"]
         release.set()

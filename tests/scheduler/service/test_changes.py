@@ -11,6 +11,7 @@ import pytest
 
 from scheduler.claims.sums import wrong_sums
 from scheduler.drivers.capabilities import backup_verbs
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import machine
@@ -18,10 +19,9 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records.types import Firmware, ServerState
-from scheduler.service import changes, images, quotas, servers, volumes
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.hosts import DrainZone
-from scheduler.service.service import Request
+from scheduler.requests import images, projects, server_changes, servers, volumes
+from scheduler.requests.base import Request
+from scheduler.requests.hosts import DrainZone
 from scheduler.xensim.model.firmware import BOOT_DISK
 from tests.scheduler.images.samples import ISO
 from tests.scheduler.served import IMAGE, ServedCloud, served_cloud
@@ -76,12 +76,12 @@ async def size_of(cloud: ServedCloud, name: str = "web") -> tuple[int, int, int]
 async def test_size_and_name_change_and_survive_a_revert(cloud: ServedCloud) -> None:
     """Memory and vCPUs go up and down, the disk only grows, and an older snapshot brings back only its data."""
     await cloud.do(servers.SnapshotServer(*WEB, "before"))
-    await cloud.do(changes.ResizeServer(*WEB, "big"))
+    await cloud.do(server_changes.ResizeServer(*WEB, "big"))
     assert await size_of(cloud) == (512, 3, 16)
-    await cloud.do(changes.RenameServer(*WEB, "shop"))
+    await cloud.do(server_changes.RenameServer(*WEB, "shop"))
     await cloud.do(servers.RevertServer("shop", "demo", "before"))
     assert await size_of(cloud, "shop") == (512, 3, 16)
-    await cloud.do(changes.ResizeServer("shop", "demo", "small", 20 * MIB))
+    await cloud.do(server_changes.ResizeServer("shop", "demo", "small", 20 * MIB))
     assert await size_of(cloud, "shop") == (256, 1, 20)
     assert cloud.disk("shop root").startswith(IMAGE)
 
@@ -89,18 +89,18 @@ async def test_size_and_name_change_and_survive_a_revert(cloud: ServedCloud) -> 
 async def test_a_resize_that_fails_changes_nothing(cloud: ServedCloud) -> None:
     """Whether size, quota, capacity, guest or storage is in the way, the server runs on at its old size."""
     await cloud.ask(images.CreateFlavor("vast", 1 << 20, 1, MIB))
-    assert await refusal(cloud, changes.ResizeServer(*WEB, "", MIB), "cannot shrink") is ErrorKind.INVALID
-    assert await refusal(cloud, changes.ResizeServer(*WEB, "vast"), "no other host") is ErrorKind.CAPACITY
+    assert await refusal(cloud, server_changes.ResizeServer(*WEB, "", MIB), "cannot shrink") is ErrorKind.INVALID
+    assert await refusal(cloud, server_changes.ResizeServer(*WEB, "vast"), "no other host") is ErrorKind.CAPACITY
     for method, error in (
         ("VM.clean_shutdown", ["VM_OLD_PV_DRIVERS", "vm", "1", "0"]),
         ("VDI.resize", ["SR_FULL", "2", "1"]),
     ):
         cloud.sim.fault(method, error=error)
-        assert (await cloud.attempt(changes.ResizeServer(*WEB, "big"))).error
+        assert (await cloud.attempt(server_changes.ResizeServer(*WEB, "big"))).error
         assert await size_of(cloud) == (256, 1, 8)
         cloud.sim.pool().faults.cancel()
-    await cloud.ask(quotas.SetQuota("demo", vcpus=2))
-    assert await refusal(cloud, changes.ResizeServer(*WEB, "big"), "quota") is ErrorKind.QUOTA
+    await cloud.ask(projects.SetQuota("demo", vcpus=2))
+    assert await refusal(cloud, server_changes.ResizeServer(*WEB, "big"), "quota") is ErrorKind.QUOTA
 
 
 async def test_a_server_moves_to_where_its_new_size_fits(cloud: ServedCloud) -> None:
@@ -108,11 +108,11 @@ async def test_a_server_moves_to_where_its_new_size_fits(cloud: ServedCloud) -> 
     most_mib = cloud.controller.chooser.hosts()[0].memory_mib * 6 // 10
     await cloud.ask(images.CreateFlavor("most", most_mib, 1, MIB))
     await cloud.create("neighbour", flavor="most", same_host_as=["web"])
-    await cloud.do(changes.ResizeServer(*WEB, "most"))
+    await cloud.do(server_changes.ResizeServer(*WEB, "most"))
     web, neighbour = await cloud.server("web"), await cloud.server("neighbour")
     assert (web.zone == neighbour.zone, web.host == neighbour.host) == (True, False)
     assert await size_of(cloud) == (most_mib, 1, 8)
-    assert await refusal(cloud, changes.RenameServer(*WEB, "neighbour"), "already") is ErrorKind.CONFLICT
+    assert await refusal(cloud, server_changes.RenameServer(*WEB, "neighbour"), "already") is ErrorKind.CONFLICT
 
 
 async def test_labels_are_changed_as_a_whole_or_not_at_all(cloud: ServedCloud) -> None:
@@ -132,11 +132,11 @@ async def test_a_rebuild_replaces_only_the_root_disk(cloud: ServedCloud) -> None
     await cloud.do(volumes.AttachVolume("data", "demo", "web"))
     before, bob = (await cloud.server("web")).record, FirstBoot(public_keys=(OTHER_KEY,))
     cloud.sim.fault("VDI.create", error=["SR_FULL", "2", "1"], count=2)
-    assert (await cloud.attempt(changes.RebuildServer(*WEB, "alpine", bob))).error
+    assert (await cloud.attempt(server_changes.RebuildServer(*WEB, "alpine", bob))).error
     assert cloud.disk("web root").startswith(IMAGE)
-    await cloud.do(changes.RebuildServer(*WEB, "alpine"))
+    await cloud.do(server_changes.RebuildServer(*WEB, "alpine"))
     assert KEY.split()[1].encode() in cloud.disk("web config drive")
-    await cloud.do(changes.RebuildServer(*WEB, "", bob, Firmware.UEFI))
+    await cloud.do(server_changes.RebuildServer(*WEB, "", bob, Firmware.UEFI))
     drive, (vm,) = cloud.disk("web config drive"), cloud.rows("VM", "web")
     assert [text.encode() in drive for text in (OTHER_KEY, "set-up-web", KEY, before.id)] == [True, True, False, False]
     assert (vm["uuid"], vm["HVM_boot_params"]["firmware"]) == (before.vm_uuid, "uefi")
@@ -144,7 +144,7 @@ async def test_a_rebuild_replaces_only_the_root_disk(cloud: ServedCloud) -> None
     assert cloud.devices("web") == {**DEVICES, "2": "data"}
     assert await size_of(cloud) == (256, 1, 8)
     await cloud.do(servers.SnapshotServer(*WEB, "precious"))
-    assert await refusal(cloud, changes.RebuildServer(*WEB), "snapshots") is ErrorKind.CONFLICT
+    assert await refusal(cloud, server_changes.RebuildServer(*WEB), "snapshots") is ErrorKind.CONFLICT
 
 
 async def test_a_rescue_leaves_no_trace(cloud: ServedCloud) -> None:
@@ -161,11 +161,11 @@ async def test_a_rescue_leaves_no_trace(cloud: ServedCloud) -> None:
         ("alpine", {"0": "web rescue", "2": "web root"}, "cdn"),
         ("live", {"3": "web CD"}, "dc"),
     ):
-        await cloud.do(changes.RescueServer(*WEB, image, FirstBoot(public_keys=(OTHER_KEY,))))
+        await cloud.do(server_changes.RescueServer(*WEB, image, FirstBoot(public_keys=(OTHER_KEY,))))
         assert seen() == (DEVICES | devices, order, [True, False, False])
         assert await size_of(cloud) == (256, 1, 8)
         assert await refusal(cloud, servers.SnapshotServer(*WEB, "s"), "in rescue") is ErrorKind.CONFLICT
-        await cloud.do(changes.UnrescueServer(*WEB))
+        await cloud.do(server_changes.UnrescueServer(*WEB))
         assert seen() == (DEVICES, "cdn", [False, True, True])
     assert cloud.rows("VDI", "web rescue") == cloud.rows("VDI", "web CD") == []
     assert cloud.disk("web root").startswith(IMAGE)
@@ -185,11 +185,11 @@ async def test_changes_survive_a_crash(calls: int, cloud: ServedCloud, monkeypat
             return await action(job)
 
         monkeypatch.setitem(ACTIONS, name, twice)
-    await cloud.do(changes.ResizeServer(*WEB, "big"))
-    await cloud.do(changes.RebuildServer(*WEB, "alpine"))
-    await cloud.do(changes.RescueServer(*WEB, "debian"))
+    await cloud.do(server_changes.ResizeServer(*WEB, "big"))
+    await cloud.do(server_changes.RebuildServer(*WEB, "alpine"))
+    await cloud.do(server_changes.RescueServer(*WEB, "debian"))
     assert cloud.devices("web") == {**DEVICES, "0": "web rescue", "2": "web root"}
-    await cloud.do(changes.UnrescueServer(*WEB))
+    await cloud.do(server_changes.UnrescueServer(*WEB))
     assert (cloud.devices("web"), await size_of(cloud)) == (DEVICES, (512, 3, 16))
     assert cloud.disk("web root").startswith(ALPINE)
 
@@ -204,11 +204,11 @@ async def test_a_rescue_under_uefi_boots_the_rescue_disk(cloud: ServedCloud) -> 
         uuid = database.get("VM_metrics", vm["metrics"])["other_config"][BOOT_DISK]
         return str(database.by_uuid("VDI", uuid)["name_label"])
 
-    await cloud.do(changes.RescueServer("efi", "demo", "alpine"))
+    await cloud.do(server_changes.RescueServer("efi", "demo", "alpine"))
     assert booted() == "efi rescue"
     verbs = backup_verbs(cloud.controller.tools.pools.hypervisor("p1"))
     assert (await verbs.boot_settings((await cloud.server("efi")).record.id))["NVRAM"] == nvram
-    await cloud.do(changes.UnrescueServer("efi", "demo"))
+    await cloud.do(server_changes.UnrescueServer("efi", "demo"))
     assert (booted(), vm["NVRAM"]) == ("efi root", nvram)
 
 
@@ -216,7 +216,7 @@ async def test_a_drain_leaves_a_rescue_system_its_cd(cloud: ServedCloud) -> None
     """The server stays, and the drain says why."""
     await cloud.add_image("live", ISO, "iso")
     await cloud.create("sick")
-    await cloud.do(changes.RescueServer("sick", "demo", "live"))
+    await cloud.do(server_changes.RescueServer("sick", "demo", "live"))
     assert "unrescue" in (await cloud.attempt(DrainZone("z1"))).error
     assert "sick CD" in cloud.devices("sick").values()
     assert await cloud.differences() == []

@@ -15,6 +15,7 @@ from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
 from scheduler.drivers.fencing import Signs
 from scheduler.drivers.hypervisor import PowerAction, PowerState, Refused, VmFacts
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import NewServer
 from scheduler.metadata import METADATA
@@ -22,10 +23,10 @@ from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerState, TaskRecord, TaskState
-from scheduler.service import hosts, servers
-from scheduler.service.errors import ServiceError
-from scheduler.service.fencing import EvacuateServer, FenceHost, ForceHostDown, SetHostBmc, ShowHostFencing
-from scheduler.service.service import Caller, CloudService, Request
+from scheduler.requests import hosts, servers
+from scheduler.requests.base import Request
+from scheduler.requests.hosts import EvacuateServer, FenceHost, ForceHostDown, SetHostBmc, ShowHostFencing
+from scheduler.service.service import Caller, CloudService
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.lifecycle.world import World
 

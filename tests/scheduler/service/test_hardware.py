@@ -8,11 +8,11 @@ import pytest
 
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.drivers.virtual_hardware import why_unfit
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.hardware_choice import combined, firmware_for
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import Firmware
-from scheduler.service.errors import ServiceError
-from scheduler.service.hardware import ChangeHardware
+from scheduler.requests.server_changes import ChangeHardware
 from tests.scheduler.served import served_cloud
 
 WINDOWS = VirtualHardware("windows")

@@ -8,14 +8,14 @@ import pytest
 
 from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import HostFacts
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.libvirt.calls.networks import NetworkStatus
 from scheduler.libvirt.carriers import why_not_carried
 from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.networks.balancers.wanted import Vip
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
-from scheduler.service import balancers, networks, routers, tasks
-from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.requests import balancers, networks, routers, tasks
 from scheduler.service.host_names import WITHHELD, without_hosts
 from scheduler.service.service import Caller
 from tests.support.model_hosts import model_cloud, model_hosts

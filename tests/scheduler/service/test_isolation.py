@@ -14,6 +14,7 @@ from sqlalchemy import select
 from ringstead.api.core.rights import may
 from scheduler.drivers.hypervisor import PowerAction, Unreachable
 from scheduler.drivers.networking import networking_of
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.keys import generate
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.clones.request import NewClone
@@ -57,30 +58,41 @@ from scheduler.records.types import (
     Visibility,
     VolumeRecord,
 )
-from scheduler.service import (
+from scheduler.requests import (
     backups,
     balancers,
     certificates,
+    guests,
     images,
-    key_pairs,
     networks,
     ports,
     projects,
     routers,
-    servers,
-    subnet_pools,
-    templates,
     volumes,
 )
-from scheduler.service import security_groups as groups
-from scheduler.service.clones import CloneServer
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.pools import SetPool
-from scheduler.service.previews import PreviewServer
-from scheduler.service.project_images import UpdateImage
-from scheduler.service.server_imports import PlanImport, UploadImport
-from scheduler.service.service import Caller, InProject, Request, Resource
-from scheduler.service.stats import ListServerStats
+from scheduler.requests import security_groups as groups
+from scheduler.requests.answers.images import TemplateDetails
+from scheduler.requests.answers.networks import Gateway
+from scheduler.requests.base import InProject, Request, Resource
+from scheduler.requests.images import UpdateImage
+from scheduler.requests.pools import SetPool
+from scheduler.requests.server_imports import PlanImport, UploadImport
+from scheduler.requests.servers import (
+    CloneServer,
+    CreateGroup,
+    CreateServer,
+    DeleteServer,
+    ExplainPlacement,
+    ListServers,
+    LockServer,
+    PreviewServer,
+    RevertServer,
+    SnapshotServer,
+    SwitchServer,
+)
+from scheduler.requests.stats import ListServerStats
+from scheduler.service import servers
+from scheduler.service.service import Caller
 from tests.scheduler.service.fields import build, references_of
 from tests.scheduler.service.test_service import REQUESTS
 from tests.scheduler.site import MIB, Site, running_site
@@ -197,15 +209,15 @@ async def furnish(site: Site, project: str, tag: int) -> None:
     listener = NewListener(80, new_pool=NewPool(members=(NewMember(server=name["server"]),)))
     for request in (
         networks.CreateSubnet(name["subnet"], project, name["network"], NewSubnet(f"10.{tag}.0.0/24")),
-        subnet_pools.CreateSubnetPool(name["subnet-pool"], project, PoolSettings(("10.99.0.0/16",))),
+        networks.CreateSubnetPool(name["subnet-pool"], project, PoolSettings(("10.99.0.0/16",))),
         ports.CreatePort(name["port"], project, name["network"]),
         groups.CreateSecurityGroup(name["security-group"], project),
         groups.AddRule(name["security-group"], project, NewRule(ports=(22, 22))),
-        servers.CreateGroup(name["group"], project, "soft-affinity"),
-        key_pairs.CreateKeyPair(name["keypair"], project, generate(project)[0].line),
+        CreateGroup(name["group"], project, "soft-affinity"),
+        guests.CreateKeyPair(name["keypair"], project, generate(project)[0].line),
         volumes.CreateVolume(name["volume"], project, MIB, "z1"),
         volumes.SnapshotVolume(name["volume"], project, name["snapshot"]),
-        servers.CreateServer(NewServer(name["server"], project, "small", "debian", zone="z1", network=name["network"])),
+        CreateServer(NewServer(name["server"], project, "small", "debian", zone="z1", network=name["network"])),
         images.CaptureImage(name["image"], project, name["server"], "raw"),
         backups.CreateBackup(name["backup"], project, name["server"]),
         backups.CreateSchedule(name["backup-schedule"], project, ScheduleSettings(tags=("none",))),
@@ -228,7 +240,7 @@ def record_of(site: Site, project: str, kind: str) -> Any:
 
 async def names_of_ann(site: Site) -> dict[str, list[str]]:
     """By kind, all that her objects are called, here and in the pools."""
-    await site.do(servers.SnapshotServer("ann-server", "ann", "ann-state"))
+    await site.do(SnapshotServer("ann-server", "ann", "ann-state"))
     records = {kind: [record_of(site, "ann", kind)] for kind in KINDS}
     records["snapshot"] = [each for each in site.records(SnapshotRecord) if each.name.startswith("ann")]
     found = {kind: [n for one in each for n in (one.id, one.id[:8], one.name)] for kind, each in records.items()}
@@ -241,7 +253,7 @@ async def names_of_ann(site: Site) -> dict[str, list[str]]:
         [one] = site.records(part, balancer_id=records["load-balancer"][0].id)
         found[kind] = [one.id, one.id[:8]]
     found["template"] = ["ann-template", await add_template(site, "ann-template"), *found["image"]]
-    await site.ask(templates.SetTemplate("ann-template", add=("ann",)))
+    await site.ask(images.SetTemplate("ann-template", add=("ann",)))
     found["server"].append(site.vm("ann-server")["uuid"])
     found["volume"] += [site.vdi("ann-volume")["uuid"], records["server"][0].disk_id]
     found["snapshot"] += [each.disk_uuid for each in records["snapshot"] if each.disk_uuid]
@@ -277,7 +289,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
     await add_network(site, "public", "admin", 9, external=True)
     await furnish(site, "ann", 1)
     await furnish(site, "bob", 2)
-    await site.ask(routers.UpdateRouter("bob-router", "bob", gateway=routers.Gateway()))
+    await site.ask(routers.UpdateRouter("bob-router", "bob", gateway=Gateway()))
     await site.settle()
     await site.do(volumes.CreateVolume("bob-spare", "bob", MIB, "z1"))
     foreign = await names_of_ann(site)
@@ -297,7 +309,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
                 continue
             usual = (
                 None
-                if kind == "id" and request is not servers.ExplainPlacement
+                if kind == "id" and request is not ExplainPlacement
                 else await outcome(site, own, request, path, NOTHING)
             )
             for name in foreign[kind]:
@@ -329,9 +341,9 @@ async def test_a_name_does_not_catch_an_id(site: Site) -> None:
     [lan] = site.records(NetworkRecord)
     await site.server("web", network="lan")
     await as_bob(site, networks.CreateProjectNetwork(lan.id, "bob"))
-    await as_bob(site, servers.CreateServer(NewServer("web", "bob", "small", "debian", network=lan.id)))
+    await as_bob(site, CreateServer(NewServer("web", "bob", "small", "debian", network=lan.id)))
     assert [port.network_id for port in site.records(PortRecord)] == [lan.id] * 2
-    assert [each.status.cards[0].network for each in await site.ask(servers.ListServers())] == ["lan"] * 2
+    assert [each.status.cards[0].network for each in await site.ask(ListServers())] == ["lan"] * 2
 
 
 async def test_an_id_stays_taken_while_anything_has_it(site: Site) -> None:
@@ -368,7 +380,7 @@ async def test_a_server_that_names_no_network(site: Site, default: DefaultNetwor
 
     async def cards(name: str, caller: Caller = BOB) -> list[str]:
         wanted = NewServer(name, "bob", "small", "debian", stopped=True, default_network=default)
-        await site.service.ask(caller, servers.CreateServer(wanted))
+        await site.service.ask(caller, CreateServer(wanted))
         await site.settle()
         return networks_of(site, name)
 
@@ -407,13 +419,13 @@ async def test_new_cards_are_in_the_default_group_unless_told_otherwise(site: Si
     both = NewServer(
         "both", "demo", "small", "debian", network="dmz", security_groups=["default"], no_security_group=True
     )
-    assert "not both" in await site.refused(servers.CreateServer(both))
+    assert "not both" in await site.refused(CreateServer(both))
 
 
 async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> None:
     """The operator's restore keeps such a card, but cannot bypass a managed network by its name in the pool either."""
     await add_network(site, "private", "ann", 1)
-    await site.do(servers.CreateServer(NewServer("web", "bob", "small", "debian", zone="z1")))
+    await site.do(CreateServer(NewServer("web", "bob", "small", "debian", zone="z1")))
     await site.do(backups.CreateBackup("night", "bob", "web"))
     work = await as_bob(site, backups.RestoreNewServer("night", "bob", "by-bob"))
     await site.do(backups.RestoreNewServer("night", "bob", "by-root"))
@@ -423,7 +435,7 @@ async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> No
     assert networks_of(site, "clone") == []
     bypass = backups.RestoreNewServer("night", "bob", "third", network="private (VLAN 1)")
     assert "is managed by Ringstead" in await site.refused(bypass)
-    await site.ask(servers.LockServer("web", "bob"))
+    await site.ask(LockServer("web", "bob"))
     with pytest.raises(ServiceError, match="is locked"):
         await as_bob(site, backups.RestoreIntoServer("night", "bob", "web"))
 
@@ -431,7 +443,7 @@ async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> No
 async def test_a_members_clone_does_not_inherit_an_exemption_from_port_security(site: Site) -> None:
     """On another project's network, only the operator can grant one."""
     await add_network(site, "common", "ann", 1, protection=Protection.SECURITY_GROUPS, shared=True)
-    await site.do(servers.CreateServer(NewServer("web", "bob", "small", "debian", zone="z1", network="common")))
+    await site.do(CreateServer(NewServer("web", "bob", "small", "debian", zone="z1", network="common")))
     [port] = site.records(PortRecord)
     with site.engine.begin() as connection:
         store.change(connection, PortRecord, port.id, port_security=False, group_ids=())
@@ -443,25 +455,25 @@ async def test_templates_are_private_until_they_are_offered(site: Site) -> None:
     """Blank ones are public until they are made private. An offer ends with its project."""
 
     async def offered() -> set[str]:
-        return {each.name for each in await as_bob(site, templates.ListTemplates())} & {"golden", "Other install media"}
+        return {each.name for each in await as_bob(site, images.ListTemplates())} & {"golden", "Other install media"}
 
     await add_template(site, "golden")
-    create = servers.CreateServer(NewServer("web", "bob", "small", template="golden"))
+    create = CreateServer(NewServer("web", "bob", "small", template="golden"))
     assert await offered() == {"Other install media"}
     with pytest.raises(ServiceError, match="no template 'golden' for project bob"):
         await as_bob(site, create)
-    shown = await site.ask(templates.SetTemplate("golden", add=("bob", "ann")))
-    assert shown == templates.TemplateDetails("golden", Visibility.PRIVATE, ("ann", "bob"), ("p1",))
-    await site.ask(templates.SetTemplate("Other install media", Visibility.PRIVATE))
+    shown = await site.ask(images.SetTemplate("golden", add=("bob", "ann")))
+    assert shown == TemplateDetails("golden", Visibility.PRIVATE, ("ann", "bob"), ("p1",))
+    await site.ask(images.SetTemplate("Other install media", Visibility.PRIVATE))
     assert await offered() == {"golden"}
-    assert templates.TemplateDetails("golden", Visibility.PRIVATE) in await as_bob(site, templates.ListTemplates("bob"))
+    assert TemplateDetails("golden", Visibility.PRIVATE) in await as_bob(site, images.ListTemplates("bob"))
     await as_bob(site, create)
-    await site.do(servers.DeleteServer("web", "bob"))
+    await site.do(DeleteServer("web", "bob"))
     await site.ask(projects.ClearProject("bob"))
     assert await offered() == set()
-    await site.ask(templates.SetTemplate("golden", Visibility.PUBLIC))
+    await site.ask(images.SetTemplate("golden", Visibility.PUBLIC))
     assert await offered() == {"golden"}
-    assert "no pool has" in await site.refused(templates.SetTemplate("silver", Visibility.PUBLIC))
+    assert "no pool has" in await site.refused(images.SetTemplate("silver", Visibility.PUBLIC))
 
 
 async def test_members_get_no_address_outside_the_range_of_anothers_network(site: Site) -> None:
@@ -472,15 +484,15 @@ async def test_members_get_no_address_outside_the_range_of_anothers_network(site
     await as_bob(site, ports.CreatePort("mine", "bob", "own", (WantedAddress(address="10.1.0.5"),)))
     await as_bob(site, ports.CreatePort("inside", "bob", "lan", (WantedAddress(address="10.1.0.199"),)))
     await as_bob(site, routers.CreateRouter("edge", "bob", "", "small", "debian"))
-    await as_bob(site, servers.CreateServer(NewServer("web", "bob", "small", "debian", no_network=True)))
+    await as_bob(site, CreateServer(NewServer("web", "bob", "small", "debian", no_network=True)))
     card, address = NewCard("lan", ("10.1.0.5",)), WantedAddress(address="10.1.0.5")
     for request in (
-        servers.CreateServer(NewServer("new", "bob", "small", "debian", cards=(card,))),
+        CreateServer(NewServer("new", "bob", "small", "debian", cards=(card,))),
         networks.AddCard("web", "bob", card),
         ports.CreatePort("new", "bob", "lan", (address,)),
         ports.UpdatePort("inside", "bob", addresses=(address,)),
         routers.CreateRouter("new", "bob", "lan", "small", "debian", address="10.1.0.5"),
-        routers.UpdateRouter("edge", "bob", gateway=routers.Gateway("lan", address)),
+        routers.UpdateRouter("edge", "bob", gateway=Gateway("lan", address)),
         routers.CreateFloatingIp("10.1.0.5", "bob", "lan"),
     ):
         with pytest.raises(ServiceError, match=r"choose one from 10\.1\.0\.100 to 10\.1\.0\.199"):
@@ -507,26 +519,26 @@ async def test_a_revert_brings_back_no_card_that_was_removed(
     await add_network(site, "lan", "admin", 1, shared=True)
     await site.server("web", stopped=True)
     await site.do(networks.AddCard("web", "demo", NewCard("lan")))
-    await site.do(servers.SnapshotServer("web", "demo", "before"))
+    await site.do(SnapshotServer("web", "demo", "before"))
     for network in (ETH0, "lan"):
         await site.do(networks.RemoveCard("web", "demo", network))
     if fault == "lost answer":
         monkeypatch.setattr(pool, "revert_server", revert_without_answer)
     elif fault == "gives up":
         monkeypatch.setattr(networking_of(pool), "set_cards", away)
-    await site.attempt(servers.RevertServer("web", "demo", "before"))
+    await site.attempt(RevertServer("web", "demo", "before"))
     monkeypatch.undo()
     assert len(networks_of(site, "web")) == (2 if fault == "gives up" else 0)
     [lan] = [row.ref for row in site.sim.rows("network") if row["name_label"] == "lan (VLAN 1)"]
     card = {"device": "5", "network": lan, "VM": site.vm("web").ref, "MAC": "02:11:22:33:44:55", "MTU": 1500}
     site.xe[0]("VIF.create", card | {"other_config": {}, "qos_algorithm_type": "", "qos_algorithm_params": {}})
-    await site.do(servers.SwitchServer("web", "demo", PowerAction.START))
+    await site.do(SwitchServer("web", "demo", PowerAction.START))
     assert [vif["MAC"] for vif in site.rows("VIF") if vif["VM"] == site.vm("web").ref] == [card["MAC"]]
 
 
 async def test_members_cannot_change_what_other_projects_rely_on(site: Site) -> None:
     """Not the name of a public image, and not the addresses that their router sends from."""
-    await as_bob(site, servers.CreateServer(NewServer("web", "bob", "small", "debian")))
+    await as_bob(site, CreateServer(NewServer("web", "bob", "small", "debian")))
     await as_bob(site, images.CaptureImage("mine", "bob", "web", "raw"))
     await site.ask(UpdateImage("mine", "bob", lambda now: replace(now, visibility=Visibility.PUBLIC)))
     with pytest.raises(ServiceError, match="only administrators may rename a public image"):
@@ -538,7 +550,7 @@ async def test_members_cannot_change_what_other_projects_rely_on(site: Site) -> 
 
 async def test_a_repeated_request_gets_its_first_answer(site: Site) -> None:
     """Also when its default network has become ambiguous since."""
-    request = servers.CreateServer(NewServer("web", "bob", "small", "debian", id=NOTHING))
+    request = CreateServer(NewServer("web", "bob", "small", "debian", id=NOTHING))
     first = await as_bob(site, request)
     await add_network(site, "one", "bob", 1)
     await add_network(site, "two", "bob", 2)
@@ -554,7 +566,7 @@ async def test_a_members_network_is_not_the_pools_network_of_its_name(site: Site
     site.tools.pools.links["p2"].problem = "it does not answer"
     await as_bob(site, networks.CreateProjectNetwork("dmz", "bob", protected=False))
     await site.controller.refresher.look(fresh=True)
-    create = servers.CreateServer(NewServer("web", "bob", "small", "debian", zone="z2"))
+    create = CreateServer(NewServer("web", "bob", "small", "debian", zone="z2"))
     with pytest.raises(ServiceError, match="pool p2 has another network with the name of dmz"):
         await as_bob(site, create)
     await site.ask(SetPool("p2", {"dmz (VLAN 100)": site.xe[1]("network.get_uuid", theirs)}))

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from scheduler.drivers.notes import MemoryNotes
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.default_flavors import add_to_new_cloud
 from scheduler.lifecycle.health.cloud import cloud_health
 from scheduler.lifecycle.health.facts import read_facts
@@ -14,10 +15,9 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks import nodes
 from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
-from scheduler.service.errors import ServiceError
-from scheduler.service.networks import CreateNetwork
-from scheduler.service.node_ports import SetNodePorts, ShowNodePorts
-from scheduler.service.routers import CreateFloatingIp, CreateRouter, DeleteFloatingIp
+from scheduler.requests.networks import CreateNetwork
+from scheduler.requests.ports import SetNodePorts, ShowNodePorts
+from scheduler.requests.routers import CreateFloatingIp, CreateRouter, DeleteFloatingIp
 from tests.support.model_hosts import model_cloud, model_hosts
 
 SETTLE_S = 30

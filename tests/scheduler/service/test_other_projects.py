@@ -2,8 +2,8 @@
 
 import pytest
 
-from scheduler.service import servers
-from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.requests import servers
 from scheduler.service.service import Caller
 from tests.scheduler.served import served_cloud
 

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.task_names import task_text
 from scheduler.records import store
 from scheduler.records.types import TaskRecord
-from scheduler.service import hosts, images, servers, volumes
-from scheduler.service.errors import ServiceError
+from scheduler.requests import hosts, images, servers, volumes
+from scheduler.requests.tasks import ListTasks
 from scheduler.service.host_names import IDS
-from scheduler.service.tasks import ListTasks
 from tests.scheduler.served import served_cloud
 
 pytestmark = pytest.mark.slow

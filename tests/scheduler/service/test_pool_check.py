@@ -10,15 +10,16 @@ import pytest
 
 from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import DiskSpec
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.exercise.cleanup import remove_scratch
 from scheduler.lifecycle import machine
 from scheduler.lifecycle.actions.pool_check import REMOVAL
 from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.tools import LostLease
 from scheduler.placement.claim import Batch, Claim, HostShare
-from scheduler.service import images
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.pool_check import CheckPool, ExercisePool, ExerciseProgress, WatchExercise
+from scheduler.requests import images
+from scheduler.requests.answers.pools import ExerciseProgress
+from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 from scheduler.service.service import Caller
 from scheduler.xen.driver import XenPool
 from tests.scheduler.checked import CheckedCloud, checked_cloud, only_steps, with_status

@@ -16,6 +16,7 @@ from sqlalchemy import Engine, delete, select
 
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
+from scheduler.errors import ServiceError
 from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
@@ -24,11 +25,10 @@ from scheduler.lifecycle.tools import Tools
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.tables import POOL_SECRETS, POOLS
 from scheduler.records.types import PoolRecord
-from scheduler.service.errors import ServiceError
-from scheduler.service.hosts import ListHosts
-from scheduler.service.pool_check import CheckPool
-from scheduler.service.pools import AddPool, RemovePool, SetPool
-from scheduler.service.service import Caller, CloudService, Request
+from scheduler.requests.base import Request
+from scheduler.requests.hosts import ListHosts
+from scheduler.requests.pools import AddPool, CheckPool, RemovePool, SetPool
+from scheduler.service.service import Caller, CloudService
 from scheduler.xen.connect import pool_settings
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model.pool import Account

@@ -16,14 +16,13 @@ from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.hypervisor import NextSr, PowerAction, PowerState
 from scheduler.drivers.replication import CopyFacts, CopyState, RingSettings
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.ring_upkeep import replacements
 from scheduler.records.types import TaskState
-from scheduler.service import hosts
-from scheduler.service.disk_safety import ShowRingHealth
-from scheduler.service.errors import ServiceError
-from scheduler.service.fencing import EvacuateServer, ShowHostFencing
-from scheduler.service.ring_upkeep import RecoverRingDisks, ShowRingUpkeep
+from scheduler.requests import hosts
+from scheduler.requests.hosts import EvacuateServer, ShowHostFencing
+from scheduler.requests.storage import RecoverRingDisks, ShowRingHealth, ShowRingUpkeep
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.ring_copies import set_copies
 from tests.scheduler.spanning import SpanningCloud, ring_world

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.service.servers import CreateGroup, ListServers
-from scheduler.service.volumes import AttachVolume, CreateVolume
+from scheduler.requests.servers import CreateGroup, ListServers
+from scheduler.requests.volumes import AttachVolume, CreateVolume
 from tests.scheduler.served import served_cloud
 
 

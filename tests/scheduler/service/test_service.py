@@ -15,16 +15,18 @@ import trio
 from sqlalchemy import select
 from trio.testing import MockClock
 
-import scheduler.service
+import scheduler.requests
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.import_operations import NewImport
 from scheduler.lifecycle.operations import NewServer
 from scheduler.metadata import METADATA
 from scheduler.placement.claim import Quota
 from scheduler.records.types import ServerRecord
-from scheduler.service import pools, servers, tasks, volumes
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.service import Caller, CloudService, InProject, Request, Resource
+from scheduler.requests import pools, servers, tasks, volumes
+from scheduler.requests.answers.pools import NetworkDetails
+from scheduler.requests.base import InProject, Request, Resource
+from scheduler.service.service import Caller, CloudService, handlers, handles
 from tests.scheduler.lifecycle.world import GIB, World
 
 ADMIN = Caller("root", admin=True)
@@ -39,9 +41,10 @@ def requests_in(kind: type[Request[Any]]) -> list[type[Request[Any]]]:
 
 
 MODULES = [
-    importlib.import_module(f"scheduler.service.{each.name}")
-    for each in pkgutil.iter_modules(scheduler.service.__path__)
+    importlib.import_module(f"scheduler.requests.{each.name}")
+    for each in pkgutil.iter_modules(scheduler.requests.__path__)
 ]
+HANDLERS = handlers()
 REQUESTS = sorted(requests_in(Request), key=lambda kind: kind.__name__)
 SAMPLES: dict[Any, Any] = {
     NewServer: NewServer("web", "demo", "small", "debian"),
@@ -58,6 +61,15 @@ def sample(kind: type[Request[Any]]) -> Request[Any]:
     types = typing.get_type_hints(kind)
     needed = [field for field in dataclasses.fields(kind) if field.default is dataclasses.MISSING]
     return kind(**{field.name: SAMPLES.get(types[field.name], {}) for field in needed})
+
+
+def test_every_request_has_one_handler_and_its_own_name() -> None:
+    """The handler is annotated with its request's class, and a second one is refused."""
+    assert len({kind.__name__ for kind in REQUESTS}) == len(REQUESTS)
+    for kind in REQUESTS:
+        assert next(iter(typing.get_type_hints(HANDLERS[kind]).values())) is kind
+        with pytest.raises(AssertionError, match="has two handlers"):
+            handles(kind)(HANDLERS[kind])
 
 
 class Untouched:
@@ -214,12 +226,12 @@ def test_networks_by_the_names_that_servers_can_ask_for() -> None:
     async def work(cloud: CloudService) -> None:
         await cloud.ask(ADMIN, pools.SetPool("p2", {"DMZ": "lan"}))
         assert await cloud.ask(ADMIN, pools.ListPoolNetworks()) == (
-            pools.NetworkDetails("DMZ", ("p2",), ("r1z2",)),
-            pools.NetworkDetails("lan", ("p1", "p2"), ("r1z1", "r1z2")),
+            NetworkDetails("DMZ", ("p2",), ("r1z2",)),
+            NetworkDetails("lan", ("p1", "p2"), ("r1z1", "r1z2")),
         )
         [uuid_there] = world.pools["p2"].networks
         await cloud.ask(ADMIN, pools.SetPool("p2", {"DMZ": uuid_there}))
-        assert (await cloud.ask(ADMIN, pools.ListPoolNetworks()))[0] == pools.NetworkDetails("DMZ", ("p2",), ("r1z2",))
+        assert (await cloud.ask(ADMIN, pools.ListPoolNetworks()))[0] == NetworkDetails("DMZ", ("p2",), ("r1z2",))
 
     run(world, work)
 

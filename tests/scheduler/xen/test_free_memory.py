@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.service import servers
+from scheduler.requests import servers
 from tests.scheduler.site import Site, running_site
 
 

@@ -62,7 +62,7 @@ from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.records import store
 from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
-from scheduler.service.volumes import RevertVolume
+from scheduler.requests.volumes import RevertVolume
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.lifecycle.world import World as Cloud

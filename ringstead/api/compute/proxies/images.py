@@ -18,8 +18,7 @@ from ringstead.api.image.document import READ_ONLY, WRITABLE, document_of, patch
 from ringstead.api.image.images import image_of
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import ImageRecord
-from scheduler.service.images import DeleteImage, ListImages
-from scheduler.service.project_images import ImageSettings, UpdateImage
+from scheduler.requests.images import DeleteImage, ImageSettings, ListImages, UpdateImage
 
 _STATUS: Final = {"active": ("ACTIVE", 100), "queued": ("SAVING", 25), "saving": ("SAVING", 50), "killed": ("ERROR", 0)}
 """With the progress that Nova gives for each."""

@@ -14,8 +14,9 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.waiting import in_turn
 from scheduler.records.networks import NetworkRecord
 from scheduler.records.types import ServerRecord
-from scheduler.service import routers
-from scheduler.service.networks import ListNetworks, NetworkDetails
+from scheduler.requests import routers
+from scheduler.requests.answers.networks import FloatingIpDetails, NetworkDetails
+from scheduler.requests.networks import ListNetworks
 
 _UNSET: Final = dict.fromkeys(
     (
@@ -81,7 +82,7 @@ async def _list_pools(call: Call) -> Json:
     return {"floating_ip_pools": [{"name": each.name} for each in await _pools(call)]}
 
 
-def _floating(details: routers.FloatingIpDetails) -> Json:
+def _floating(details: FloatingIpDetails) -> Json:
     return {
         "id": details.record.id,
         "ip": details.record.name,
@@ -91,7 +92,7 @@ def _floating(details: routers.FloatingIpDetails) -> Json:
     }
 
 
-async def _find_floating(call: Call, key: str) -> routers.FloatingIpDetails:
+async def _find_floating(call: Call, key: str) -> FloatingIpDetails:
     for details in await call.ask(routers.ListFloatingIps(searched_project(call))):
         if details.record.id == key:
             return details
@@ -128,7 +129,7 @@ async def _delete_floating(call: Call) -> None:
     await in_turn(call, routers.DeleteFloatingIp(record.id, record.project, detach=True))
 
 
-async def _addressed(call: Call, server: ServerRecord, body: Fields) -> routers.FloatingIpDetails:
+async def _addressed(call: Call, server: ServerRecord, body: Fields) -> FloatingIpDetails:
     if at_least(call, 44):
         raise ApiError(404, "this action was removed after microversion 2.43; use the Network API")
     address = body.text("address")

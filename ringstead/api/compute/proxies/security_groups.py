@@ -20,8 +20,9 @@ from scheduler.lifecycle.networking.notes import Notes
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule
 from scheduler.records.networks import Direction
-from scheduler.service import security_groups as groups
-from scheduler.service.ports import ListPorts
+from scheduler.requests import security_groups as groups
+from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
+from scheduler.requests.ports import ListPorts
 
 _ALL_PORTS: Final = (1, 65535)
 
@@ -29,7 +30,7 @@ routes = Routes(PREFIX, until=LAST)
 server_routes = Routes(PREFIX)
 
 
-def _rule(rule: groups.RuleDetails, project: str) -> Json:
+def _rule(rule: RuleDetails, project: str) -> Json:
     record = rule.record
     first: int | None
     last: int | None
@@ -51,7 +52,7 @@ def _rule(rule: groups.RuleDetails, project: str) -> Json:
     }
 
 
-def _view(group: groups.SecurityGroupDetails) -> Json:
+def _view(group: SecurityGroupDetails) -> Json:
     record = group.record
     return {
         "id": record.id,
@@ -62,7 +63,7 @@ def _view(group: groups.SecurityGroupDetails) -> Json:
     }
 
 
-async def _find(call: Call, key: str) -> groups.SecurityGroupDetails:
+async def _find(call: Call, key: str) -> SecurityGroupDetails:
     wanted = groups.ListSecurityGroups(searched_project(call), with_servers=False, id=key)
     for group in await call.ask(wanted) if key else ():
         return group

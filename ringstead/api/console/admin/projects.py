@@ -34,7 +34,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.call import Call
 from ringstead.api.identity.projects import delete_empty_project
 from ringstead.settings.sizes import size_text
-from scheduler.service.quotas import SetQuota
+from scheduler.requests.projects import SetQuota
 
 routes = Routes()
 

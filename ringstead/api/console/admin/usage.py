@@ -16,7 +16,7 @@ from ringstead.api.console.frame.view import Button, Page, Refused, Size, Table
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core import rights
 from ringstead.api.usage.report import Period, ProjectUsage, parse_period, report
-from scheduler.service.usage import ShowUsage
+from scheduler.requests.projects import ShowUsage
 
 routes = Routes()
 

@@ -31,8 +31,9 @@ from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.task_data import Uses
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
-from scheduler.service import backups
-from scheduler.service.tasks import ListTasks
+from scheduler.requests import backups
+from scheduler.requests.answers.storage import Protection
+from scheduler.requests.tasks import ListTasks
 
 routes = Routes()
 
@@ -49,7 +50,7 @@ _VERBS: Final = ("new-server", "new-volume", "into-server", "into-volume", "veri
 async def coverage(visit: Visit) -> Page:
     found = await visit.ask(backups.ShowProtection(things.scope(visit)))
 
-    def newest(one: backups.Protection) -> Cell:
+    def newest(one: Protection) -> Cell:
         if one.age_s is None:
             return Badge("none", "warn"), one.problem
         return Badge(f"{age_text(one.age_s)} old", "bad" if one.problem else "good"), one.problem

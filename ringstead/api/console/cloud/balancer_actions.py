@@ -17,18 +17,17 @@ from ringstead.api.console.frame.view import Done, Field, Form, Notice, Refused,
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from scheduler.drivers.network_plan import ForwardedHeader
-from scheduler.errors import RequestError
+from scheduler.errors import RequestError, ServiceError
 from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.balancers import wanted
 from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.balancers.rules import HTTP_CHECKS, HTTP_LISTENERS
 from scheduler.records.balancers import BalancerRecord, Common, MonitorRecord
-from scheduler.service import balancers
-from scheduler.service.certificates import ListCertificates
-from scheduler.service.errors import ServiceError
-from scheduler.service.networks import ListSubnets
-from scheduler.service.routers import CreateFloatingIp, ListFloatingIps, UpdateFloatingIp
-from scheduler.service.security_groups import ListSecurityGroups
+from scheduler.requests import balancers
+from scheduler.requests.certificates import ListCertificates
+from scheduler.requests.networks import ListSubnets
+from scheduler.requests.routers import CreateFloatingIp, ListFloatingIps, UpdateFloatingIp
+from scheduler.requests.security_groups import ListSecurityGroups
 
 routes = Routes()
 

@@ -19,10 +19,11 @@ from scheduler.networks.balancers.configuration import Configuration, member_tex
 from scheduler.networks.balancers.rules import HTTP_CHECKS
 from scheduler.networks.balancers.status import Operating, Provisioning
 from scheduler.records.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
-from scheduler.service.balancers import BalancerDetails, ListBalancers, ShowBalancer
-from scheduler.service.certificates import ListCertificates
-from scheduler.service.ports import ListPorts
-from scheduler.service.security_groups import ListSecurityGroups
+from scheduler.requests.answers.networks import BalancerDetails
+from scheduler.requests.balancers import ListBalancers, ShowBalancer
+from scheduler.requests.certificates import ListCertificates
+from scheduler.requests.ports import ListPorts
+from scheduler.requests.security_groups import ListSecurityGroups
 
 routes = Routes()
 

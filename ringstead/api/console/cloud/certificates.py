@@ -14,7 +14,8 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Cell, Code, Done, Field, Form, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
 from scheduler.lifecycle.display_names import displayed
-from scheduler.service.certificates import CertificateDetails, CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.requests.answers.networks import CertificateDetails
+from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 
 routes = Routes()
 

@@ -22,12 +22,13 @@ from ringstead.api.console.frame.visit import Visit
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.balancers.status import Operating
-from scheduler.service.balancers import BalancerDetails, ListBalancers
-from scheduler.service.networks import ListNetworks, NetworkDetails
-from scheduler.service.ports import ListPorts
-from scheduler.service.routers import ListFloatingIps, ListRouters, RouterDetails
+from scheduler.requests.answers.networks import BalancerDetails, NetworkDetails, RouterDetails
+from scheduler.requests.balancers import ListBalancers
+from scheduler.requests.networks import ListNetworks
+from scheduler.requests.ports import ListPorts
+from scheduler.requests.routers import ListFloatingIps, ListRouters
+from scheduler.requests.servers import SummarizeServers
 from scheduler.service.server_details import silence_of, stall_of
-from scheduler.service.servers import SummarizeServers
 
 routes = Routes()
 

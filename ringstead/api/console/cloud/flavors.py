@@ -10,7 +10,7 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Button, Done, Field, Form, Page, Size, Table
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
-from scheduler.service.images import CreateFlavor, DeleteFlavor, ListFlavors
+from scheduler.requests.images import CreateFlavor, DeleteFlavor, ListFlavors
 
 routes = Routes()
 

@@ -9,7 +9,7 @@ from ringstead.api.console.frame.view import Field
 from ringstead.api.console.frame.visit import Visit
 from scheduler.records.hardware import CHOICES, VirtualHardware
 from scheduler.records.types import ImageState
-from scheduler.service.images import ListImages
+from scheduler.requests.images import ListImages
 
 _LABELS: Final = {
     "os_type": "Operating system",

@@ -22,14 +22,21 @@ from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes, cloud
 from ringstead.api.console.frame.view import Badge, Done, Field, Form, Meter, Page, Refused, Size, Table, Time
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.image_transfer import Download, uploaded_pieces
-from scheduler.errors import RequestError
+from scheduler.errors import RequestError, ServiceError
 from scheduler.images.download import Checksum, is_url, public_part
 from scheduler.images.publishers import CATALOGUE, SOURCE_CHECKSUM, cloud_image
 from scheduler.lifecycle.display_names import displayed
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
-from scheduler.service.errors import ServiceError
-from scheduler.service.images import DeleteImage, ListImages, ShowImage
-from scheduler.service.project_images import DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
+from scheduler.requests.images import (
+    DeleteImage,
+    DownloadImage,
+    ImageSettings,
+    ListImages,
+    QueueImage,
+    ShowImage,
+    UpdateImage,
+    UploadImage,
+)
 
 routes = Routes()
 

@@ -10,7 +10,7 @@ from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import Code, Custom, Done, Facts, Field, Form, Link, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
 from scheduler.first_boot.keys import generate
-from scheduler.service.key_pairs import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
+from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
 
 routes = Routes()
 

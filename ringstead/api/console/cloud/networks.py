@@ -32,7 +32,8 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.fabric import is_libvirt_only
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.records.networks import NetworkRecord, Protection
-from scheduler.service import networks, ports
+from scheduler.requests import networks, ports
+from scheduler.requests.answers.networks import NetworkDetails, NetworkUser, PortDetails, SubnetDetails
 
 routes = Routes()
 
@@ -70,7 +71,7 @@ def _properties(network: NetworkRecord) -> tuple[Cell, ...]:
     return Badge(kind_text(network)), *(Badge(mark) for mark, on in marks.items() if on)
 
 
-def network_state(network: networks.NetworkDetails) -> Badge:
+def network_state(network: NetworkDetails) -> Badge:
     """A network that a host has failed to set up must not look healthy."""
     return Badge("problem", "warn") if network.problems else things.state_badge(network.record.state)
 
@@ -96,16 +97,16 @@ async def all_networks(visit: Visit) -> Page:
     return Page("Networks", blocks, buttons=things.list_buttons(visit, "/networks/create"), tabs=TABS)
 
 
-def _use(subnet: networks.SubnetDetails) -> Cell:
+def _use(subnet: SubnetDetails) -> Cell:
     count = subnet.used_count + subnet.free_count
     return Meter(subnet.used_count / max(1, count), f"{subnet.used_count:,}" + f" of {count:,}" * (count < _PLENTY))
 
 
-def _dhcp(subnet: networks.SubnetDetails) -> Cell:
+def _dhcp(subnet: SubnetDetails) -> Cell:
     return ("on, at", Code(subnet.service_address)) if subnet.service_address else "off"
 
 
-def _holder(user: networks.NetworkUser, port: ports.PortDetails | None) -> Cell:
+def _holder(user: NetworkUser, port: PortDetails | None) -> Cell:
     if port is None or not port.record.server_id:
         return user.server or "floating IP"
     query = {"name": port.record.server_id}
@@ -279,7 +280,7 @@ async def create_subnet(visit: Visit) -> Done:
     return Done(f"Added subnet {made.record.cidr}")
 
 
-async def _subnet(visit: Visit) -> networks.SubnetDetails:
+async def _subnet(visit: Visit) -> SubnetDetails:
     found = {one.record.id: one for one in await visit.ask(networks.ListSubnets(things.project_of(visit)))}
     return found[things.the_named(visit, [one.record for one in found.values()]).id]
 

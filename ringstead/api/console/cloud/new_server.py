@@ -18,13 +18,11 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import NewServer
 from scheduler.networks.ports import NewCard
 from scheduler.records.types import LEAVE_ZONE, Firmware
-from scheduler.service.images import ListFlavors
-from scheduler.service.key_pairs import ListKeyPairs
-from scheduler.service.pools import ListPools
-from scheduler.service.previews import PreviewServer
-from scheduler.service.security_groups import ListSecurityGroups
-from scheduler.service.servers import CreateServer, ListGroups
-from scheduler.service.templates import ListTemplates
+from scheduler.requests.guests import ListKeyPairs
+from scheduler.requests.images import ListFlavors, ListTemplates
+from scheduler.requests.pools import ListPools
+from scheduler.requests.security_groups import ListSecurityGroups
+from scheduler.requests.servers import CreateServer, ListGroups, PreviewServer
 
 routes = Routes()
 

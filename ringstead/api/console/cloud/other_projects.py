@@ -9,7 +9,8 @@ from typing import Any, Final
 from ringstead.api.console.cloud import things
 from ringstead.api.console.frame.view import Block, Button, Cell, Notice, Table
 from ringstead.api.console.frame.visit import Visit
-from scheduler.service.service import DEFAULT_PROJECT, Request
+from scheduler.requests.base import Request
+from scheduler.service.service import DEFAULT_PROJECT
 
 NAMES_SHOWN: Final = 5
 

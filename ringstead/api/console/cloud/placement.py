@@ -9,11 +9,11 @@ from ring.messages import short_message
 from ringstead.api.console.frame.view import Block, Facts, Meter, Notice
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.errors import ServiceError
 from scheduler.public_names import zone_label
-from scheduler.service.errors import ServiceError
-from scheduler.service.previews import Preview
-from scheduler.service.quotas import ShowQuota
-from scheduler.service.service import Request
+from scheduler.requests.answers.servers import Preview
+from scheduler.requests.base import Request
+from scheduler.requests.projects import ShowQuota
 
 _OBSTACLES_SHOWN: Final = 5
 _UNITS: Final = {"memory_mib": ("memory", 1 << 20), "disk_bytes": ("disk", 1), "vcpus": ("vCPUs", 0)}

@@ -33,8 +33,9 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.fabric import is_libvirt_only
 from scheduler.lifecycle.networking.port_forwarding import Forwarding
 from scheduler.records.networks import FloatingIpRecord, PortForwardingRecord
-from scheduler.service import host_routers, routers
-from scheduler.service.networks import ListSubnets
+from scheduler.requests import routers
+from scheduler.requests.answers.networks import FloatingIpDetails, ForwardingDetails, Gateway, RouterDetails
+from scheduler.requests.networks import ListSubnets
 
 routes = Routes()
 
@@ -43,14 +44,14 @@ _FLOATING: Final = "/networks/floating-ips"
 _ACTIONS: Final = tuple(f"{_ROUTERS}/{verb}" for verb in ("add-subnet", "remove-subnet", "edit", "delete"))
 
 
-def router_state(router: routers.RouterDetails) -> Badge:
+def router_state(router: RouterDetails) -> Badge:
     """It is active only if its host or its agent has said so."""
     if router.starting:
         return Badge("starting", "busy")
     return Badge("not ready", "warn") if router.problem else Badge("active", "good")
 
 
-def _offers(router: routers.RouterDetails, path: str) -> bool:
+def _offers(router: RouterDetails, path: str) -> bool:
     return bool(router.subnets) or not path.endswith("remove-subnet")
 
 
@@ -104,7 +105,7 @@ async def show(visit: Visit) -> Page:
     )
 
 
-def _facts(router: routers.RouterDetails) -> Block:
+def _facts(router: RouterDetails) -> Block:
     record = router.record
     on_hosts = f"host {router.host}" if router.host else "the libvirt hosts"
     facts: dict[str, Cell] = {
@@ -117,7 +118,7 @@ def _facts(router: routers.RouterDetails) -> Block:
     return Facts("", facts)
 
 
-def _static_routes(router: routers.RouterDetails) -> Block:
+def _static_routes(router: RouterDetails) -> Block:
     key = key_of(router.record)
     return Table(
         router.record.routes,
@@ -203,7 +204,7 @@ async def edit(visit: Visit) -> Done:
     name, external = visit.text("new_name"), visit.text("external", "")
     found = await visit.ask(routers.ListRouters(things.project_of(visit)))
     router = things.the_named(visit, [one.record for one in found])
-    gateway = None if external == router.network_id else routers.Gateway(external)
+    gateway = None if external == router.network_id else Gateway(external)
     tasks = await visit.ask(routers.UpdateRouter(*target(visit), name, gateway))
     return Done(f"Change router {name}", task_id=max(tasks, default=None))
 
@@ -225,21 +226,21 @@ _ROUTE: Final = Form(
 @routes.action(f"{_ROUTERS}/route/add", "Add route", cloud("router.routes"), form=_ROUTE)
 async def add_route(visit: Visit) -> Done:
     route = (visit.text("destination"), visit.text("next_hop"))
-    await visit.ask(host_routers.ChangeRoutes(*target(visit), added=(route,)))
+    await visit.ask(routers.ChangeRoutes(*target(visit), added=(route,)))
     return Done(f"Added the route to {route[0]}")
 
 
 @routes.action(f"{_ROUTERS}/route/remove", "Remove route", cloud("router.routes"), danger=True, bulk=True)
 async def remove_route(visit: Visit) -> Done:
     route = (visit.text("destination"), visit.text("next_hop"))
-    await visit.ask(host_routers.ChangeRoutes(*target(visit), removed=(route,)))
+    await visit.ask(routers.ChangeRoutes(*target(visit), removed=(route,)))
     return Done(f"Removed the route to {route[0]}")
 
 
 # --------------------------------------------------------------------------------------------------------- floating IPs
 
 
-def _leads_to(floating: routers.FloatingIpDetails) -> Cell:
+def _leads_to(floating: FloatingIpDetails) -> Cell:
     if floating.server_id:
         return Link(floating.server, "/servers/show", {"name": floating.server_id, "project": floating.record.project})
     return "port forwarding" if floating.forwardings else floating.server
@@ -250,12 +251,12 @@ def _ports_text(first: int, last: int) -> str:
 
 
 def _forwardings(
-    floating: Sequence[routers.FloatingIpDetails],
-) -> Table[tuple[FloatingIpRecord, routers.ForwardingDetails]]:
+    floating: Sequence[FloatingIpDetails],
+) -> Table[tuple[FloatingIpRecord, ForwardingDetails]]:
     def outside(address: FloatingIpRecord, one: PortForwardingRecord) -> Cell:
         return Code(f"{address.name}:{_ports_text(one.external_min, one.external_max)}")
 
-    def inside(one: routers.ForwardingDetails) -> Cell:
+    def inside(one: ForwardingDetails) -> Cell:
         return Code(f"{one.fixed_address}:{_ports_text(one.record.internal_min, one.record.internal_max)}")
 
     return Table(
@@ -276,7 +277,7 @@ def _forwardings(
 
 @routes.page(_FLOATING, "Floating IPs", cloud("floating-ip.list"))
 async def floating_ips(visit: Visit) -> Page:
-    def offers(one: routers.FloatingIpDetails, path: str) -> bool:
+    def offers(one: FloatingIpDetails, path: str) -> bool:
         applies = {
             "attach": not one.forwardings,
             "forward": not one.record.port_id and things.has_libvirt(visit),
@@ -353,13 +354,13 @@ async def forward(visit: Visit) -> Done:
         raise Refused("Enter the ports to forward.", field="external")
     internal, server, fixed = port_range(visit, "internal"), visit.text("server"), visit.text("fixed", "")
     wanted = Forwarding(visit.text("protocol"), external, internal, server=server, fixed_address=fixed)
-    await visit.ask(host_routers.AddPortForwarding(*target(visit), wanted))
+    await visit.ask(routers.AddPortForwarding(*target(visit), wanted))
     return Done(f"Forwarded {wanted.protocol.upper()} {_ports_text(*external)}")
 
 
 @routes.action(f"{_FLOATING}/unforward", "Stop forwarding", cloud("floating-ip.unforward"), danger=True, bulk=True)
 async def unforward(visit: Visit) -> Done:
-    record = await visit.ask(host_routers.RemovePortForwarding(*target(visit), visit.exact("forwarding")))
+    record = await visit.ask(routers.RemovePortForwarding(*target(visit), visit.exact("forwarding")))
     return Done(f"Removed a port forwarding of {record.name}")
 
 

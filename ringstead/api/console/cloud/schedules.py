@@ -14,7 +14,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.records.backups import ScheduleRecord
-from scheduler.service.backups import CreateSchedule, DeleteSchedule, ListSchedules, SetSchedule
+from scheduler.requests.backups import CreateSchedule, DeleteSchedule, ListSchedules, SetSchedule
 
 routes = Routes()
 

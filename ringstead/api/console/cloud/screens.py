@@ -31,9 +31,11 @@ from ringstead.api.console.frame.site import content_security_policy
 from ringstead.api.console.frame.view import ROOT, Block, Custom, Done, Notice, Page, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
-from scheduler.service.consoles import CreateConsoleToken, ShowConsoleLog, open_console
-from scheduler.service.errors import ServiceError, explain
-from scheduler.service.servers import ShowServer
+from scheduler.errors import ServiceError
+from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
+from scheduler.requests.servers import ShowServer
+from scheduler.service.consoles import open_console
+from scheduler.service.errors import explain
 from scheduler.service.service import CloudService
 
 routes = Routes()

@@ -15,7 +15,8 @@ from ringstead.api.console.text_lists import port_range
 from scheduler.drivers.network_plan import ANY
 from scheduler.networks.rules import EVERYWHERE, NewRule, traffic_text
 from scheduler.records.networks import Direction, RuleRecord
-from scheduler.service import security_groups as groups
+from scheduler.requests import security_groups as groups
+from scheduler.requests.answers.networks import RuleDetails
 
 routes = Routes()
 
@@ -34,7 +35,7 @@ def _traffic(rule: RuleRecord) -> str:
     return "All traffic" if rule.protocol == "any" else text.replace(rule.protocol, rule.protocol.upper(), 1)
 
 
-def _remote_end(rule: groups.RuleDetails) -> str:
+def _remote_end(rule: RuleDetails) -> str:
     if rule.remote_group:
         return f"group {rule.remote_group}"
     return "anywhere" if rule.record.remote_cidr in ("", *EVERYWHERE.values()) else rule.record.remote_cidr

@@ -29,13 +29,14 @@ from scheduler.lifecycle.server_operations import POWER_STATES
 from scheduler.networks.ports import NewCard
 from scheduler.public_names import zone_label
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
-from scheduler.service import adoption, changes, networks, security_groups, servers
-from scheduler.service.clones import CloneServer
-from scheduler.service.hardware import LATEST, ChangeCd, ChangeHardware
-from scheduler.service.hosts import ListHosts
-from scheduler.service.images import CaptureImage
-from scheduler.service.server_details import ServerDetails
-from scheduler.service.service import Request
+from scheduler.requests import networks, security_groups, server_changes, servers
+from scheduler.requests.answers.servers import ServerDetails, ServerWork
+from scheduler.requests.base import Request
+from scheduler.requests.hosts import ListHosts
+from scheduler.requests.images import CaptureImage
+from scheduler.requests.server_changes import ChangeCd, ChangeHardware
+from scheduler.requests.servers import CloneServer
+from scheduler.service.hardware import LATEST
 
 routes = Routes()
 
@@ -94,7 +95,7 @@ def offers(server: ServerRecord, path: str, *, busy: bool, admin: bool) -> bool:
     return bool(needs.get(verb, not server.rescue_image)) and server.state in (ServerState.ACTIVE, ServerState.STOPPED)
 
 
-async def _begin(visit: Visit, verb: str, operation: Request[servers.ServerWork], go: str = "") -> Done:
+async def _begin(visit: Visit, verb: str, operation: Request[ServerWork], go: str = "") -> Done:
     work = await visit.ask(operation)
     return Done(f"{verb} {displayed(work.server.record)}", task_id=work.task_id, go=go)
 
@@ -114,12 +115,12 @@ for _verb, (_title, _, _form) in _POWER.items():
 
 @routes.action("/servers/unrescue", "End rescue", cloud("server.unrescue"))
 async def unrescue(visit: Visit) -> Done:
-    return await _begin(visit, "End the rescue of", changes.UnrescueServer(*target(visit)))
+    return await _begin(visit, "End the rescue of", server_changes.UnrescueServer(*target(visit)))
 
 
 @routes.action("/servers/eject", "Eject ISO", cloud("server.eject"))
 async def eject(visit: Visit) -> Done:
-    return await _begin(visit, "Eject the ISO of", changes.EjectIso(*target(visit)))
+    return await _begin(visit, "Eject the ISO of", server_changes.EjectIso(*target(visit)))
 
 
 async def _cd_form(visit: Visit) -> Form:
@@ -147,7 +148,7 @@ async def change_hardware(visit: Visit) -> Done:
 
 @routes.action("/servers/revert-resize", "Revert resize", cloud("server.resize-revert"))
 async def revert_resize(visit: Visit) -> Done:
-    return await _begin(visit, "Revert the resize of", changes.RevertResize(*target(visit)))
+    return await _begin(visit, "Revert the resize of", server_changes.RevertResize(*target(visit)))
 
 
 _DELETE: Final = Form(
@@ -185,13 +186,13 @@ async def _resize_form(visit: Visit) -> Form:
 
 @routes.action("/servers/resize", "Resize", cloud("server.resize"), form=_resize_form, bulk=True)
 async def resize(visit: Visit) -> Done:
-    operation = changes.ResizeServer(*target(visit), visit.text("flavor", ""), visit.size_bytes("disk", 0))
+    operation = server_changes.ResizeServer(*target(visit), visit.text("flavor", ""), visit.size_bytes("disk", 0))
     return await _begin(visit, "Resize", operation)
 
 
 @routes.action("/servers/confirm-resize", "Confirm resize", cloud("server.resize-confirm"))
 async def confirm_resize(visit: Visit) -> Done:
-    await visit.ask(changes.ConfirmResize(*target(visit)))
+    await visit.ask(server_changes.ConfirmResize(*target(visit)))
     return Done("The new flavor stays")
 
 
@@ -207,14 +208,14 @@ _RESCUE: Final = partial(_image_form, "The server restarts from this image, with
 @routes.action("/servers/rebuild", "Rebuild", cloud("server.rebuild"), form=_REBUILD, danger=True)
 async def rebuild(visit: Visit) -> Done:
     return await _begin(
-        visit, "Rebuild", changes.RebuildServer(*target(visit), visit.text("image", ""), first_boot(visit))
+        visit, "Rebuild", server_changes.RebuildServer(*target(visit), visit.text("image", ""), first_boot(visit))
     )
 
 
 @routes.action("/servers/rescue", "Rescue", cloud("server.rescue"), form=_RESCUE)
 async def rescue(visit: Visit) -> Done:
     return await _begin(
-        visit, "Rescue", changes.RescueServer(*target(visit), visit.text("image", ""), first_boot(visit))
+        visit, "Rescue", server_changes.RescueServer(*target(visit), visit.text("image", ""), first_boot(visit))
     )
 
 
@@ -224,7 +225,9 @@ async def _rename_form(visit: Visit) -> Form:
 
 @routes.action("/servers/rename", "Rename", cloud("server.rename"), form=_rename_form)
 async def rename(visit: Visit) -> Done:
-    return await _begin(visit, "Rename to", changes.RenameServer(*target(visit), visit.text("new_name"), any_name=True))
+    return await _begin(
+        visit, "Rename to", server_changes.RenameServer(*target(visit), visit.text("new_name"), any_name=True)
+    )
 
 
 async def _edit_form(visit: Visit) -> Form:
@@ -384,7 +387,7 @@ async def _adopt_form(visit: Visit) -> Form:
 @routes.action("/servers/adopt", "Adopt VM", cloud("server.adopt-vm", in_project=False), form=_adopt_form)
 async def adopt(visit: Visit) -> Done:
     vm = (visit.text("pool"), visit.text("vm"), words(visit, "addresses"), words(visit, "groups"))
-    return await _begin(visit, "Adopt", adoption.AdoptVm(visit.text("new_name", ""), visit.project, *vm))
+    return await _begin(visit, "Adopt", servers.AdoptVm(visit.text("new_name", ""), visit.project, *vm))
 
 
 _DISOWN: Final = Form(
@@ -395,4 +398,4 @@ _DISOWN: Final = Form(
 
 @routes.action("/servers/disown", "Disown", cloud("server.disown", in_project=False), form=_DISOWN, danger=True)
 async def disown(visit: Visit) -> Done:
-    return await _begin(visit, "Disown", adoption.DisownServer(*target(visit), visit.flag("release")), url("/servers"))
+    return await _begin(visit, "Disown", servers.DisownServer(*target(visit), visit.flag("release")), url("/servers"))

@@ -47,11 +47,13 @@ from scheduler.networks.protection import policy_of
 from scheduler.public_names import zone_label
 from scheduler.records.networks import Direction, Protection
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
-from scheduler.service.ports import ListPorts
-from scheduler.service.qos_policies import ListQosPolicies, QosPolicyDetails
-from scheduler.service.server_details import ServerDetails, silence_of, stall_of
-from scheduler.service.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers
-from scheduler.service.stats import ListServerStats
+from scheduler.requests.answers.networks import QosPolicyDetails
+from scheduler.requests.answers.servers import ServerDetails
+from scheduler.requests.ports import ListPorts
+from scheduler.requests.qos_policies import ListQosPolicies
+from scheduler.requests.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers
+from scheduler.requests.stats import ListServerStats
+from scheduler.service.server_details import silence_of, stall_of
 
 routes = Routes()
 

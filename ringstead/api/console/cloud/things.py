@@ -22,12 +22,12 @@ from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.task_names import stage_text, task_text
 from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
-from scheduler.service.history import ListHistory
-from scheduler.service.hosts import ListZones
-from scheduler.service.images import ListFlavors, ListImages
-from scheduler.service.networks import ListNetworks
-from scheduler.service.servers import SummarizeServers
-from scheduler.service.volumes import ListVolumes
+from scheduler.requests.hosts import ListZones
+from scheduler.requests.images import ListFlavors, ListImages
+from scheduler.requests.networks import ListNetworks
+from scheduler.requests.servers import SummarizeServers
+from scheduler.requests.tasks import ListHistory
+from scheduler.requests.volumes import ListVolumes
 
 __getattr__ = renamed_in(__name__)
 

@@ -9,9 +9,9 @@ from ringstead.api.console.cloud import things
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Block, Custom, Field, Link, Notice, Page, Table
 from ringstead.api.console.frame.visit import Visit
+from scheduler.errors import ServiceError
 from scheduler.networks.trace.values import Outcome
-from scheduler.service.errors import ServiceError
-from scheduler.service.trace import TraceConnection
+from scheduler.requests.ports import TraceConnection
 
 routes = Routes()
 

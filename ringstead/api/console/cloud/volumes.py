@@ -41,9 +41,10 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.public_names import zone_label
 from scheduler.records.types import VolumeState
-from scheduler.service import volume_types, volumes
-from scheduler.service.previews import PreviewVolume
-from scheduler.service.service import Request
+from scheduler.requests import storage, volumes
+from scheduler.requests.answers.storage import VolumeDetails, VolumeWork
+from scheduler.requests.base import Request
+from scheduler.requests.servers import PreviewVolume
 
 routes = Routes()
 
@@ -54,7 +55,7 @@ _ACTIONS: Final = tuple(
 )
 
 
-def _offers(volume: volumes.VolumeDetails, path: str) -> bool:
+def _offers(volume: VolumeDetails, path: str) -> bool:
     verb, state = path.rpartition("/")[2], volume.record.state
     if verb == "delete":
         return not volume.server
@@ -62,7 +63,7 @@ def _offers(volume: volumes.VolumeDetails, path: str) -> bool:
     return volume.task is None and state is needs.get(verb, state) and state in needs.values()
 
 
-def _server_link(volume: volumes.VolumeDetails) -> Cell:
+def _server_link(volume: VolumeDetails) -> Cell:
     return volume.server and Link(volume.server, "/servers/show", {"name": volume.record.server_id})
 
 
@@ -126,13 +127,13 @@ async def show(visit: Visit) -> Page:
     )
 
 
-async def _begin(visit: Visit, verb: str, operation: Request[volumes.VolumeWork], go: str = "") -> Done:
+async def _begin(visit: Visit, verb: str, operation: Request[VolumeWork], go: str = "") -> Done:
     work = await visit.ask(operation)
     return Done(f"{verb} {displayed(work.volume.record)}", task_id=work.task_id, go=go)
 
 
 async def _place_fields(visit: Visit, no_type: str) -> list[Field]:
-    types = {one.name: one.name for one in await visit.ask(volume_types.ListVolumeTypes())}
+    types = {one.name: one.name for one in await visit.ask(storage.ListVolumeTypes())}
     return [
         select("near", "Within reach of server", {"": "Any"} | await things.server_choices(visit)),
         select("zone", "Zone", await things.zone_choices(visit)),
@@ -229,7 +230,7 @@ async def extend(visit: Visit) -> Done:
 
 
 async def _sr_choices(visit: Visit) -> things.Choices:
-    return {one.id: f"{one.name} ({one.pool})" for one in await visit.ask(volume_types.ListStorage())}
+    return {one.id: f"{one.name} ({one.pool})" for one in await visit.ask(storage.ListStorage())}
 
 
 async def _move_form(visit: Visit) -> Form:
@@ -288,9 +289,9 @@ _SET_TYPES: Final = cloud("volume-type.set", in_project=False)
 
 @routes.page("/volumes/types", "Volume types", _SET_TYPES)
 async def types(visit: Visit) -> Page:
-    srs = await visit.ask(volume_types.ListStorage())
+    srs = await visit.ask(storage.ListStorage())
     table = Table(
-        await visit.ask(volume_types.ListVolumeTypes()),
+        await visit.ask(storage.ListVolumeTypes()),
         {
             "Name": lambda one: one.name,
             "Storage repositories": lambda one: ", ".join(sr.name for sr in srs if one.name in sr.types),
@@ -306,7 +307,7 @@ async def types(visit: Visit) -> Page:
 
 
 async def _type_form(visit: Visit) -> Form:
-    old = {one.name: one for one in await visit.ask(volume_types.ListVolumeTypes())}.get(visit.exact("name", ""))
+    old = {one.name: one for one in await visit.ask(storage.ListVolumeTypes())}.get(visit.exact("name", ""))
     fields = [
         Field(
             "srs",
@@ -338,10 +339,10 @@ async def set_type(visit: Visit) -> Done:
     if not srs and not tags:
         raise Refused("Choose a storage repository, or enter a tag.", field="srs")
     limits = visit.integer("iops", 0, most=RATE_MAX), visit.size_bytes("bandwidth", 0)
-    await visit.ask(volume_types.SetVolumeType(name, srs, tags, existing, *limits))
+    await visit.ask(storage.SetVolumeType(name, srs, tags, existing, *limits))
     return Done(f"Saved type {name}")
 
 
 @routes.action("/volumes/types/delete", "Delete", cloud("volume-type.delete", in_project=False), danger=True, bulk=True)
 async def delete_type(visit: Visit) -> Done:
-    return Done(f"Deleted type {(await visit.ask(volume_types.DeleteVolumeType(visit.exact('name')))).name}")
+    return Done(f"Deleted type {(await visit.ask(storage.DeleteVolumeType(visit.exact('name')))).name}")

@@ -12,8 +12,8 @@ from ringstead.api.console.frame.view import Button, Done, Field, Form, Notice, 
 from ringstead.api.console.frame.visit import Visit
 from scheduler.bmc.login import BmcAddress
 from scheduler.errors import RequestError
-from scheduler.service.fencing import FenceHost, SetHostBmc, ShowHostFencing
-from scheduler.service.hosts import HostDetails
+from scheduler.requests.answers.hosts import HostDetails
+from scheduler.requests.hosts import FenceHost, SetHostBmc, ShowHostFencing
 
 routes = Routes()
 FENCEABLE = ("silent", "dead")

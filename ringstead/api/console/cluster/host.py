@@ -28,7 +28,8 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from scheduler.public_names import zone_label
 from scheduler.records.types import ServerState
-from scheduler.service.stats import HostStats, ListServerStats, ListStorageUsage, ShowHostStats
+from scheduler.requests.answers.hosts import HostStats
+from scheduler.requests.stats import ListServerStats, ListStorageUsage, ShowHostStats
 
 routes = Routes()
 

@@ -27,8 +27,10 @@ from ringstead.settings.sizes import size_text
 from scheduler.drivers.access import OPENSSL_COMMAND
 from scheduler.drivers.table import LIBVIRT
 from scheduler.public_names import zone_label
-from scheduler.service.hosts import DisableHost, EnableHost, EvacuateHost, HostDetails, ListHosts, Rebalance, SetHost
-from scheduler.service.pools import AddPool, ListPools, Reconcile, Reconciled, RemovePool
+from scheduler.requests.answers.hosts import HostDetails
+from scheduler.requests.answers.pools import Reconciled
+from scheduler.requests.hosts import DisableHost, EnableHost, EvacuateHost, ListHosts, Rebalance, SetHost
+from scheduler.requests.pools import AddPool, ListPools, Reconcile, RemovePool
 
 ACTIONS: Final = ("/hosts/enable", "/hosts/disable", "/hosts/ratio", "/hosts/bmc", "/hosts/evacuate", "/hosts/fence")
 

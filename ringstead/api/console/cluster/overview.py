@@ -54,17 +54,17 @@ from ringstead.processes.findings import Finding, worst_first
 from ringstead.processes.ring_disks import of_objects_only, ring_findings
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.safety.ring import RingHealth
 from scheduler.lifecycle.task_names import stage_text, task_text
 from scheduler.records.types import ServerRecord, TaskRecord
-from scheduler.service.backups import ShowProtection
-from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.failures import ListFailed
-from scheduler.service.quotas import QuotaDetails, ShowQuota
-from scheduler.service.servers import SummarizeServers
-from scheduler.service.stats import ListHostStats, ListStorageUsage
-from scheduler.service.tasks import ListTasks, WaitForTask
+from scheduler.requests.answers.projects import QuotaDetails
+from scheduler.requests.backups import ShowProtection
+from scheduler.requests.projects import ShowQuota
+from scheduler.requests.servers import SummarizeServers
+from scheduler.requests.stats import ListHostStats, ListStorageUsage
+from scheduler.requests.tasks import ListFailed, ListTasks, WaitForTask
 
 routes = Routes()
 

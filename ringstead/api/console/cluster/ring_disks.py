@@ -22,7 +22,7 @@ from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.ring_disks import health_of, host_news, hosts_of_up
 from scheduler.lifecycle.safety.disks import Safety
 from scheduler.lifecycle.safety.ring import RingHealth, percent
-from scheduler.service.disk_safety import ShowRingHealth
+from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import Caller
 
 NODES_S_MAX: Final = 2.0

@@ -10,8 +10,8 @@ from ringstead.api.console.cluster.load import STYLES, load_charts, period_of
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Notice, Page
 from ringstead.api.console.frame.visit import Visit
-from scheduler.service.servers import ShowServer
-from scheduler.service.stats import ShowServerStats
+from scheduler.requests.servers import ShowServer
+from scheduler.requests.stats import ShowServerStats
 
 routes = Routes()
 

@@ -26,9 +26,10 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.safety.words import storage_answer
-from scheduler.service.hosts import ListHosts
-from scheduler.service.stats import ListStorageUsage, StorageUsage
-from scheduler.service.volumes import ListVolumes
+from scheduler.requests.answers.hosts import StorageUsage
+from scheduler.requests.hosts import ListHosts
+from scheduler.requests.stats import ListStorageUsage
+from scheduler.requests.volumes import ListVolumes
 
 FULL_SHARE = 0.9
 """The same threshold as in the alert RingsteadStorageFull."""

@@ -39,9 +39,10 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.errors import ServiceError
 from scheduler.public_names import zone_label
-from scheduler.service.errors import ServiceError
-from scheduler.service.hosts import DrainZone, EnableZone, HostDetails, ListHosts, ShowZone, ZoneDetails
+from scheduler.requests.answers.hosts import HostDetails, ZoneDetails
+from scheduler.requests.hosts import DrainZone, EnableZone, ListHosts, ShowZone
 
 routes = Routes()
 

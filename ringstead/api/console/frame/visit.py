@@ -17,8 +17,8 @@ from ringstead.api.console.frame.view import ROOT, Refused
 from ringstead.api.core import rights
 from ringstead.api.core.backend import Backend
 from ringstead.api.forwarding import LOCAL_PAGES, NO_CONTROLLER
-from scheduler.service.service import Request as Operation
-from scheduler.service.service import Resource
+from scheduler.requests.base import Request as Operation
+from scheduler.requests.base import Resource
 
 T = TypeVar("T")
 

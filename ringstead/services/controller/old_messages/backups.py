@@ -7,7 +7,7 @@ from typing import Any
 
 from ringstead.services.controller.old_messages.reading import Message, Reader, project, text, words
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
-from scheduler.service import backups
+from scheduler.requests import backups
 
 
 def backup_readers() -> dict[str, Reader]:

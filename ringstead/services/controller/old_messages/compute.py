@@ -14,22 +14,8 @@ from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
-from scheduler.service import (
-    adoption,
-    changes,
-    consoles,
-    hosts,
-    images,
-    key_pairs,
-    network_quotas,
-    pools,
-    projects,
-    quotas,
-    servers,
-    tasks,
-    volumes,
-)
-from scheduler.service.usage import ShowUsage
+from scheduler.requests import guests, hosts, images, pools, projects, server_changes, servers, tasks, volumes
+from scheduler.requests.projects import ShowUsage
 
 QUOTA_FIELDS: Final = ("servers", "vcpus", "memory_mib", "volumes", "disk_bytes")
 
@@ -67,7 +53,7 @@ def _servers_and_groups() -> dict[str, Reader]:
         "server.snapshot-delete": lambda m: servers.DeleteServerSnapshot(m["name"], project(m), m["snapshot"]),
         "server.revert": lambda m: servers.RevertServer(m["name"], project(m), m["snapshot"]),
         "server.console": lambda m: servers.FindConsole(m["name"], project(m)),
-        "server.console-token": lambda m: consoles.CreateConsoleToken(m["name"], project(m)),
+        "server.console-token": lambda m: guests.CreateConsoleToken(m["name"], project(m)),
         "group.create": lambda m: servers.CreateGroup(m["name"], project(m), m["policy"]),
         "group.list": lambda m: servers.ListGroups(),
         "group.delete": lambda m: servers.DeleteGroup(m["name"], project(m)),
@@ -76,34 +62,34 @@ def _servers_and_groups() -> dict[str, Reader]:
 
 def _changes() -> dict[str, Reader]:
     return {
-        "server.resize": lambda m: changes.ResizeServer(
+        "server.resize": lambda m: server_changes.ResizeServer(
             m["name"], project(m), text(m, "flavor"), disk_bytes(m, "disk_bytes")
         ),
-        "server.rename": lambda m: changes.RenameServer(m["name"], project(m), text(m, "new_name")),
-        "server.rebuild": lambda m: changes.RebuildServer(
+        "server.rename": lambda m: server_changes.RenameServer(m["name"], project(m), text(m, "new_name")),
+        "server.rebuild": lambda m: server_changes.RebuildServer(
             m["name"], project(m), text(m, "image"), first_boot(m), firmware(m)
         ),
-        "server.rescue": lambda m: changes.RescueServer(m["name"], project(m), text(m, "image"), first_boot(m)),
-        "server.unrescue": lambda m: changes.UnrescueServer(m["name"], project(m)),
-        "server.eject": lambda m: changes.EjectIso(m["name"], project(m)),
+        "server.rescue": lambda m: server_changes.RescueServer(m["name"], project(m), text(m, "image"), first_boot(m)),
+        "server.unrescue": lambda m: server_changes.UnrescueServer(m["name"], project(m)),
+        "server.eject": lambda m: server_changes.EjectIso(m["name"], project(m)),
     }
 
 
 def _key_pairs() -> dict[str, Reader]:
     return {
-        "keypair.create": lambda m: key_pairs.CreateKeyPair(m["name"], project(m), text(m, "public_key")),
-        "keypair.list": lambda m: key_pairs.ListKeyPairs(text(m, "project")),
-        "keypair.show": lambda m: key_pairs.ShowKeyPair(m["name"], project(m)),
-        "keypair.delete": lambda m: key_pairs.DeleteKeyPair(m["name"], project(m)),
+        "keypair.create": lambda m: guests.CreateKeyPair(m["name"], project(m), text(m, "public_key")),
+        "keypair.list": lambda m: guests.ListKeyPairs(text(m, "project")),
+        "keypair.show": lambda m: guests.ShowKeyPair(m["name"], project(m)),
+        "keypair.delete": lambda m: guests.DeleteKeyPair(m["name"], project(m)),
     }
 
 
 def _adoption() -> dict[str, Reader]:
     return {
-        "server.adopt-vm": lambda m: adoption.AdoptVm(
+        "server.adopt-vm": lambda m: servers.AdoptVm(
             text(m, "name"), project(m), m["pool"], m["vm"], words(m, "addresses"), words(m, "security_groups")
         ),
-        "server.disown": lambda m: adoption.DisownServer(m["name"], project(m), bool(m.get("release_addresses"))),
+        "server.disown": lambda m: servers.DisownServer(m["name"], project(m), bool(m.get("release_addresses"))),
     }
 
 
@@ -183,14 +169,14 @@ def _zones_and_the_rest() -> dict[str, Reader]:
         "zone.drain": lambda m: hosts.DrainZone(str(m["name"])),
         "zone.enable": lambda m: hosts.EnableZone(str(m["name"])),
         "project.clear": lambda m: projects.ClearProject(project(m)),
-        "quota.show": lambda m: quotas.ShowQuota(project(m)),
-        "quota.set": lambda m: quotas.SetQuota(
+        "quota.show": lambda m: projects.ShowQuota(project(m)),
+        "quota.set": lambda m: projects.SetQuota(
             project(m), **{name: int(m[name]) for name in QUOTA_FIELDS if m.get(name) is not None}
         ),
-        "quota.network-show": lambda m: network_quotas.ShowNetworkQuota(project(m)),
-        "quota.network-set": lambda m: network_quotas.SetNetworkQuota(project(m), m["limits"]),
+        "quota.network-show": lambda m: projects.ShowNetworkQuota(project(m)),
+        "quota.network-set": lambda m: projects.SetNetworkQuota(project(m), m["limits"]),
         "usage.show": lambda m: ShowUsage(m["start_s"], m["end_s"], m["project"]),
-        "statistics": lambda m: quotas.ShowStatistics(),
+        "statistics": lambda m: projects.ShowStatistics(),
         "task.wait": lambda m: tasks.WaitForTask(int(m["task"]), float(m.get("within_s", 0.0))),
         "task.run": lambda m: tasks.RunTask(int(m["task"])),
         "task.drop": lambda m: tasks.DropTask(int(m["task"])),

@@ -7,7 +7,7 @@ from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewCard
 from scheduler.records.networks import Direction, Protection
-from scheduler.service import networks, routers, security_groups
+from scheduler.requests import networks, routers, security_groups
 
 
 def network_readers() -> dict[str, Reader]:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol, TypeVar
 
 from ringstead.processes.control import Answer, Operation
+from scheduler.requests.base import Request
 from scheduler.service.service import DEFAULT_PROJECT as DEFAULT_PROJECT
-from scheduler.service.service import Request
 
 Message = Mapping[str, Any]
 Reader = Callable[[Message], Request[Any]]

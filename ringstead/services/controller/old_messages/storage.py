@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ringstead.services.controller.old_messages.reading import Message, Reader, project, text, words
-from scheduler.service.volume_types import DeleteVolumeType, ListStorage, ListVolumeTypes, SetVolumeType
-from scheduler.service.volumes import MoveVolume
+from scheduler.requests.storage import DeleteVolumeType, ListStorage, ListVolumeTypes, SetVolumeType
+from scheduler.requests.volumes import MoveVolume
 
 
 def storage_readers() -> dict[str, Reader]:

@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from ringstead.services.controller.old_messages.table import READERS
 from scheduler.errors import RequestError
-from scheduler.service import backups, images, networks, routers, security_groups, servers, tasks
-from scheduler.service.service import Request
+from scheduler.requests import backups, images, networks, routers, security_groups, servers, tasks
+from scheduler.requests.base import Request
 
 
 def _schedule_lists(request: Any) -> dict[str, Any]:

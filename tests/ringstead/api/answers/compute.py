@@ -11,9 +11,9 @@ from scheduler.lifecycle.tools import LostLease
 from scheduler.records import store
 from scheduler.records.networks import Protection
 from scheduler.records.types import TaskRecord
-from scheduler.service.images import CreateFlavor
-from scheduler.service.networks import CreateNetwork
-from scheduler.service.volumes import CreateVolume
+from scheduler.requests.images import CreateFlavor
+from scheduler.requests.networks import CreateNetwork
+from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.answers.compute_answers import ANSWERS, CLOUD, MIGRATIONS, PARTS, PROXIES, SERVER_PATH, SERVERS
 from tests.ringstead.api.answers.tour import Reference, Tour
 from tests.ringstead.api.test_network import Neutron

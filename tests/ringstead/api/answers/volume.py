@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from ringstead.api.volume.api import API
-from scheduler.service.volumes import AttachVolume, CreateVolume, RevertVolume
+from scheduler.requests.volumes import AttachVolume, CreateVolume, RevertVolume
 from tests.ringstead.api.answers.shapes import TIME_US, URL, UUID, by_version, for_admins, optional, since
 from tests.ringstead.api.answers.tour import Answer, Reference, Tour
 

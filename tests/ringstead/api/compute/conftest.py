@@ -12,7 +12,7 @@ import pytest
 
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records.networks import Protection
-from scheduler.service.networks import CreateNetwork
+from scheduler.requests.networks import CreateNetwork
 from tests.ringstead.api.support import PASSWORD, ServedApi, served_api
 
 SERVERS, VOLUMES = "/compute/v2.1/servers", "/volume/v3/volumes"

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from scheduler.service.images import CreateFlavor
+from scheduler.requests.images import CreateFlavor
 from tests.ringstead.api.compute.conftest import SERVERS, Demo
 from tests.support.guest import built
 from tests.support.sizes import full_size_only

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from scheduler.first_boot.devices import guest_devices
-from scheduler.service.volumes import CreateVolume
+from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.compute.conftest import SERVERS, Demo, new_server
 from tests.scheduler.xen.simulated import MIB
 

@@ -20,8 +20,8 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.service.networks import CreateNetwork
-from scheduler.service.projects import ClearProject
+from scheduler.requests.networks import CreateNetwork
+from scheduler.requests.projects import ClearProject
 from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_server
 
 pytestmark = pytest.mark.slow

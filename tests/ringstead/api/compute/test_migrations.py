@@ -11,7 +11,7 @@ import httpx
 import pytest
 import trio
 
-from scheduler.service import images
+from scheduler.requests import images
 from tests.ringstead.api.compute.conftest import SERVERS, Demo
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.lifecycle.invariants import check_settled

@@ -6,7 +6,7 @@ import pytest
 
 from scheduler.lifecycle.actions import server_power
 from scheduler.placement.claim import ProjectUsage
-from scheduler.service.quotas import SetQuota, ShowQuota
+from scheduler.requests.projects import SetQuota, ShowQuota
 from tests.ringstead.api.compute.conftest import PUBLIC_KEY, SERVERS, VOLUMES, Demo, new_server
 
 BOOT = {"source_type": "image", "destination_type": "volume", "uuid": "debian", "boot_index": 0}

@@ -22,7 +22,7 @@ from scheduler.networks.balancers.wanted import MonitorSettings, NewListener, Ne
 from scheduler.records import store
 from scheduler.records.networks import PortRecord
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service import balancers, networks, ports, routers
+from scheduler.requests import balancers, networks, ports, routers
 from tests.ringstead.api.support import PASSWORD, ServedApi, served_api
 from tests.support.model_hosts import ModelHosts, model_cloud, model_hosts
 from tests.support.waiting import TIMEOUT_S

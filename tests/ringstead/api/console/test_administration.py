@@ -17,7 +17,7 @@ from proxy.identity.users import UnknownAccessKey
 from proxy.store.bucket_settings.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from ringstead.api.console.app import ROUTES
 from scheduler.records.tables import SERVERS, VOLUMES
-from scheduler.service.volumes import CreateVolume
+from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.console.visitor import Visitor, new_visitor
 from tests.ringstead.api.support import PASSWORD, served_api
 

@@ -15,9 +15,9 @@ from proxy.monitoring.metrics import node_page, servers_page
 from ringstead.api.console.cluster.charts import chart
 from ringstead.services.controller.figures import leave_cloud_figures
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.service.servers import SwitchServer
-from scheduler.service.stats import ListServerStats, ListStorageUsage
-from scheduler.service.volumes import CreateVolume
+from scheduler.requests.servers import SwitchServer
+from scheduler.requests.stats import ListServerStats, ListStorageUsage
+from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.served import served_cloud

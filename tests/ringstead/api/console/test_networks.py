@@ -14,7 +14,7 @@ from scheduler.drivers.network_plan import Route
 from scheduler.lifecycle.networking.port_security import WantedPair
 from scheduler.networks.balancers import wanted
 from scheduler.records.networks import Direction
-from scheduler.service import balancers, certificates, networks, ports, qos_policies, routers, security_groups
+from scheduler.requests import balancers, certificates, networks, ports, qos_policies, routers, security_groups
 from tests.ringstead.api.console.browser import ODD_NAME
 from tests.ringstead.api.console.network_sample import served_sample
 from tests.ringstead.api.console.visitor import new_visitor

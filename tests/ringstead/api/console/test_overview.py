@@ -20,8 +20,8 @@ from ringstead.processes.findings import Finding
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.stalls import Stall, StallReason
-from scheduler.service.errors import ServiceError
-from scheduler.service.servers import ListServers, SummarizeServers, SwitchServer
+from scheduler.errors import ServiceError
+from scheduler.requests.servers import ListServers, SummarizeServers, SwitchServer
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.ring_copies import ring_cloud, silence

@@ -18,7 +18,7 @@ from ringstead.api.console.cluster.layouts import stored_bytes
 from ringstead.api.console.cluster.overview import headline
 from ringstead.api.console.cluster.survey import Disk, Survey
 from ringstead.api.console.frame.view import Badge
-from scheduler.service.volumes import AttachVolume, CreateVolume, DetachVolume
+from scheduler.requests.volumes import AttachVolume, CreateVolume, DetachVolume
 from tests.proxy.monitoring.health.test_census import fill, small_cluster, verdict
 from tests.proxy.monitoring.health.test_stored import RING
 from tests.ringstead.api.console.visitor import new_visitor

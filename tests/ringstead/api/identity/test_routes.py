@@ -10,7 +10,7 @@ import pytest
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.users import IamPrincipal, User
 from ringstead.api.core.rights import caller_of, may
-from scheduler.service.service import Resource
+from scheduler.requests.base import Resource
 from tests.ringstead.api.support import PASSWORD, ServedApi, served_api
 
 V3 = "/identity/v3"

@@ -27,10 +27,10 @@ from ringstead.commands.cloud.quotas import quota
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import OPERATOR, control_operations
-from scheduler.service.aggregates import ListAggregates
-from scheduler.service.changes import ResizeServer
-from scheduler.service.images import ListFlavors
-from scheduler.service.service import InProject
+from scheduler.requests.base import InProject
+from scheduler.requests.hosts import ListAggregates
+from scheduler.requests.images import ListFlavors
+from scheduler.requests.server_changes import ResizeServer
 from tests.scheduler.lifecycle.world import World
 
 POOLS = [{"id": "0123456789", "name": "west", "hosts": 3}, {"id": "9876543210", "name": "east", "hosts": 12}]

@@ -8,7 +8,7 @@ from ringstead.commands.cloud.ssh import Way, options_of_up, ways_to
 from ringstead.one_machine.hosts.folder import HostsFolder
 from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service.server_details import ServerDetails
+from scheduler.requests.answers.servers import ServerDetails
 
 CARD = CardStatus("02:00:00:00:00:01", "br0", plugged=True, reported=())
 

@@ -14,10 +14,10 @@ from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 import pytest
 
 from ringstead.services.controller import wire
+from scheduler.errors import ServiceError
 from scheduler.lifecycle.operations import NewServer
-from scheduler.service.errors import ServiceError
-from scheduler.service.servers import CreateServer
-from scheduler.service.service import Request
+from scheduler.requests.base import Request
+from scheduler.requests.servers import CreateServer
 
 CLASSES = wire.request_classes()
 CHECKED = {"Disk": {"storage": "local"}, "Device": {"kind": "host"}, "Host": {"vcpu_ratio": 2.0}}

@@ -12,10 +12,10 @@ from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
 from scheduler.records.networks import PortRecord, Protection
-from scheduler.service.networks import CreateNetwork
-from scheduler.service.ports import CreatePort
-from scheduler.service.routers import CreateFloatingIp, CreateRouter, DetachFloatingIp, ShowRouter
-from scheduler.service.security_groups import AddRule, CreateSecurityGroup, RemoveRule
+from scheduler.requests.networks import CreateNetwork
+from scheduler.requests.ports import CreatePort
+from scheduler.requests.routers import CreateFloatingIp, CreateRouter, DetachFloatingIp, ShowRouter
+from scheduler.requests.security_groups import AddRule, CreateSecurityGroup, RemoveRule
 from tests.support.model_hosts import ModelHost, model_cloud, model_hosts
 from tests.support.network_hosts import SILENCE_S, NetworkHosts, needs_network_hosts
 from tests.support.waiting import TIMEOUT_S

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from scheduler.drivers.checks import Status
-from scheduler.service.pool_check import CheckPool
+from scheduler.requests.pools import CheckPool
 from scheduler.xen.api.session import is_read
 from scheduler.xen.api.settings import Address
 from scheduler.xen.checks import verbs

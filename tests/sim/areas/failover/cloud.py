@@ -27,8 +27,9 @@ from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
-from scheduler.service.servers import CreateServer, SetServer
-from scheduler.service.service import Caller, Request
+from scheduler.requests.base import Request
+from scheduler.requests.servers import CreateServer, SetServer
+from scheduler.service.service import Caller
 from tests.scheduler.lifecycle import world as records
 from tests.sim.areas.failover.hosts import GIB, SERVER_MIB, Host, Site
 from tests.sim.world import Violation, World

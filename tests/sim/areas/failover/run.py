@@ -13,7 +13,7 @@ from scheduler.libvirt.calls.servers import FinishVm, Power
 from scheduler.libvirt.calls.takeover import TakeOver
 from scheduler.libvirt.wire import Call
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service.servers import DeleteServer, MigrateServer
+from scheduler.requests.servers import DeleteServer, MigrateServer
 from tests.sim.areas.failover.cloud import Cloud, model_cloud
 from tests.sim.areas.failover.hosts import Host
 from tests.sim.world import Violation, World

@@ -1,0 +1,176 @@
+"""Requests about backups and their schedules."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.lifecycle.volume_operations import Notes
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.backups.schedules import ScheduleSettings
+    from scheduler.records.backup_notes import BackupNotesRecord
+    from scheduler.records.backups import BackupRecord
+    from scheduler.requests.answers.servers import ServerWork
+    from scheduler.requests.answers.storage import (
+        BackupWork,
+        Protection,
+        Scan,
+        ScheduleDetails,
+        VolumeBackup,
+        VolumeWork,
+    )
+
+
+class CreateBackup(InProject["BackupWork"], action="backup.create"):
+    """Of a server with its volumes, or of one volume. `name` may be empty. `full` reads whole disks; for `lock_s` nobody can
+    delete it."""
+
+    server: str = ""
+    volume: str = ""
+    lock_s: int = 0
+    full: bool = False
+    id: str = ""
+
+
+class ListBackups(Request["tuple[BackupRecord, ...]"], action="backup.list"):
+    """The oldest first. `source` is the id of a server or volume, its name, or the name that it had."""
+
+    project: str = ""
+    source: str = ""
+
+
+class ShowBackup(Request["BackupRecord"], action="backup.show"):
+    """One."""
+
+    name: str
+    project: str = ""
+
+
+class VerifyBackup(InProject["BackupWork"], action="backup.verify"):
+    """Check every block; with `restore`, by a test restore."""
+
+    restore: bool = False
+
+
+class DeleteBackup(InProject["BackupWork"], action="backup.delete"):
+    """Any that is not locked; no other backup depends on it."""
+
+
+class ScanBackups(Request["Scan"], action="backup.scan"):
+    """Record the backups of all projects that the object store has and the database lacks."""
+
+
+class RecoverBackup(Request["BackupWork"], action="backup-replica.recover"):
+    """Copy a backup from `bucket`, which is `BUCKET` or `REMOTE/BUCKET`. For administrators only.
+
+    `backup` is the record in its manifest there, with the project that gets it. The task is 0 if it is available already.
+    """
+
+    backup: BackupRecord
+    bucket: str
+
+
+class ShowProtection(Request["tuple[Protection, ...]"], action="backup.status"):
+    """Of every server, and of every volume that is detached, missing from its server's backup, or backed up by itself."""
+
+    project: str = ""
+
+
+class RestoreNewServer(InProject["ServerWork"], action="backup.restore-new-server"):
+    """A new server from the backup `name`; see `RestoredServer`."""
+
+    server: str
+    zone: str = ""
+    network: str = ""
+    disks: tuple[str, ...] = ()
+    stopped: bool = False
+    id: str = ""
+
+
+class RestoreIntoServer(InProject["ServerWork"], action="backup.restore-into-server"):
+    """Replace a server's disks, or only `disks`, by those of the backup `name`. It runs afterwards if it runs now."""
+
+    server: str
+    disks: tuple[str, ...] = ()
+
+
+class RestoreNewVolume(InProject["VolumeWork"], action="backup.restore-new-volume"):
+    """A new volume from one disk of the backup `name`; `zone`, `near` and `type` as in `CreateVolume`."""
+
+    volume: str
+    disk: str = ""
+    zone: str = ""
+    near: str = ""
+    type: str = ""
+    id: str = ""
+
+
+class RestoreIntoVolume(InProject["VolumeWork"], action="backup.restore-into-volume"):
+    """Replace the content of a detached volume by one disk of the backup `name`."""
+
+    volume: str
+    disk: str = ""
+
+
+class CreateSchedule(InProject["ScheduleDetails"], action="backup-schedule.create"):
+    """Its first backups begin at once."""
+
+    settings: ScheduleSettings
+
+
+class SetSchedule(InProject["ScheduleDetails"], action="backup-schedule.set"):
+    """A new retention applies to its existing backups, a new lock only to later ones."""
+
+    settings: ScheduleSettings
+
+
+class ListSchedules(Request["tuple[ScheduleDetails, ...]"], action="backup-schedule.list"):
+    """All, or those of a project."""
+
+    project: str = ""
+
+
+class DeleteSchedule(InProject["ScheduleDetails"], action="backup-schedule.delete"):
+    """Its backups stay until somebody deletes them."""
+
+
+class BackUpVolume(InProject["VolumeBackup"], action="volume.back-up"):
+    """A backup of the volume `name`, or of its snapshot with the id `snapshot`.
+
+    incremental   read only the changes if they are known; the volume must have a backup already
+    force         allow an attached volume
+    zone          is only checked and shown: the object store keeps every backup in all zones
+    """
+
+    notes: Notes = field(default_factory=Notes)
+    snapshot: str = ""
+    incremental: bool = False
+    force: bool = False
+    zone: str = ""
+
+
+class ListVolumeBackups(Request["tuple[VolumeBackup, ...]"], action="backup.volume-list"):
+    """All, or those of a project. Backups of servers are left out."""
+
+    project: str = ""
+
+
+class ShowVolumeBackup(Request["VolumeBackup"], action="backup.volume-show"):
+    """One."""
+
+    name: str
+    project: str = ""
+
+
+class SetVolumeBackup(InProject["BackupNotesRecord"], action="backup.volume-set"):
+    """The name that it shows, its description and its metadata. Commands keep knowing it by its first name."""
+
+    notes: Notes
+
+
+class RestoreVolumeBackup(InProject["VolumeWork"], action="backup.volume-restore"):
+    """Overwrite a detached volume that is large enough. It gets the image metadata of a bootable backup, too."""
+
+    volume: str

@@ -1,0 +1,153 @@
+"""Requests about load balancers."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.networks.balancers.wanted import (
+    ListenerSettings,
+    MemberSettings,
+    MonitorSettings,
+    NewMonitor,
+    PoolSettings,
+    Settings,
+)
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip
+    from scheduler.records.balancers import BalancerRecord
+    from scheduler.requests.answers.networks import BalancerDetails
+
+
+class ListBalancers(Request["tuple[BalancerDetails, ...]"], action="load-balancer.list"):
+    """All, or those of a project."""
+
+    project: str = ""
+
+
+class ShowBalancer(Request["BalancerDetails"], action="load-balancer.show"):
+    """One."""
+
+    name: str
+    project: str = ""
+
+
+class CreateBalancer(InProject["BalancerRecord"], action="load-balancer.create"):
+    """A load balancer with all its parts, or nothing. A listener may name one of `pools`.
+
+    Without `security_groups`, a new port is not filtered, and a port that exists keeps its groups.
+    """
+
+    vip: Vip
+    listeners: tuple[NewListener, ...] = ()
+    pools: tuple[NewPool, ...] = ()
+    security_groups: tuple[str, ...] = ()
+    settings: Settings = field(default_factory=Settings)
+    provider: str = ""
+    any_name: bool = False
+
+
+class UpdateBalancer(InProject["BalancerRecord"], action="load-balancer.update"):
+    """A disabled load balancer keeps its address and closes its listeners. None stays as it is."""
+
+    settings: Settings = field(default_factory=Settings)
+    security_groups: tuple[str, ...] | None = None
+
+
+class DeleteBalancer(InProject["BalancerRecord"], action="load-balancer.delete"):
+    """With its parts, unless `cascade` is off. Its floating address and certificates stay with the project."""
+
+    cascade: bool = True
+
+
+class AddListener(InProject[str], action="load-balancer.listener-add"):
+    """On another port."""
+
+    wanted: NewListener
+
+
+class UpdateListener(InProject[str], action="load-balancer.listener-update"):
+    """Anything but its protocol and port."""
+
+    listener: str
+    settings: ListenerSettings = field(default_factory=ListenerSettings)
+
+
+class RemoveListener(InProject[str], action="load-balancer.listener-remove"):
+    """With `with_pool`, its pool goes too, unless another listener uses it."""
+
+    listener: str
+    with_pool: bool = False
+
+
+class AddMemberPool(InProject[str], action="load-balancer.pool-add"):
+    """For a listener that has none, or for none yet."""
+
+    wanted: NewPool
+    listener: str = ""
+
+
+class UpdateMemberPool(InProject[str], action="load-balancer.pool-update"):
+    """Anything but its protocol."""
+
+    member_pool: str = ""
+    settings: PoolSettings = field(default_factory=PoolSettings)
+
+
+class RemoveMemberPool(InProject[str], action="load-balancer.pool-remove"):
+    """With its members and monitor."""
+
+    member_pool: str = ""
+
+
+class AddMonitor(InProject[str], action="load-balancer.monitor-add"):
+    """For a pool that has none; with `replaces`, for any."""
+
+    member_pool: str = ""
+    wanted: NewMonitor = field(default_factory=NewMonitor)
+    replaces: bool = False
+
+
+class UpdateMonitor(InProject[str], action="load-balancer.monitor-update"):
+    """Anything but its kind."""
+
+    member_pool: str = ""
+    settings: MonitorSettings = field(default_factory=MonitorSettings)
+
+
+class RemoveMonitor(InProject[str], action="load-balancer.monitor-remove"):
+    """All of the pool's members then get connections, whether they answer or not."""
+
+    member_pool: str = ""
+
+
+class AddMembers(InProject[tuple[str, ...]], action="load-balancer.member-add"):
+    """All of them or none."""
+
+    members: tuple[NewMember, ...]
+    member_pool: str = ""
+
+
+class SetMembers(InProject[tuple[str, ...]], action="load-balancer.member-set"):
+    """Make these the pool's members, in one step. With `additive`, the others stay."""
+
+    members: tuple[NewMember, ...]
+    member_pool: str = ""
+    additive: bool = False
+
+
+class UpdateMember(InProject[str], action="load-balancer.member-update"):
+    """Anything but its address and port. Without `member_pool`, it is looked for in all pools."""
+
+    member: str
+    member_pool: str = ""
+    settings: MemberSettings = field(default_factory=MemberSettings)
+
+
+class RemoveMember(InProject[str], action="load-balancer.member-remove"):
+    """Without `member_pool`, it is looked for in all pools."""
+
+    member: str
+    member_pool: str = ""

@@ -1,0 +1,117 @@
+"""A request is a frozen value, such as `DeleteServer("web", "demo")`. Its handler is in `scheduler.service`.
+
+Problem: a command runs for a tenth of a second. Importing the database takes several times that, and making a dataclass
+takes a millisecond.
+
+Idea: a module of requests imports the types in its annotations under `TYPE_CHECKING`, and a request class becomes a
+dataclass when it is first used. Code that reads annotations calls `load_types` first.
+
+Rejected: sending a class's name with loose fields, which mypy can't check.
+
+Invariant: the names of classes and fields, and the defaults, are part of the controller's protocol.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+import threading
+from dataclasses import dataclass, field
+from functools import cache
+from typing import ClassVar, Final, Generic, Protocol, Self, TypeVar, dataclass_transform
+
+from scheduler.errors import ErrorKind, ServiceError
+
+A = TypeVar("A", covariant=True)
+"""What a request is answered with: a frozen value, or a tuple of them."""
+
+_UNFINISHED: Final[set[type]] = set()
+"""The request classes that are not dataclasses yet."""
+_FINISHING: Final = threading.Lock()
+
+
+@dataclass(frozen=True, slots=True)
+class Resource:
+    """What a request is about.
+
+    kind      `server`, `volume`, `image`, `host` and so on
+    name      as the request has it, so it may be an id; empty for a list
+    project   whose it is; empty for what belongs to no project, and where the request is about any project
+    """
+
+    kind: str
+    name: str = ""
+    project: str = ""
+
+
+class _Context(Protocol):
+    async def handle(self, request: Request[A]) -> A: ...
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+class Request(Generic[A]):
+    """Anything that the cloud can be asked for. A subclass with the keyword `action` is a frozen dataclass."""
+
+    action: ClassVar[str]
+    """What `may` is asked about: the kind of resource, a dot, and a verb."""
+
+    def __init_subclass__(cls, action: str = "") -> None:
+        super().__init_subclass__()
+        for base in cls.__bases__:
+            _finish(base)
+        if action:
+            cls.action = action
+            _UNFINISHED.add(cls)
+
+    def __new__(cls, *_values: object, **_fields: object) -> Self:
+        if cls in _UNFINISHED:
+            _finish(cls)
+        return super().__new__(cls)
+
+    @classmethod
+    def load_types(cls) -> None:
+        """Make `dataclasses.fields` and `typing.get_type_hints` work on this class."""
+        _finish(cls)
+        if cls.__module__.startswith(f"{__package__}."):
+            _import_annotated_types(cls.__module__)
+
+    @property
+    def resource(self) -> Resource:
+        """What `may` is asked about; the fields `name` and `project` say it."""
+        kind = self.action.partition(".")[0]
+        return Resource(kind, str(getattr(self, "name", "")), str(getattr(self, "project", "")))
+
+    async def perform(self, context: _Context) -> A:
+        """Run the request's handler. This is for `CloudService.ask`, which has asked `may`, and for other handlers."""
+        return await context.handle(self)
+
+
+def _finish(kind: type) -> None:
+    with _FINISHING:
+        if kind in _UNFINISHED:
+            dataclass(frozen=True)(kind)
+            _UNFINISHED.remove(kind)
+
+
+@cache
+def _import_annotated_types(name: str) -> None:
+    """Run the imports that a module has under `if TYPE_CHECKING`."""
+    module = sys.modules[name]
+    header = ast.parse(inspect.getsource(module).partition("\n\n\n")[0])
+    for line in (line for block in header.body if isinstance(block, ast.If) for line in block.body):
+        assert isinstance(line, ast.ImportFrom), f"{name} may only have `from ... import` under TYPE_CHECKING"
+        source = __import__(str(line.module), fromlist=[each.name for each in line.names])
+        vars(module).update({each.asname or each.name: getattr(source, each.name) for each in line.names})
+
+
+@dataclass(frozen=True)
+class InProject(Request[A]):
+    """A request about something in one project, by its name or id there. ServiceError where no project is named."""
+
+    name: str
+    project: str
+
+    def __post_init__(self) -> None:
+        if not self.project:
+            raise ServiceError(ErrorKind.INVALID, f"{self.action} needs a project")

@@ -1,0 +1,30 @@
+"""Requests about TLS certificates."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.records.balancers import CertificateRecord
+    from scheduler.requests.answers.networks import CertificateDetails
+
+
+class CreateCertificate(InProject["CertificateRecord"], action="certificate.create"):
+    """`content` is PKCS#12, or PEM with the certificate, its private key and its chain in any order."""
+
+    content: bytes = field(default=b"", repr=False)
+    passphrase: str = field(default="", repr=False)
+    any_name: bool = False
+
+
+class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certificate.list"):
+    """All, or those of a project."""
+
+    project: str = ""
+
+
+class DeleteCertificate(InProject["CertificateRecord"], action="certificate.delete"):
+    """One that no listener uses, with its key."""

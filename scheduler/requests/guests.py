@@ -1,0 +1,66 @@
+"""Requests about access to guests: consoles, key pairs and passwords."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.records.first_boot import KeyPairRecord
+    from scheduler.requests.answers.servers import ConsoleToken
+
+
+class CreateConsoleToken(InProject["ConsoleToken"], action="server.console-token"):
+    """For the screen of a server that runs, or for its serial console."""
+
+    serial: bool = False
+
+
+class ShowConsoleLog(InProject[str], action="server.console-log"):
+    """What a server wrote to its serial port, as plain text: all that is kept, or the last `lines`.
+
+    Readers may not see it: guests print passwords there.
+    """
+
+    lines: int | None = None
+
+
+class CreateKeyPair(InProject["KeyPairRecord"], action="keypair.create"):
+    """Store a public key. `scheduler.first_boot.keys.generate` makes one for a caller who has none."""
+
+    public_key: str = field(repr=False)
+    verbatim: bool = False
+    """Keep the white space of an OpenSSH line, for clients that compare it with what they sent."""
+    x509: bool = False
+    """`public_key` is a certificate; see `scheduler.first_boot.certificates`."""
+
+
+class ListKeyPairs(Request["tuple[KeyPairRecord, ...]"], action="keypair.list"):
+    """All, or those of a project."""
+
+    project: str = ""
+
+
+class ShowKeyPair(InProject["KeyPairRecord"], action="keypair.show"):
+    """One."""
+
+
+class DeleteKeyPair(InProject["KeyPairRecord"], action="keypair.delete"):
+    """Servers that were given the key keep it."""
+
+
+class ShowUserData(InProject[bytes], action="server.user-data"):
+    """The server's user data; during a rebuild, that of the new system."""
+
+
+class ShowEncryptedPassword(InProject[str], action="server.password"):
+    """Its password for the holder of its first RSA key: PKCS #1 v1.5 in Base64, which Nova's clients decrypt.
+
+    Empty if the server has no password or no such key.
+    """
+
+
+class ForgetPassword(InProject[None], action="server.password-forget"):
+    """Remove the password from the database. The guest keeps it, and so does the config drive until it is rewritten."""

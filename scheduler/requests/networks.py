@@ -1,0 +1,152 @@
+"""Requests about networks, subnets and NICs."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING, Literal
+
+from scheduler.lifecycle.networking import subnets
+from scheduler.lifecycle.networking.notes import Notes
+from scheduler.lifecycle.networking.subnet_pools import PoolSettings
+from scheduler.lifecycle.networking.subnets import NewNetwork
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.networking.subnets import NewSubnet
+    from scheduler.networks import ports
+    from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
+    from scheduler.requests.answers.networks import CardWork, NetworkDetails, SubnetDetails
+
+
+class CreateNetwork(InProject["NetworkDetails"], action="network.create"):
+    """A network, and with `subnet` its first subnet under the same name."""
+
+    wanted: NewNetwork = field(default_factory=NewNetwork)
+    subnet: NewSubnet | None = None
+    notes: Notes = field(default_factory=Notes)
+    usual_protection: bool = False
+    """That of projects' networks, instead of the one in `wanted`."""
+    any_name: bool = False
+    qos_policy: str = ""
+    usual_on_libvirt: bool = field(default=False, compare=False)
+    """As `usual_protection`, but only in a cluster that has only libvirt hosts. Controllers of earlier releases have none,
+    so the request's old message means the same without it."""
+    up: bool = True
+
+
+class CreateProjectNetwork(InProject["NetworkDetails"], action="network.allocate"):
+    """An overlay, or a network on the lowest free VLAN of those that the operator has set aside for projects.
+
+    Without a `kind`, it is an overlay in a cluster that has only libvirt hosts.
+    """
+
+    subnet: NewSubnet | None = None
+    protected: bool = True
+    shared: bool = False
+    external: bool = False
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
+    qos_policy: str = ""
+    kind: Literal["", "overlay", "vlan"] = ""
+    mtu: int = 0
+    up: bool = True
+
+
+class ExtendNetwork(InProject["NetworkDetails"], action="network.extend"):
+    """Create a network's VLAN in the pools and on the hosts that lack it."""
+
+
+class ListNetworks(Request["tuple[NetworkDetails, ...]"], action="network.list"):
+    """All, or those that a project can use."""
+
+    project: str = ""
+
+
+class ShowNetwork(Request["NetworkDetails"], action="network.show"):
+    """One, with who is on it."""
+
+    name: str
+    project: str = ""
+
+
+class UpdateNetwork(InProject["NetworkRecord"], action="network.update"):
+    """None stays as it is. The network keeps its name in the pools."""
+
+    new_name: str | None = None
+    shared: bool | None = None
+    external: bool | None = None
+    notes: Notes = field(default_factory=Notes)
+    qos_policy: str | None = None
+    """Empty is none."""
+    mtu: int | None = None
+    up: bool | None = None
+
+
+class DeleteNetwork(InProject["NetworkDetails"], action="network.delete"):
+    """An unused one, with its subnets."""
+
+
+class CreateSubnet(InProject["SubnetDetails"], action="subnet.create"):
+    """A subnet on one of the project's own networks."""
+
+    network: str
+    wanted: NewSubnet
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
+
+
+class ListSubnets(Request["tuple[SubnetDetails, ...]"], action="subnet.list"):
+    """Those of the networks that `ListNetworks` has."""
+
+    project: str = ""
+
+
+class UpdateSubnet(InProject["SubnetRecord"], action="subnet.update"):
+    """Anything but its network and its block of addresses."""
+
+    new_name: str | None = None
+    change: subnets.SubnetChange = field(default_factory=subnets.SubnetChange)
+    notes: Notes = field(default_factory=Notes)
+
+
+class DeleteSubnet(InProject["SubnetRecord"], action="subnet.delete"):
+    """An unused one."""
+
+
+class AddCard(InProject["CardWork"], action="server.nic-add"):
+    """Another network card for a server, running or stopped. `card` says whether it joins the default group."""
+
+    card: ports.NewCard
+    security_groups: tuple[str, ...] = ()
+
+
+class RemoveCard(InProject["CardWork"], action="server.nic-remove"):
+    """Remove the card with this MAC, address, network or port id, and free its addresses unless the port is standalone."""
+
+    card: str
+
+
+class CreateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.create"):
+    """All projects can take subnets from a `shared` one."""
+
+    wanted: PoolSettings = field(default_factory=PoolSettings)
+    shared: bool = False
+    notes: Notes = field(default_factory=Notes)
+
+
+class ListSubnetPools(Request["tuple[SubnetPoolRecord, ...]"], action="subnet-pool.list"):
+    """All, or those that a project can use."""
+
+    project: str = ""
+
+
+class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update"):
+    """None stays as it is. Its subnets keep their blocks."""
+
+    new_name: str | None = None
+    change: PoolSettings = field(default_factory=PoolSettings)
+    notes: Notes = field(default_factory=Notes)
+
+
+class DeleteSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.delete"):
+    """One without subnets."""

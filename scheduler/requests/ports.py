@@ -1,0 +1,98 @@
+"""Requests about ports and the connections between them."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.lifecycle.networking.notes import Notes
+from scheduler.requests.base import InProject, Request, Resource
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.networking import port_security
+    from scheduler.networks import ports
+    from scheduler.networks.trace.values import Trace
+    from scheduler.records.networks import PortRecord
+    from scheduler.requests.answers.networks import NodePorts, PortDetails
+
+
+class ListPorts(Request["tuple[PortDetails, ...]"], action="port.list"):
+    """Those that match what is given; a server's in the order of its cards.
+
+    With `or_device`, `server_id` may also be the `device_id` that a client has given a port.
+    """
+
+    project: str = ""
+    server_id: str = ""
+    id: str = ""
+    or_device: bool = False
+
+
+class CreatePort(InProject["PortRecord"], action="port.create"):
+    """A port without a server. Names of ports may be empty and may repeat.
+
+    addresses         none: one of each IP version that the network has
+    security_groups   None: the default group, if the port is filtered
+    protected         whether it has its network's protection; None: yes
+    mac               for the network's owner and the operator; empty: a new one
+    device_id, device_owner   as in `PortRecord`
+    """
+
+    network: str
+    addresses: tuple[ports.WantedAddress, ...] = ()
+    security_groups: tuple[str, ...] | None = None
+    protected: bool | None = None
+    notes: Notes = field(default_factory=Notes)
+    address_pairs: tuple[port_security.WantedPair, ...] = ()
+    qos_policy: str = ""
+    up: bool = True
+    mac: str = ""
+    device_id: str = ""
+    device_owner: str = ""
+
+
+class UpdatePort(InProject["PortRecord"], action="port.update"):
+    """None stays as it is. An empty `qos_policy` is none. Answered once the hosts enforce the change."""
+
+    new_name: str | None = None
+    addresses: tuple[ports.WantedAddress, ...] | None = None
+    security_groups: tuple[str, ...] | None = None
+    notes: Notes = field(default_factory=Notes)
+    protected: bool | None = None
+    address_pairs: tuple[port_security.WantedPair, ...] | None = None
+    qos_policy: str | None = None
+    up: bool | None = None
+    device_id: str | None = None
+    device_owner: str | None = None
+
+
+class DeletePort(InProject["PortRecord"], action="port.delete"):
+    """One without a server. Its floating address stays with the project."""
+
+
+class ShowNodePorts(Request["NodePorts"], action="host.ports-show"):
+    """Only for administrators, since it names the nodes."""
+
+
+class SetNodePorts(Request["NodePorts"], action="host.ports-set"):
+    """Change the policy, and return when the routers follow it. Ports are written like `53/udp`."""
+
+    restricted: bool | None = None
+    allow_ports: tuple[str, ...] = ()
+    revoke_ports: tuple[str, ...] = ()
+
+
+class TraceConnection(Request["Trace"], action="network.trace"):
+    """From `server` to `target`, which is `ADDRESS:PORT`, or an address alone for a ping. `protocol` is tcp by default.
+
+    It reads the records and sends no packet. It ends at what the caller may not see.
+    """
+
+    server: str
+    target: str
+    project: str = ""
+    protocol: str = ""
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.server, self.project)

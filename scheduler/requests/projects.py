@@ -1,0 +1,69 @@
+"""Requests about projects' quotas and usage."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from scheduler.requests.base import Request, Resource
+
+if TYPE_CHECKING:
+    from scheduler.records.networks import NetworkQuotaRecord
+    from scheduler.requests.answers.projects import NetworkQuota, QuotaDetails, Statistics, UsageHistory
+
+
+class ClearProject(Request[None], action="project.clear"):
+    """Delete the project's default security group, which nobody asked for. Refused while it has anything else."""
+
+    project: str
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("project", self.project)
+
+
+class ShowQuota(Request["QuotaDetails"], action="quota.show"):
+    """What a project may hold and what it does hold."""
+
+    project: str
+
+
+class SetQuota(Request["QuotaDetails"], action="quota.set"):
+    """Set what is named; None stays as it is, and -1 is no limit."""
+
+    project: str
+    servers: int | None = None
+    vcpus: int | None = None
+    memory_mib: int | None = None
+    volumes: int | None = None
+    disk_bytes: int | None = None
+
+
+class ShowStatistics(Request["Statistics"], action="cloud.statistics"):
+    """For `ringstead status`."""
+
+
+class ShowNetworkQuota(Request["NetworkQuota"], action="quota.network-show"):
+    """What a project may have and does have."""
+
+    project: str
+
+
+class ListNetworkQuotas(Request["tuple[NetworkQuotaRecord, ...]"], action="quota.network-list"):
+    """Of the projects that have a limit."""
+
+
+class SetNetworkQuota(Request["NetworkQuota"], action="quota.network-set"):
+    """Set the limits that are named; -1 is no limit. With `check_use`, none may be below what the project has."""
+
+    project: str
+    limits: Mapping[str, int]
+    check_use: bool = False
+
+
+class ShowUsage(Request["UsageHistory"], action="usage.show"):
+    """Of one project, or of all."""
+
+    start_s: float
+    end_s: float
+    project: str = ""

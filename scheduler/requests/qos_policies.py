@@ -1,0 +1,78 @@
+"""Requests about QoS policies of networks and ports."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from scheduler.lifecycle.networking.notes import Notes
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.records.networks import Direction
+    from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
+    from scheduler.requests.answers.networks import QosPolicyDetails
+
+
+class CanLimitBandwidth(Request[bool], action="qos-policy.status"):
+    """Whether the cluster has hosts that enforce QoS policies."""
+
+
+class ListQosPolicies(Request["tuple[QosPolicyDetails, ...]"], action="qos-policy.list"):
+    """All, or those that a project can use."""
+
+    project: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """See `BandwidthLimitRecord`."""
+
+    direction: Direction
+    rate_kbps: int
+    burst_kbit: int = 0
+
+
+class CreateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.create"):
+    """With `any_name`, the name may be empty or in use."""
+
+    limits: tuple[Limit, ...] = ()
+    shared: bool = False
+    is_default: bool = False
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
+
+
+class UpdateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.update"):
+    """None stays as it is. Each of `limits` replaces that of its direction, and with a rate of 0 removes it."""
+
+    new_name: str | None = None
+    shared: bool | None = None
+    is_default: bool | None = None
+    limits: tuple[Limit, ...] = ()
+    notes: Notes = field(default_factory=Notes)
+
+
+class DeleteQosPolicy(InProject["QosPolicyRecord"], action="qos-policy.delete"):
+    """An unused one."""
+
+
+class AddBandwidthLimit(InProject["BandwidthLimitRecord"], action="qos-policy.limit-add"):
+    """For a direction that the policy does not limit yet."""
+
+    limit: Limit
+
+
+class UpdateBandwidthLimit(InProject["BandwidthLimitRecord"], action="qos-policy.limit-update"):
+    """The policy's limit with the id `rule`. None stays as it is."""
+
+    rule: str
+    direction: Direction | None = None
+    rate_kbps: int | None = None
+    burst_kbit: int | None = None
+
+
+class RemoveBandwidthLimit(InProject["BandwidthLimitRecord"], action="qos-policy.limit-remove"):
+    """The policy's limit with the id `rule`."""
+
+    rule: str

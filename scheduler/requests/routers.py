@@ -1,0 +1,161 @@
+"""Requests about routers and floating IPs."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.lifecycle.networking.notes import Notes
+from scheduler.networks import ports
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.networking.port_forwarding import Forwarding
+    from scheduler.records.networks import FloatingIpRecord
+    from scheduler.requests.answers.networks import FloatingIpDetails, Gateway, RouterDetails, RouterWork
+
+
+class CreateRouter(InProject["RouterWork"], action="router.create"):
+    """A router between an external network and some subnets. A router VM is also a server of the same name.
+
+    external               may be empty
+    flavor, image, zone    of a VM; an empty flavor or image is the one that the operator has set for routers
+    on_hosts               None: on the libvirt hosts, unless the cluster has a pool in which a VM would work
+    second_address         on the external network, of the other IP version
+    up                     without it, the router forwards and answers nothing
+    """
+
+    external: str
+    flavor: str
+    image: str
+    subnets: tuple[str, ...] = ()
+    address: str = ""
+    zone: str = ""
+    external_subnet_id: str = ""
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
+    on_hosts: bool | None = None
+    snat: bool = True
+    second_address: ports.WantedAddress = field(default_factory=ports.WantedAddress)
+    up: bool = True
+
+
+class UpdateRouter(InProject[tuple[int, ...]], action="router.update"):
+    """Rename or describe a router, or change its external gateway. None stays as it is. Answers with the tasks of a VM.
+
+    `routes` replaces all static routes, each a destination and a next hop.
+    """
+
+    new_name: str | None = None
+    gateway: Gateway | None = None
+    notes: Notes = field(default_factory=Notes)
+    snat: bool | None = None
+    routes: tuple[tuple[str, str], ...] | None = None
+    up: bool | None = None
+
+
+class ListRouters(Request["tuple[RouterDetails, ...]"], action="router.list"):
+    """All, or those of a project."""
+
+    project: str = ""
+
+
+class ShowRouter(Request["RouterDetails"], action="router.show"):
+    """One."""
+
+    name: str
+    project: str = ""
+
+
+class AddRouterSubnet(InProject["RouterWork"], action="router.add-subnet"):
+    """Make a router the gateway of another subnet."""
+
+    subnet: str
+
+
+class RemoveRouterSubnet(InProject["RouterWork"], action="router.remove-subnet"):
+    """Take a router off a subnet that has no floating addresses."""
+
+    subnet: str
+
+
+class DeleteRouter(InProject["RouterWork"], action="router.delete"):
+    """One without floating addresses, with its ports and its server. With `only_unused`, it must have no inner ports."""
+
+    only_unused: bool = False
+
+
+class CreateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.create"):
+    """Reserve the address `name` of an external network, or any if that is empty. With `port`, also attach it."""
+
+    network: str
+    subnet_id: str = ""
+    port: str = ""
+    fixed_address: str = ""
+    notes: Notes = field(default_factory=Notes)
+
+
+class UpdateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.update"):
+    """Describe it, or point it at a port. An empty `port` detaches it, and None leaves it where it is."""
+
+    port: str | None = None
+    fixed_address: str = ""
+    notes: Notes = field(default_factory=Notes)
+
+
+class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]"], action="floating-ip.list"):
+    """All, or those of a project."""
+
+    project: str = ""
+
+
+class AttachFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.attach"):
+    """Point it at a server, also if another server has it. `fixed_address` chooses among the server's cards."""
+
+    server: str
+    fixed_address: str = ""
+
+
+class DetachFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.detach"):
+    """The project keeps the address. Its port forwardings are removed."""
+
+
+class DeleteFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.delete"):
+    """Give back an address that is not attached; with `detach`, any."""
+
+    detach: bool = False
+
+
+class AddRouterPort(InProject["RouterWork"], action="router.add-port"):
+    """Connect a router through a port that has no server. So a subnet can have other routers than its gateway."""
+
+    port: str
+
+
+class RemoveRouterPort(InProject["RouterWork"], action="router.remove-port"):
+    """Delete one of a router's inner ports."""
+
+    port: str
+
+
+class ChangeRoutes(InProject["RouterWork"], action="router.routes"):
+    """Add and remove static routes, each a destination and a next hop. Repeating the request changes nothing."""
+
+    added: tuple[tuple[str, str], ...] = ()
+    removed: tuple[tuple[str, str], ...] = ()
+
+
+class AddPortForwarding(InProject[str], action="floating-ip.forward"):
+    """Forward some ports of the floating address `name`. Answers with the forwarding's id.
+
+    With `forwarding`, it replaces the one with that id, and keeps the id.
+    """
+
+    wanted: Forwarding
+    forwarding: str = ""
+
+
+class RemovePortForwarding(InProject["FloatingIpRecord"], action="floating-ip.unforward"):
+    """By its id. Its connections end."""
+
+    forwarding: str

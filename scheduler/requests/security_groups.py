@@ -1,0 +1,86 @@
+"""Requests about security groups and their rules."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.lifecycle.networking.notes import Notes
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.networking import security_groups
+    from scheduler.records.networks import RuleRecord, SecurityGroupRecord
+    from scheduler.records.types import ServerRecord
+    from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
+
+
+class CreateSecurityGroup(InProject["SecurityGroupRecord"], action="security-group.create"):
+    """A group that allows all egress if the cluster has only libvirt hosts, and else nothing.
+
+    If `stateful` is given, it must be what `SecurityGroupDetails` would say.
+    With `any_name`, the name may be long or repeat.
+    """
+
+    notes: Notes = field(default_factory=Notes)
+    stateful: bool | None = None
+    any_name: bool = False
+
+
+class UpdateSecurityGroup(InProject["SecurityGroupRecord"], action="security-group.update"):
+    """Rename or describe a group. The default group keeps its name. With `any_name`, the name may be long or repeat."""
+
+    new_name: str | None = None
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
+
+
+class ListSecurityGroups(Request["tuple[SecurityGroupDetails, ...]"], action="security-group.list"):
+    """All, or those of a project. The project `default_of` gets its default group now, if it has none yet.
+
+    `id` asks for only that group, and `rule` for only the group that has the rule of this id.
+    """
+
+    project: str = ""
+    default_of: str = ""
+    with_servers: bool = True
+    id: str = ""
+    rule: str = ""
+
+
+class ShowSecurityGroup(Request["SecurityGroupDetails"], action="security-group.show"):
+    """One."""
+
+    name: str
+    project: str = ""
+
+
+class DeleteSecurityGroup(InProject["SecurityGroupRecord"], action="security-group.delete"):
+    """An unused one. `with_referring_rules` also deletes other groups' rules for its members, of whom there are none."""
+
+    with_referring_rules: bool = False
+
+
+class AddRule(InProject["RuleDetails"], action="security-group.allow"):
+    """Allow more traffic."""
+
+    wanted: security_groups.NewRule
+
+
+class AddRules(InProject["tuple[RuleRecord, ...]"], action="security-group.allow-several"):
+    """Several rules: all or none."""
+
+    wanted: tuple[security_groups.NewRule, ...]
+
+
+class RemoveRule(InProject["RuleDetails"], action="security-group.revoke"):
+    """Revoke the rule with this id."""
+
+    rule: str
+
+
+class ChangeServerGroups(InProject["ServerRecord"], action="server.security-groups"):
+    """Put a server into security groups, and take it out of others."""
+
+    add: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()

@@ -1,0 +1,86 @@
+"""Requests about a server's size, image, name and hardware."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.server_notes import ServerNotes
+from scheduler.records.hardware import PLAIN
+from scheduler.records.types import Firmware
+from scheduler.requests.base import InProject
+
+if TYPE_CHECKING:
+    from scheduler.records.hardware import VirtualHardware
+    from scheduler.requests.answers.servers import ServerWork
+
+
+class ResizeServer(InProject["ServerWork"], action="server.resize"):
+    """Another flavor, a larger root disk, or both. A running server is shut down and started again."""
+
+    flavor: str = ""
+    disk_bytes: int = 0
+    revertible: bool = False
+    """Remember the old flavor until `ConfirmResize` or `RevertResize`."""
+    or_hard: bool = False
+    """As in `SwitchServer`."""
+
+
+class ConfirmResize(InProject[None], action="server.resize-confirm"):
+    """Keep the new flavor."""
+
+
+class RevertResize(InProject["ServerWork"], action="server.resize-revert"):
+    """Go back to the old flavor. Its disks stay as they are."""
+
+
+class ShelveServer(InProject["ServerWork"], action="server.shelve"):
+    """Stop it and mark it as put away. It keeps its place, and a start brings it back."""
+
+
+class RenameServer(InProject["ServerWork"], action="server.rename"):
+    """Here at once, and in its pool by the task. The guest keeps its host name."""
+
+    new_name: str
+    any_name: bool = False
+
+
+class RebuildServer(InProject["ServerWork"], action="server.rebuild"):
+    """Replace its root disk by a new one. What the request leaves out stays, as do its id, addresses and volumes."""
+
+    image: str = ""
+    first_boot: FirstBoot = field(default_factory=FirstBoot)
+    firmware: Firmware = Firmware.DEFAULT
+    labels: Labels = field(default_factory=Labels)
+    description: str | None = None
+    notes: ServerNotes = field(default_factory=ServerNotes)
+
+
+class RescueServer(InProject["ServerWork"], action="server.rescue"):
+    """Boot it from an image or ISO, by default its own, with its disks attached. `first_boot` is for that system alone."""
+
+    image: str = ""
+    first_boot: FirstBoot = field(default_factory=FirstBoot)
+
+
+class UnrescueServer(InProject["ServerWork"], action="server.unrescue"):
+    """Delete the rescue system, and boot from the root disk again."""
+
+
+class EjectIso(InProject["ServerWork"], action="server.eject"):
+    """After an installation."""
+
+
+class ChangeHardware(InProject["ServerWork"], action="server.hardware"):
+    """Change a stopped server's virtual hardware. What `hardware` leaves empty stays."""
+
+    hardware: VirtualHardware = PLAIN
+
+
+class ChangeCd(InProject["ServerWork"], action="server.cd"):
+    """Put an ISO into the first CD drive, or with `drivers` the second. Without an image, empty that drive."""
+
+    image: str = ""
+    drivers: bool = False

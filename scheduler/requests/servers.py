@@ -1,0 +1,213 @@
+"""Requests about servers and server groups."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.server_notes import ServerNotes
+from scheduler.placement.request import Policy
+from scheduler.requests.base import InProject, Request, Resource
+
+if TYPE_CHECKING:
+    from scheduler.drivers.hypervisor import PowerAction
+    from scheduler.lifecycle import operations
+    from scheduler.lifecycle.clones.request import NewClone
+    from scheduler.lifecycle.migrations import ServerMigration
+    from scheduler.lifecycle.operations import NewServer
+    from scheduler.lifecycle.summaries import ServerSummary
+    from scheduler.records.types import GroupRecord, SnapshotRecord
+    from scheduler.requests.answers.servers import GroupDetails, PlacementReport, Preview, ServerDetails, ServerWork
+
+
+class CreateServer(Request["ServerWork"], action="server.create"):
+    """A server. Who repeats the request with the same `wanted.id` gets the same server and task."""
+
+    wanted: NewServer
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.wanted.name, self.wanted.project)
+
+
+class ExplainPlacement(Request["PlacementReport"], action="server.place"):
+    """Where such a server would go, and why not elsewhere. Nothing is claimed."""
+
+    wanted: NewServer
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.wanted.name, self.wanted.project)
+
+
+class AdoptServer(InProject["ServerWork"], action="server.adopt"):
+    """Take over a VM that is in a pool, by its uuid or name there."""
+
+    vm: str
+
+
+class ListServers(Request["tuple[ServerDetails, ...]"], action="server.list"):
+    """All, or those of a project, in a zone, in a state, or with all of some tags."""
+
+    project: str = ""
+    zone: str = ""
+    state: str = ""
+    tags: tuple[str, ...] = ()
+
+
+class SummarizeServers(Request["tuple[ServerSummary, ...]"], action="server.summary-list"):
+    """All, those of a project, or the one with an id; newest first and without routers. Much cheaper than `ListServers`;
+    `may` is asked about each project, not about each server."""
+
+    project: str = ""
+    id: str = ""
+
+
+class ShowServer(Request["tuple[ServerDetails, tuple[SnapshotRecord, ...]]"], action="server.show"):
+    """One, with its snapshots."""
+
+    name: str
+    project: str = ""
+
+
+class FindConsole(InProject[str], action="server.console"):
+    """The URL of its console."""
+
+
+class DeleteServer(InProject["ServerWork"], action="server.delete"):
+    """Whatever is being done with it is given up first."""
+
+
+class SetServer(InProject["ServerDetails"], action="server.set"):
+    """Its tags and metadata, whether it returns by itself, and in which order; what is empty or None stays."""
+
+    restart: str = ""
+    start_order: int | None = None
+    labels: Labels = field(default_factory=Labels)
+    description: str | None = None
+    notes: ServerNotes = field(default_factory=ServerNotes)
+
+
+class LockServer(InProject[None], action="server.lock"):
+    """Lock it against changes by all but administrators, or unlock it. Only they can change an administrator's lock."""
+
+    locked: bool = True
+    reason: str = ""
+
+
+class SwitchServer(InProject["ServerWork"], action="server.power"):
+    """Start, stop, reboot, pause, suspend, resume."""
+
+    power: PowerAction
+    or_hard: bool = False
+    """Cut the power of a guest that does not shut down or reboot in time, instead of failing."""
+
+
+class MigrateServer(InProject["ServerWork"], action="server.migrate"):
+    """To a host, into a zone, or anywhere else than it is.
+
+    `storage` is `ring` or `local`. It converts the server's own disks, and its volumes that are local or on the ring.
+    """
+
+    host: str = ""
+    zone: str = ""
+    storage: str = ""
+
+
+class SnapshotServer(InProject["ServerWork"], action="server.snapshot"):
+    """Keep its disks as they are now."""
+
+    snapshot: str
+
+
+class DeleteServerSnapshot(InProject["ServerWork"], action="server.snapshot-delete"):
+    """Remove one of its snapshots."""
+
+    snapshot: str
+
+
+class RevertServer(InProject["ServerWork"], action="server.revert"):
+    """Go back to a snapshot."""
+
+    snapshot: str
+
+
+class CreateGroup(InProject["GroupRecord"], action="group.create"):
+    """A server group."""
+
+    policy: str = Policy.ANTI_AFFINITY.value
+
+
+class ListGroups(Request["tuple[GroupDetails, ...]"], action="group.list"):
+    """All, or those of a project."""
+
+    project: str = ""
+
+
+class DeleteGroup(InProject["GroupRecord"], action="group.delete"):
+    """An empty one."""
+
+
+class AdoptVm(InProject["ServerWork"], action="server.adopt-vm"):
+    """A VM of a pool as a new server, with its disks and cards. `name` may be empty. `addresses` are the guest's, where it
+    reports none; `security_groups` are for its cards on networks that have them."""
+
+    pool: str
+    vm: str
+    addresses: tuple[str, ...] = ()
+    security_groups: tuple[str, ...] = ()
+
+
+class DisownServer(InProject["ServerWork"], action="server.disown"):
+    """Forget a server and its volumes, and leave the VM as it is. One with addresses needs `release_addresses`."""
+
+    release_addresses: bool = False
+
+
+class CloneServer(InProject["ServerWork"], action="server.clone"):
+    """An independent copy of the server `name`, in its project and pool. The answer has the copy."""
+
+    wanted: NewClone
+
+
+class OffloadServer(InProject["ServerWork"], action="server.offload"):
+    """Give back the memory and vCPUs of a shelved server. Its disks and addresses stay."""
+
+
+class UnshelveServer(InProject["ServerWork"], action="server.unshelve"):
+    """Start it. An offloaded one claims a host first: in `zone` if that is given, which becomes its zone."""
+
+    zone: str = ""
+
+
+class ListMigrations(Request["tuple[ServerMigration, ...]"], action="migration.list"):
+    """Newest first, for as long as their tasks are kept. `server_id` may be that of a deleted server."""
+
+    server_id: str = ""
+
+
+class AbortMigration(InProject[None], action="server.migration-abort"):
+    """Stop a server's move. It stays where it was, unless it arrives first."""
+
+    task_id: int
+
+
+class PreviewServer(Request["Preview"], action="server.preview"):
+    """For a request that `CreateServer` takes."""
+
+    wanted: operations.NewServer
+
+    @property
+    def resource(self) -> Resource:
+        return Resource("server", self.wanted.name, self.wanted.project)
+
+
+class PreviewVolume(InProject["Preview"], action="volume.preview"):
+    """For an empty volume; the fields are those of `CreateVolume`."""
+
+    size_bytes: int
+    zone: str = ""
+    type: str = ""
+    near: str = ""
+    storage: str = ""

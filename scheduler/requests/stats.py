@@ -1,0 +1,53 @@
+"""Requests about load and health."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from scheduler.lifecycle.metrics.history import Period
+from scheduler.requests.base import Request
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
+    from scheduler.lifecycle.metrics.history import Series
+    from scheduler.requests.answers.hosts import HostStats, ServerStats, StorageUsage
+
+
+class ListServerStats(Request["tuple[ServerStats, ...]"], action="server.stats-list"):
+    """Of all servers, or of a project's. Operators may name a `host` by its id."""
+
+    project: str = ""
+    host: str = ""
+
+
+class ShowServerStats(Request["tuple[ServerStats, Series]"], action="server.stats-show"):
+    """Of one server, with its history."""
+
+    name: str
+    project: str = ""
+    period: Period = Period.HOUR
+
+
+class ListHostStats(Request["tuple[HostStats, ...]"], action="host.stats-list"):
+    """Of all hosts."""
+
+
+class ShowHostStats(Request["tuple[HostStats, Series]"], action="host.stats-show"):
+    """Of one host, with its history."""
+
+    name: str
+    period: Period = Period.HOUR
+
+
+class ListStorageUsage(Request["tuple[StorageUsage, ...]"], action="storage.usage-list"):
+    """Of the SRs of all pools."""
+
+
+class ShowCloudHealth(Request["CloudHealth | None"], action="cloud.health-show"):
+    """Of all projects; None in a cluster without pools."""
+
+
+class ShowCloudLoss(Request["CloudLoss | None"], action="cloud.loss-show"):
+    """If the machines at these addresses lost power; None in a cluster without pools."""
+
+    addresses: tuple[str, ...] = ()

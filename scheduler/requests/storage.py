@@ -1,0 +1,145 @@
+"""Requests about storage repositories, volume types and disks on the ring."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec
+    from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery
+    from scheduler.lifecycle.safety.ring import RingHealth
+    from scheduler.records.volume_limits import QosSpecRecord
+    from scheduler.records.volume_types import VolumeTypeRecord
+    from scheduler.requests.answers.storage import DefaultStorage, RingUpkeep, StorageDetails, VolumeTypeDetails
+
+
+class ShowDefaultStorage(Request["DefaultStorage"], action="storage.default-show"):
+    """Where new disks go that name no storage."""
+
+
+class SetDefaultStorage(Request["DefaultStorage"], action="storage.default-set"):
+    """Existing disks stay where they are."""
+
+    storage: str
+
+
+class AddStorage(Request["StorageOutcome"], action="storage.create"):
+    """The hosts try it first. Its tags can be used as volume types."""
+
+    spec: StorageSpec
+
+
+class SetStorage(Request["StorageOutcome"], action="storage.set"):
+    """Change the tags of a storage, or how hosts reach it. A running server keeps its connection until it is stopped."""
+
+    name: str
+    change: StorageChange
+
+
+class RemoveStorage(Request["StorageOutcome"], action="storage.delete"):
+    """One that has no disks of this cluster, and is not about to get any."""
+
+    name: str
+
+
+class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):
+    """A type of these SRs (names or uuids) and of all SRs with one of these tags. With `existing` it replaces what a type is
+    made of, unless only limits or a description are given; its volumes stay where they are. `everywhere` means all SRs
+    that there are now.
+
+    `iops` and `bytes_per_s` limit each of its volumes. None keeps a limit, and 0 removes it. A type whose limits change no
+    longer follows a QoS spec.
+    """
+
+    name: str
+    srs: tuple[str, ...] = ()
+    tags: tuple[str, ...] = ()
+    existing: bool = False
+    iops: int | None = None
+    bytes_per_s: int | None = None
+    description: str | None = None
+    everywhere: bool = False
+
+
+class ListVolumeTypes(Request["tuple[VolumeTypeDetails, ...]"], action="volume-type.list"):
+    """All."""
+
+
+class DeleteVolumeType(Request["VolumeTypeRecord"], action="volume-type.delete"):
+    """One that no volume has."""
+
+    name: str
+
+
+class ListStorage(Request["tuple[StorageDetails, ...]"], action="storage.list"):
+    """The SRs of all pools."""
+
+
+class SetQosSpec(Request["QosSpecRecord"], action="qos-spec.set"):
+    """Create one, or with `existing` change it and every type that follows it. None keeps a value; 0 is no limit."""
+
+    name: str
+    iops: int | None = None
+    bytes_per_s: int | None = None
+    consumer: str | None = None
+    existing: bool = False
+
+
+class ListQosSpecs(Request["tuple[QosSpecRecord, ...]"], action="qos-spec.list"):
+    """All. `ListVolumeTypes` says which types follow each."""
+
+
+class AssociateQosSpec(Request[None], action="qos-spec.associate"):
+    """Let a type follow a spec. It must have no limits yet."""
+
+    name: str
+    type: str
+
+
+class DisassociateQosSpec(Request[None], action="qos-spec.disassociate"):
+    """Take a spec's limits from one type, or without `type` from all that follow it."""
+
+    name: str
+    type: str = ""
+
+
+class DeleteQosSpec(Request[None], action="qos-spec.delete"):
+    """One that no type follows; with `force`, those types lose its limits."""
+
+    name: str
+    force: bool = False
+
+
+class ShowRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-show"):
+    """The ring's settings and stores, and the copies that are being replaced or should be."""
+
+
+class SetRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-set"):
+    """See `RingSettings`. None leaves a setting as it is. Hosts learn of a change within seconds."""
+
+    repair_bytes_per_s: int | None = None
+    scrub_every_s: float | None = None
+    replace_after_s: float | None = None
+    failover_after_s: float | None = None
+
+
+class ScrubRingDisks(InProject[tuple[str, ...]], action="storage.scrub"):
+    """Begin a scrub of a volume, or of a server's disks on the ring. The answer has their names."""
+
+    is_server: bool = False
+
+
+class RecoverRingDisks(InProject["tuple[DiskRecovery, ...]"], action="storage.recover"):
+    """Go on from the last copy of a volume, or of each of a server's disks that has lost two.
+
+    Without `accepted` the answer is only the plan. Otherwise that is the plan that the operator has seen.
+    """
+
+    is_server: bool = False
+    accepted: tuple[DiskRecovery, ...] = ()
+
+
+class ShowRingHealth(Request["RingHealth | None"], action="storage.health-show"):
+    """Of all disks on the ring; None if no host has reported the ring."""
