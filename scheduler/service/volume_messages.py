@@ -8,9 +8,9 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_data import Dismissed, Uses
+from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.requests.answers.storage import Message
@@ -33,7 +33,7 @@ def _messages(context: Context, connection: Connection, project: str) -> list[Me
             str(uuid.uuid5(uuid.NAMESPACE_OID, f"{task.id} {task.subject}")),
             "backup" if task.kind in _BACKUP_KINDS else "volume",
             Uses.of(task.data).backup if task.kind in _BACKUP_KINDS else task.subject,
-            f"{MACHINES[task.kind].verb}: {context.readable(task.error)}",
+            f"{kind_of(task.kind).verb}: {context.readable(task.error)}",
             replace(task, error=""),
             task.finished_s + KEEP_TASKS_S,
         )
