@@ -22,7 +22,8 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
-from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
+from scheduler.records.console_tokens import ConsoleTokenRecord
+from scheduler.records.tables import CONSOLE_TOKENS
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.answers.servers import ConsoleToken
 from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog

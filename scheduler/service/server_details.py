@@ -14,8 +14,8 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
-from scheduler.records.first_boot import FIRST_BOOTS, FirstBootRecord
-from scheduler.records.tables import GROUPS, HOSTS, IMAGES
+from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.tables import FIRST_BOOTS, GROUPS, HOSTS, IMAGES
 from scheduler.records.types import (
     GroupRecord,
     HostRecord,

@@ -22,7 +22,8 @@ from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
 from scheduler.requests.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.scheduler.served import IMAGE
-from tests.support.balancers import allow_balancers, certificate_pem
+from tests.support.balancers import allow_balancers
+from tests.support.resources import samples
 
 pytestmark = pytest.mark.slow
 
@@ -107,8 +108,9 @@ async def furnish(api, member):
     await create("member", f"{BALANCER}/pools/{ids['pool']}/members", address="10.1.0.99", protocol_port=80, **named)
     check = {"pool_id": ids["pool"], "type": "TCP", "delay": 5, "timeout": 5, "max_retries": 1}
     await create("healthmonitor", f"{BALANCER}/healthmonitors", **check, **named)
-    stored = await member.post("/keymanager/v1/secrets", json={"payload": certificate_pem().decode(), **named})
-    ids["secret"] = stored.json()["secret_ref"].rpartition("/")[2]
+    for sample in samples():
+        made = await api.cloud.ask(sample.create(SECRET, "red"))
+        ids[sample.parameter] = getattr(made, "record", made).id
     await create("image", "/image/v2/images", disk_format="raw", container_format="bare", **named)
     raw = {"Content-Type": "application/octet-stream"}
     (await member.put(f"/image/v2/images/{ids['image']}/file", content=IMAGE, headers=raw)).raise_for_status()

@@ -8,6 +8,8 @@ import typing
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from tests.support.resources import samples
+
 Path = tuple[str, ...]
 
 REFERENCES = {
@@ -27,7 +29,7 @@ REFERENCES = {
     "subnet-pool": "subnet_pool",
     "rule": "rule",
     "forwarding": "forwarding",
-    "certificate": "certificate sni_certificates",
+    **{each.kind: each.references for each in samples()},
     "listener": "listener",
     "member-pool": "member_pool",
     "member": "member",
@@ -41,7 +43,7 @@ PLAIN = """
     add_tags address addresses checksum cidr consumer description object_name
     device dns fixed_address forbidden_traits format gateway hostname mac new_name policy
     protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
-    algorithm allowed_cidrs codes cookie domain headers http_version NewMonitor.kind method monitor_address passphrase
+    algorithm allowed_cidrs codes cookie domain headers http_version NewMonitor.kind method monitor_address
     persistence provider
     state storage tags upload_format ipv6_address_mode ipv6_ra_mode
     flavor host pool sr type zone
@@ -60,7 +62,9 @@ PLAIN = """
     PreviewVolume.name AdoptVm.name AdoptServer.name AdoptVolume.name
 """.split()  # noqa: SIM905
 """Values; then what belongs to no project; then the disks of a backup; then the names of new things."""
+PLAIN += [name for each in samples() for name in each.plain.split()]
 KIND_OF = {name: kind for kind, names in REFERENCES.items() for name in names.split()} | dict.fromkeys(PLAIN, "")
+assert all(KIND_OF[name] for names in REFERENCES.values() for name in names.split()), "a plain field hides a reference"
 
 
 def inner(hint: Any) -> Any:
@@ -80,7 +84,7 @@ def kind_of(owner: type, field: str) -> str:
     qualified = f"{owner.__name__}.{field}"
     if qualified not in KIND_OF and field == "name":
         return "" if owner.__name__.startswith("Create") else owner.action.partition(".")[0]
-    assert qualified in KIND_OF or field in KIND_OF, f"say in {__name__} what {qualified} refers to"
+    assert qualified in KIND_OF or field in KIND_OF, f"say in {__name__}, or in a Sample, what {qualified} refers to"
     return KIND_OF.get(qualified, KIND_OF.get(field, ""))
 
 

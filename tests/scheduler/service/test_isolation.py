@@ -27,31 +27,23 @@ from scheduler.metadata import METADATA
 from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip
 from scheduler.networks.ports import NewCard, WantedAddress
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, ScheduleRecord
 from scheduler.records.balancers import (
-    BalancerRecord,
-    CertificateRecord,
     ListenerRecord,
     MemberPoolRecord,
     MemberRecord,
 )
-from scheduler.records.first_boot import KeyPairRecord
+from scheduler.records.declaration import Owner
+from scheduler.records.kinds import BY_NAME
 from scheduler.records.networks import (
-    FloatingIpRecord,
     NetworkRecord,
     PortForwardingRecord,
     PortRecord,
     Protection,
-    RouterRecord,
     RuleRecord,
     SecurityGroupRecord,
-    SubnetPoolRecord,
-    SubnetRecord,
 )
 from scheduler.records.qos import QosPolicyRecord
 from scheduler.records.types import (
-    GroupRecord,
-    ImageRecord,
     ServerRecord,
     SnapshotRecord,
     TaskRecord,
@@ -61,7 +53,6 @@ from scheduler.records.types import (
 from scheduler.requests import (
     backups,
     balancers,
-    certificates,
     guests,
     images,
     networks,
@@ -96,7 +87,8 @@ from scheduler.service.service import Caller
 from tests.scheduler.service.fields import build, references_of
 from tests.scheduler.service.test_service import REQUESTS
 from tests.scheduler.site import MIB, Site, running_site
-from tests.support.balancers import allow_balancers, certificate_pem
+from tests.support.balancers import allow_balancers
+from tests.support.resources import samples
 
 pytestmark = pytest.mark.slow
 
@@ -119,25 +111,7 @@ OPERATORS = (
 """Kinds that belong to no project."""
 OPEN_LISTS = ("flavor.list", "volume-type.list", "zone.list")
 """The only requests about those kinds that members may make."""
-KINDS = {
-    "server": ServerRecord,
-    "volume": VolumeRecord,
-    "image": ImageRecord,
-    "network": NetworkRecord,
-    "subnet": SubnetRecord,
-    "subnet-pool": SubnetPoolRecord,
-    "port": PortRecord,
-    "qos-policy": QosPolicyRecord,
-    "security-group": SecurityGroupRecord,
-    "group": GroupRecord,
-    "keypair": KeyPairRecord,
-    "backup": BackupRecord,
-    "backup-schedule": ScheduleRecord,
-    "router": RouterRecord,
-    "floating-ip": FloatingIpRecord,
-    "load-balancer": BalancerRecord,
-    "certificate": CertificateRecord,
-}
+KINDS = {name: kind.record for name, kind in BY_NAME.items() if kind.owner is Owner.PROJECT or name == "image"}
 FILLED: dict[str, dict[str, Any]] = {
     "BeginImport": {"machine.firmware": "bios", "machine.vcpus": 1},
     "AddRule": {"wanted.protocol": "any"},
@@ -223,7 +197,7 @@ async def furnish(site: Site, project: str, tag: int) -> None:
         backups.CreateSchedule(name["backup-schedule"], project, ScheduleSettings(tags=("none",))),
         routers.CreateRouter(name["router"], project, "public", "small", "debian", zone="z1"),
         routers.CreateFloatingIp("", project, "public"),
-        certificates.CreateCertificate(name["certificate"], project, certificate_pem()),
+        *(each.create(name[each.kind], project) for each in samples()),
         balancers.CreateBalancer(name["load-balancer"], project, Vip(name["subnet"]), (listener,)),
     ):
         await site.ask(request)
@@ -232,6 +206,7 @@ async def furnish(site: Site, project: str, tag: int) -> None:
 
 def record_of(site: Site, project: str, kind: str) -> Any:
     """The one that `furnish` has made."""
+    assert site.records(KINDS[kind]), f"add a sample of a {kind} to tests/support/resources"
     [found] = site.records(
         KINDS[kind], project=project, **({} if kind == "floating-ip" else {"name": f"{project}-{kind}"})
     )

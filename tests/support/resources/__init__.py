@@ -1,0 +1,37 @@
+"""A sample of each kind of resource, for the tests that try all requests and routes with another project's resources.
+
+Each module here has a `SAMPLE`. Those tests build servers, volumes and networks themselves, because these depend on each other.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+from collections.abc import Callable
+from dataclasses import dataclass
+from importlib import import_module
+from typing import Any
+
+from scheduler.requests.base import Request
+
+
+@dataclass(frozen=True)
+class Sample:
+    """Lists of fields are separated by spaces, as in tests/scheduler/service/fields.py.
+
+    kind         its name in `scheduler.records.kinds`
+    create       makes the request that creates one, from a name and a project
+    parameter    its name in the paths of routes
+    references   the text fields of requests that refer to one, besides the `name` of its own requests
+    plain        its requests' text fields that refer to nothing
+    """
+
+    kind: str
+    create: Callable[[str, str], Request[Any]]
+    parameter: str
+    references: str = ""
+    plain: str = ""
+
+
+def samples() -> list[Sample]:
+    """All samples, in the order of their modules' names."""
+    return [import_module(f"{__name__}.{each.name}").SAMPLE for each in pkgutil.iter_modules(__path__)]
