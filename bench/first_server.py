@@ -39,6 +39,7 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.one_machine.hosts.folder import COMPUTE_INSIDE, HostsFolder
 from ringstead.processes.control import ask, control_path
 from scheduler.first_boot.drive import DRIVE_BYTES
+from scheduler.requests.servers import CreateServer
 
 RATIO_MAX: Final = 1.5
 IDLE_CORE_SHARE_MAX: Final = 0.01
@@ -137,7 +138,7 @@ class Bench:
     def by_request(self) -> None:
         """The same request from a process that runs already, as with the APIs."""
         wanted = {"name": _new_name(), "project": "default", **WANTED}
-        self._controller.follow(self._controller.send_fields("CreateServer", wanted=wanted)["task"], quiet=True)
+        self._controller.follow(self._controller.send(CreateServer(wanted))["task"], quiet=True)
 
     def by_virsh(self) -> None:
         """An overlay, a config drive, and the domain."""

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import trio
@@ -98,7 +99,7 @@ class Cloud:
 
     def add_network(self, name: str, port_count: int) -> None:
         """With ports in a group of the same name, whose members reach each other by TCP."""
-        call = self.controller.call
+        call = partial(self.controller.send, typed=True)
         call(CreateNetwork(name, PROJECT, subnet=NewSubnet(f"10.0.0.0/{PREFIX_BITS}"), usual_protection=True))
         call(CreateSecurityGroup(name, PROJECT))
         call(AddRule(name, PROJECT, NewRule(remote_group=name)))
@@ -127,7 +128,7 @@ class Cloud:
         """A server in GROUP, and its stand-in."""
         name = f"guest-{host_number}"
         self._add_server(name, host_number, [GROUP])
-        [port] = (each for each in self.controller.call(ListPorts()) if each.owner == name)
+        [port] = (each for each in self.controller.send(ListPorts(), typed=True) if each.owner == name)
         mac, pid = port.record.mac, noted_pid(self._hosts.host(host_number))
         aside = f"link set {tap_name(mac)} down", f"link set {tap_name(mac)} name unused"  # QEMU spins if it is deleted
         trio.run(network_of(pid).batch, "ip", *aside, f"link delete {veth_name(mac)}")

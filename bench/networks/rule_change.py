@@ -26,8 +26,8 @@ _TIME: Final = struct.Struct("d")
 def allow_and_revoke_s(cloud: Cloud, guests: Sequence[Guest]) -> tuple[float, float]:
     """Let the group's members reach a UDP port, and take that back."""
     wanted = NewRule(protocol="udp", ports=(PORT, PORT), remote_group=GROUP)
-    rule, first = _probed(guests, lambda: cloud.controller.call(AddRule(GROUP, PROJECT, wanted)))
-    _, last = _probed(guests, lambda: cloud.controller.call(RemoveRule(GROUP, PROJECT, rule.record.id)))
+    rule, first = _probed(guests, lambda: cloud.controller.send(AddRule(GROUP, PROJECT, wanted), typed=True))
+    _, last = _probed(guests, lambda: cloud.controller.send(RemoveRule(GROUP, PROJECT, rule.record.id)))
     if not first or min(first) < 0 or not last or max(last) < -MARGIN_S / 2:
         raise SystemFailed("the rule did not decide which probes arrived")
     return min(first), max(last) + PROBE_EVERY_S

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from sqlalchemy import Connection
@@ -11,7 +12,7 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.records import store
 from scheduler.records.hardware import VirtualHardware
-from scheduler.records.types import Firmware, ImageRecord, VolumeRecord
+from scheduler.records.types import Firmware, ImageRecord, Sharing, Visibility, VolumeRecord
 from scheduler.references import find_image as find_image  # released versions have these two here
 from scheduler.references import usable as usable
 
@@ -22,6 +23,24 @@ KEY_CHARACTERS_MAX: Final = 255
 VALUE_CHARACTERS_MAX: Final = 4096
 FIRMWARE_KEYS: Final = ("hw_firmware_type", "os_secure_boot")
 _NO_TEXT: Final = re.compile("[\0\ud800-\udfff]")
+
+
+@dataclass(frozen=True, slots=True)
+class ImageSettings:
+    """The fields of `ImageRecord` that an owner sets. `name` need not be unique, and `owner` is empty unless it changes."""
+
+    name: str = ""
+    visibility: Visibility = Visibility.PRIVATE
+    upload_format: str = ""
+    firmware: Firmware = Firmware.DEFAULT
+    protected: bool = False
+    hidden: bool = False
+    min_disk_bytes: int = 0
+    min_ram_mib: int = 0
+    tags: tuple[str, ...] = ()
+    properties: Mapping[str, str] = field(default_factory=dict)
+    sharing: Sharing = Sharing.NONE
+    owner: str = ""
 
 
 def check_labels(properties: Mapping[str, str], tags: Sequence[str] = ()) -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.volume_operations import Notes
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
+    from scheduler.lifecycle.volume_operations import Notes
     from scheduler.records.backup_notes import BackupNotesRecord
     from scheduler.records.backups import BackupRecord
     from scheduler.requests.answers.servers import ServerWork
@@ -72,7 +71,7 @@ class RecoverBackup(Request["BackupWork"], action="backup-replica.recover"):
     bucket: str
 
 
-class ShowProtection(Request["tuple[Protection, ...]"], action="backup.status"):
+class ShowProtection(Request["tuple[Protection, ...]"], action="backup.status", reads=True):
     """Of every server, and of every volume that is detached, missing from its server's backup, or backed up by itself."""
 
     project: str = ""
@@ -144,7 +143,7 @@ class BackUpVolume(InProject["VolumeBackup"], action="volume.back-up"):
     zone          is only checked and shown: the object store keeps every backup in all zones
     """
 
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     snapshot: str = ""
     incremental: bool = False
     force: bool = False

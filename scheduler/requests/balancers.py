@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.networks.balancers.wanted import (
-    ListenerSettings,
-    MemberSettings,
-    MonitorSettings,
-    NewMonitor,
-    PoolSettings,
-    Settings,
-)
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip
+    from scheduler.networks.balancers.wanted import (
+        ListenerSettings,
+        MemberSettings,
+        MonitorSettings,
+        NewListener,
+        NewMember,
+        NewMonitor,
+        NewPool,
+        PoolSettings,
+        Settings,
+        Vip,
+    )
     from scheduler.records.balancers import BalancerRecord
     from scheduler.requests.answers.networks import BalancerDetails
 
@@ -44,7 +46,7 @@ class CreateBalancer(InProject["BalancerRecord"], action="load-balancer.create")
     listeners: tuple[NewListener, ...] = ()
     pools: tuple[NewPool, ...] = ()
     security_groups: tuple[str, ...] = ()
-    settings: Settings = field(default_factory=Settings)
+    settings: Settings = deferred(lambda: Settings())
     provider: str = ""
     any_name: bool = False
 
@@ -52,7 +54,7 @@ class CreateBalancer(InProject["BalancerRecord"], action="load-balancer.create")
 class UpdateBalancer(InProject["BalancerRecord"], action="load-balancer.update"):
     """A disabled load balancer keeps its address and closes its listeners. None stays as it is."""
 
-    settings: Settings = field(default_factory=Settings)
+    settings: Settings = deferred(lambda: Settings())
     security_groups: tuple[str, ...] | None = None
 
 
@@ -72,7 +74,7 @@ class UpdateListener(InProject[str], action="load-balancer.listener-update"):
     """Anything but its protocol and port."""
 
     listener: str
-    settings: ListenerSettings = field(default_factory=ListenerSettings)
+    settings: ListenerSettings = deferred(lambda: ListenerSettings())
 
 
 class RemoveListener(InProject[str], action="load-balancer.listener-remove"):
@@ -93,7 +95,7 @@ class UpdateMemberPool(InProject[str], action="load-balancer.pool-update"):
     """Anything but its protocol."""
 
     member_pool: str = ""
-    settings: PoolSettings = field(default_factory=PoolSettings)
+    settings: PoolSettings = deferred(lambda: PoolSettings())
 
 
 class RemoveMemberPool(InProject[str], action="load-balancer.pool-remove"):
@@ -106,7 +108,7 @@ class AddMonitor(InProject[str], action="load-balancer.monitor-add"):
     """For a pool that has none; with `replaces`, for any."""
 
     member_pool: str = ""
-    wanted: NewMonitor = field(default_factory=NewMonitor)
+    wanted: NewMonitor = deferred(lambda: NewMonitor())
     replaces: bool = False
 
 
@@ -114,7 +116,7 @@ class UpdateMonitor(InProject[str], action="load-balancer.monitor-update"):
     """Anything but its kind."""
 
     member_pool: str = ""
-    settings: MonitorSettings = field(default_factory=MonitorSettings)
+    settings: MonitorSettings = deferred(lambda: MonitorSettings())
 
 
 class RemoveMonitor(InProject[str], action="load-balancer.monitor-remove"):
@@ -143,7 +145,7 @@ class UpdateMember(InProject[str], action="load-balancer.member-update"):
 
     member: str
     member_pool: str = ""
-    settings: MemberSettings = field(default_factory=MemberSettings)
+    settings: MemberSettings = deferred(lambda: MemberSettings())
 
 
 class RemoveMember(InProject[str], action="load-balancer.member-remove"):

@@ -4,9 +4,11 @@ Problem: a command runs for a tenth of a second. Importing the database takes se
 takes a millisecond.
 
 Idea: a module of requests imports the types in its annotations under `TYPE_CHECKING`, and a request class becomes a
-dataclass when it is first used. Code that reads annotations calls `load_types` first.
+dataclass when it is first used. A default that needs such a type is `deferred`. Code that reads annotations calls
+`load_types` first.
 
-Rejected: sending a class's name with loose fields, which mypy can't check.
+Rejected: sending a class's name with loose fields, which mypy can't check. Moving the types of fields and records here:
+every list would still pay for dozens of dataclasses.
 
 Invariant: the names of classes and fields, and the defaults, are part of the controller's protocol.
 """
@@ -17,14 +19,17 @@ import ast
 import inspect
 import sys
 import threading
-from dataclasses import dataclass, field
-from functools import cache
-from typing import ClassVar, Final, Generic, Protocol, Self, TypeVar, dataclass_transform
+from collections.abc import Callable
+from dataclasses import dataclass, field, is_dataclass
+from functools import cache, partial
+from typing import Any, ClassVar, Final, Generic, Protocol, Self, TypeVar, cast, dataclass_transform
 
 from scheduler.errors import ErrorKind, ServiceError
 
 A = TypeVar("A", covariant=True)
 """What a request is answered with: a frozen value, or a tuple of them."""
+
+T = TypeVar("T")
 
 _UNFINISHED: Final[set[type]] = set()
 """The request classes that are not dataclasses yet."""
@@ -55,13 +60,16 @@ class Request(Generic[A]):
 
     action: ClassVar[str]
     """What `may` is asked about: the kind of resource, a dot, and a verb."""
+    is_read: ClassVar[bool] = False
+    """Whether it changes nothing: its verb ends in `list` or `show`, or its class has the keyword `reads`."""
 
-    def __init_subclass__(cls, action: str = "") -> None:
+    def __init_subclass__(cls, action: str = "", reads: bool = False) -> None:
         super().__init_subclass__()
         for base in cls.__bases__:
             _finish(base)
         if action:
             cls.action = action
+            cls.is_read = reads or action.endswith(("list", "show"))
             _UNFINISHED.add(cls)
 
     def __new__(cls, *_values: object, **_fields: object) -> Self:
@@ -82,14 +90,35 @@ class Request(Generic[A]):
         kind = self.action.partition(".")[0]
         return Resource(kind, str(getattr(self, "name", "")), str(getattr(self, "project", "")))
 
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether it may be sent again after its answer was lost: it reads, or creates something under a chosen id."""
+        wanted = getattr(self, "wanted", None)
+        wanted_id = wanted.get("id") if isinstance(wanted, dict) else getattr(wanted, "id", "")
+        return self.is_read or bool(wanted_id or getattr(self, "id", ""))
+
     async def perform(self, context: _Context) -> A:
         """Run the request's handler. This is for `CloudService.ask`, which has asked `may`, and for other handlers."""
         return await context.handle(self)
 
 
+class _Deferred(partial[Any]):
+    """Makes the default of a field."""
+
+
+def deferred(default: Callable[[], T]) -> T:
+    """A field's default that uses a name imported under `TYPE_CHECKING`. Such a request is slow to build at first."""
+    return cast(T, _Deferred(default))
+
+
 def _finish(kind: type) -> None:
+    defaults = {name: value for name, value in vars(kind).copy().items() if isinstance(value, _Deferred)}
+    if defaults:
+        _import_annotated_types(kind.__module__)
     with _FINISHING:
         if kind in _UNFINISHED:
+            for name, make in defaults.items():
+                setattr(kind, name, field(default_factory=make) if is_dataclass(make()) else make())
             dataclass(frozen=True)(kind)
             _UNFINISHED.remove(kind)
 

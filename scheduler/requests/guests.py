@@ -18,7 +18,7 @@ class CreateConsoleToken(InProject["ConsoleToken"], action="server.console-token
     serial: bool = False
 
 
-class ShowConsoleLog(InProject[str], action="server.console-log"):
+class ShowConsoleLog(InProject[str], action="server.console-log", reads=True):
     """What a server wrote to its serial port, as plain text: all that is kept, or the last `lines`.
 
     Readers may not see it: guests print passwords there.
@@ -51,11 +51,11 @@ class DeleteKeyPair(InProject["KeyPairRecord"], action="keypair.delete"):
     """Servers that were given the key keep it."""
 
 
-class ShowUserData(InProject[bytes], action="server.user-data"):
+class ShowUserData(InProject[bytes], action="server.user-data", reads=True):
     """The server's user data; during a rebuild, that of the new system."""
 
 
-class ShowEncryptedPassword(InProject[str], action="server.password"):
+class ShowEncryptedPassword(InProject[str], action="server.password", reads=True):
     """Its password for the holder of its first RSA key: PKCS #1 v1.5 in Base64, which Nova's clients decrypt.
 
     Empty if the server has no password or no such key.

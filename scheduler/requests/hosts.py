@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.labels import Labels
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.labels import Labels
     from scheduler.records.aggregates import AggregateRecord
     from scheduler.records.types import HostRecord
     from scheduler.requests.answers.hosts import (
@@ -111,7 +111,7 @@ class SetAggregate(Request["AggregateDetails"], action="aggregate.set"):
     zone: str | None = None
     add_host: str = ""
     remove_host: str = ""
-    labels: Labels = field(default_factory=Labels)
+    labels: Labels = deferred(lambda: Labels())
 
 
 class DeleteAggregate(Request["AggregateRecord"], action="aggregate.delete"):
@@ -120,7 +120,7 @@ class DeleteAggregate(Request["AggregateRecord"], action="aggregate.delete"):
     name: str
 
 
-class ShowHostFencing(Request["HostFencing"], action="host.show-fencing"):
+class ShowHostFencing(Request["HostFencing"], action="host.show-fencing", reads=True):
     """A host's BMC, and what its failure has left. The BMC is not asked."""
 
     name: str

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.records.types import Firmware, Sharing, Visibility
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.image_catalog import ImageSettings
     from scheduler.records.templates import Template
-    from scheduler.records.types import FlavorRecord, ImageRecord
+    from scheduler.records.types import Firmware, FlavorRecord, ImageRecord, Sharing, Visibility
     from scheduler.requests.answers.images import ImageDetails, ImageFile, ImageMember, ImageWork, TemplateDetails
 
 
@@ -49,7 +49,7 @@ class RegisterImage(Request["ImageRecord"], action="image.create"):
     disk_bytes: int
     object_name: str
     checksum: str
-    firmware: Firmware = Firmware.DEFAULT
+    firmware: Firmware = deferred(lambda: Firmware.DEFAULT)
     template: Template | None = None
     properties: Mapping[str, str] = field(default_factory=dict)
     min_ram_mib: int = 0
@@ -90,28 +90,10 @@ class CaptureImage(InProject["ImageWork"], action="image.capture"):
     public: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class ImageSettings:
-    """The fields of `ImageRecord` that an owner sets. `name` need not be unique, and `owner` is empty unless it changes."""
-
-    name: str = ""
-    visibility: Visibility = Visibility.PRIVATE
-    upload_format: str = ""
-    firmware: Firmware = Firmware.DEFAULT
-    protected: bool = False
-    hidden: bool = False
-    min_disk_bytes: int = 0
-    min_ram_mib: int = 0
-    tags: tuple[str, ...] = ()
-    properties: Mapping[str, str] = field(default_factory=dict)
-    sharing: Sharing = Sharing.NONE
-    owner: str = ""
-
-
 class QueueImage(InProject["ImageRecord"], action="image.queue"):
     """An image that waits for `UploadImage`. `name` goes before the one in `settings`. `id` is a new UUID, or empty."""
 
-    settings: ImageSettings = field(default_factory=ImageSettings)
+    settings: ImageSettings = deferred(lambda: ImageSettings())
     id: str = ""
 
 
@@ -249,6 +231,6 @@ class UploadVolume(InProject["ImageWork"], action="volume.upload"):
     new_name: str
     format: str = "raw"
     force: bool = False
-    visibility: Visibility = Visibility.PRIVATE
+    visibility: Visibility = deferred(lambda: Visibility.PRIVATE)
     protected: bool = False
-    sharing: Sharing = Sharing.NONE
+    sharing: Sharing = deferred(lambda: Sharing.NONE)

@@ -5,14 +5,13 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Literal
 
-from scheduler.lifecycle.networking import subnets
-from scheduler.lifecycle.networking.notes import Notes
-from scheduler.lifecycle.networking.subnet_pools import PoolSettings
-from scheduler.lifecycle.networking.subnets import NewNetwork
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.networking.subnets import NewSubnet
+    from scheduler.lifecycle.networking import subnets
+    from scheduler.lifecycle.networking.notes import Notes
+    from scheduler.lifecycle.networking.subnet_pools import PoolSettings
+    from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
     from scheduler.networks import ports
     from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
     from scheduler.requests.answers.networks import CardWork, NetworkDetails, SubnetDetails
@@ -21,9 +20,9 @@ if TYPE_CHECKING:
 class CreateNetwork(InProject["NetworkDetails"], action="network.create"):
     """A network, and with `subnet` its first subnet under the same name."""
 
-    wanted: NewNetwork = field(default_factory=NewNetwork)
+    wanted: NewNetwork = deferred(lambda: NewNetwork())
     subnet: NewSubnet | None = None
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     usual_protection: bool = False
     """That of projects' networks, instead of the one in `wanted`."""
     any_name: bool = False
@@ -44,7 +43,7 @@ class CreateProjectNetwork(InProject["NetworkDetails"], action="network.allocate
     protected: bool = True
     shared: bool = False
     external: bool = False
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     any_name: bool = False
     qos_policy: str = ""
     kind: Literal["", "overlay", "vlan"] = ""
@@ -75,7 +74,7 @@ class UpdateNetwork(InProject["NetworkRecord"], action="network.update"):
     new_name: str | None = None
     shared: bool | None = None
     external: bool | None = None
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     qos_policy: str | None = None
     """Empty is none."""
     mtu: int | None = None
@@ -91,7 +90,7 @@ class CreateSubnet(InProject["SubnetDetails"], action="subnet.create"):
 
     network: str
     wanted: NewSubnet
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     any_name: bool = False
 
 
@@ -105,8 +104,8 @@ class UpdateSubnet(InProject["SubnetRecord"], action="subnet.update"):
     """Anything but its network and its block of addresses."""
 
     new_name: str | None = None
-    change: subnets.SubnetChange = field(default_factory=subnets.SubnetChange)
-    notes: Notes = field(default_factory=Notes)
+    change: subnets.SubnetChange = deferred(lambda: subnets.SubnetChange())
+    notes: Notes = deferred(lambda: Notes())
 
 
 class DeleteSubnet(InProject["SubnetRecord"], action="subnet.delete"):
@@ -129,9 +128,9 @@ class RemoveCard(InProject["CardWork"], action="server.nic-remove"):
 class CreateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.create"):
     """All projects can take subnets from a `shared` one."""
 
-    wanted: PoolSettings = field(default_factory=PoolSettings)
+    wanted: PoolSettings = deferred(lambda: PoolSettings())
     shared: bool = False
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
 
 
 class ListSubnetPools(Request["tuple[SubnetPoolRecord, ...]"], action="subnet-pool.list"):
@@ -144,8 +143,8 @@ class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update
     """None stays as it is. Its subnets keep their blocks."""
 
     new_name: str | None = None
-    change: PoolSettings = field(default_factory=PoolSettings)
-    notes: Notes = field(default_factory=Notes)
+    change: PoolSettings = deferred(lambda: PoolSettings())
+    notes: Notes = deferred(lambda: Notes())
 
 
 class DeleteSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.delete"):

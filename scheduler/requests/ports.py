@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.networking.notes import Notes
-from scheduler.requests.base import InProject, Request, Resource
+from scheduler.requests.base import InProject, Request, Resource, deferred
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.networking import port_security
+    from scheduler.lifecycle.networking.notes import Notes
     from scheduler.networks import ports
     from scheduler.networks.trace.values import Trace
     from scheduler.records.networks import PortRecord
@@ -42,7 +41,7 @@ class CreatePort(InProject["PortRecord"], action="port.create"):
     addresses: tuple[ports.WantedAddress, ...] = ()
     security_groups: tuple[str, ...] | None = None
     protected: bool | None = None
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     address_pairs: tuple[port_security.WantedPair, ...] = ()
     qos_policy: str = ""
     up: bool = True
@@ -57,7 +56,7 @@ class UpdatePort(InProject["PortRecord"], action="port.update"):
     new_name: str | None = None
     addresses: tuple[ports.WantedAddress, ...] | None = None
     security_groups: tuple[str, ...] | None = None
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     protected: bool | None = None
     address_pairs: tuple[port_security.WantedPair, ...] | None = None
     qos_policy: str | None = None

@@ -39,7 +39,7 @@ class SetQuota(Request["QuotaDetails"], action="quota.set"):
     disk_bytes: int | None = None
 
 
-class ShowStatistics(Request["Statistics"], action="cloud.statistics"):
+class ShowStatistics(Request["Statistics"], action="cloud.statistics", reads=True):
     """For `ringstead status`."""
 
 

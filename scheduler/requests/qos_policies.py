@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.networking.notes import Notes
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.networking.notes import Notes
     from scheduler.records.networks import Direction
     from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
     from scheduler.requests.answers.networks import QosPolicyDetails
@@ -39,7 +39,7 @@ class CreateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.create")
     limits: tuple[Limit, ...] = ()
     shared: bool = False
     is_default: bool = False
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     any_name: bool = False
 
 
@@ -50,7 +50,7 @@ class UpdateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.update")
     shared: bool | None = None
     is_default: bool | None = None
     limits: tuple[Limit, ...] = ()
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
 
 
 class DeleteQosPolicy(InProject["QosPolicyRecord"], action="qos-policy.delete"):

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.networking.notes import Notes
-from scheduler.networks import ports
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.lifecycle.networking.notes import Notes
     from scheduler.lifecycle.networking.port_forwarding import Forwarding
+    from scheduler.networks import ports
     from scheduler.records.networks import FloatingIpRecord
     from scheduler.requests.answers.networks import FloatingIpDetails, Gateway, RouterDetails, RouterWork
 
@@ -32,11 +31,11 @@ class CreateRouter(InProject["RouterWork"], action="router.create"):
     address: str = ""
     zone: str = ""
     external_subnet_id: str = ""
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     any_name: bool = False
     on_hosts: bool | None = None
     snat: bool = True
-    second_address: ports.WantedAddress = field(default_factory=ports.WantedAddress)
+    second_address: ports.WantedAddress = deferred(lambda: ports.WantedAddress())
     up: bool = True
 
 
@@ -48,7 +47,7 @@ class UpdateRouter(InProject[tuple[int, ...]], action="router.update"):
 
     new_name: str | None = None
     gateway: Gateway | None = None
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     snat: bool | None = None
     routes: tuple[tuple[str, str], ...] | None = None
     up: bool | None = None
@@ -92,7 +91,7 @@ class CreateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.create
     subnet_id: str = ""
     port: str = ""
     fixed_address: str = ""
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
 
 
 class UpdateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.update"):
@@ -100,7 +99,7 @@ class UpdateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.update
 
     port: str | None = None
     fixed_address: str = ""
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
 
 
 class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]"], action="floating-ip.list"):

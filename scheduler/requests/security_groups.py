@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.networking.notes import Notes
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.networking import security_groups
+    from scheduler.lifecycle.networking.notes import Notes
     from scheduler.records.networks import RuleRecord, SecurityGroupRecord
     from scheduler.records.types import ServerRecord
     from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
@@ -22,7 +21,7 @@ class CreateSecurityGroup(InProject["SecurityGroupRecord"], action="security-gro
     With `any_name`, the name may be long or repeat.
     """
 
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     stateful: bool | None = None
     any_name: bool = False
 
@@ -31,7 +30,7 @@ class UpdateSecurityGroup(InProject["SecurityGroupRecord"], action="security-gro
     """Rename or describe a group. The default group keeps its name. With `any_name`, the name may be long or repeat."""
 
     new_name: str | None = None
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     any_name: bool = False
 
 

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.server_notes import ServerNotes
-from scheduler.records.hardware import PLAIN
-from scheduler.records.types import Firmware
-from scheduler.requests.base import InProject
+from scheduler.requests.base import InProject, deferred
 
 if TYPE_CHECKING:
-    from scheduler.records.hardware import VirtualHardware
+    from scheduler.first_boot.servers import FirstBoot
+    from scheduler.lifecycle.labels import Labels
+    from scheduler.lifecycle.server_notes import ServerNotes
+    from scheduler.records.hardware import PLAIN, VirtualHardware
+    from scheduler.records.types import Firmware
     from scheduler.requests.answers.servers import ServerWork
 
 
@@ -51,18 +49,18 @@ class RebuildServer(InProject["ServerWork"], action="server.rebuild"):
     """Replace its root disk by a new one. What the request leaves out stays, as do its id, addresses and volumes."""
 
     image: str = ""
-    first_boot: FirstBoot = field(default_factory=FirstBoot)
-    firmware: Firmware = Firmware.DEFAULT
-    labels: Labels = field(default_factory=Labels)
+    first_boot: FirstBoot = deferred(lambda: FirstBoot())
+    firmware: Firmware = deferred(lambda: Firmware.DEFAULT)
+    labels: Labels = deferred(lambda: Labels())
     description: str | None = None
-    notes: ServerNotes = field(default_factory=ServerNotes)
+    notes: ServerNotes = deferred(lambda: ServerNotes())
 
 
 class RescueServer(InProject["ServerWork"], action="server.rescue"):
     """Boot it from an image or ISO, by default its own, with its disks attached. `first_boot` is for that system alone."""
 
     image: str = ""
-    first_boot: FirstBoot = field(default_factory=FirstBoot)
+    first_boot: FirstBoot = deferred(lambda: FirstBoot())
 
 
 class UnrescueServer(InProject["ServerWork"], action="server.unrescue"):
@@ -76,7 +74,7 @@ class EjectIso(InProject["ServerWork"], action="server.eject"):
 class ChangeHardware(InProject["ServerWork"], action="server.hardware"):
     """Change a stopped server's virtual hardware. What `hardware` leaves empty stays."""
 
-    hardware: VirtualHardware = PLAIN
+    hardware: VirtualHardware = deferred(lambda: PLAIN)
 
 
 class ChangeCd(InProject["ServerWork"], action="server.cd"):

@@ -35,7 +35,7 @@ class BeginImport(Request["ImportBegun"], action="server.import"):
         return Resource("server", self.wanted.name, self.wanted.project)
 
 
-class FindImportHost(InProject[tuple[str, str]], action="server.import-host"):
+class FindImportHost(InProject[tuple[str, str]], action="server.import-host", reads=True):
     """See `ImportVerbs.agent`."""
 
 

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.server_notes import ServerNotes
-from scheduler.placement.request import Policy
-from scheduler.requests.base import InProject, Request, Resource
+from scheduler.requests.base import InProject, Request, Resource, deferred
 
 if TYPE_CHECKING:
     from scheduler.drivers.hypervisor import PowerAction
     from scheduler.lifecycle import operations
     from scheduler.lifecycle.clones.request import NewClone
+    from scheduler.lifecycle.labels import Labels
     from scheduler.lifecycle.migrations import ServerMigration
     from scheduler.lifecycle.operations import NewServer
+    from scheduler.lifecycle.server_notes import ServerNotes
     from scheduler.lifecycle.summaries import ServerSummary
+    from scheduler.placement.request import Policy
     from scheduler.records.types import GroupRecord, SnapshotRecord
     from scheduler.requests.answers.servers import GroupDetails, PlacementReport, Preview, ServerDetails, ServerWork
 
@@ -71,7 +70,7 @@ class ShowServer(Request["tuple[ServerDetails, tuple[SnapshotRecord, ...]]"], ac
     project: str = ""
 
 
-class FindConsole(InProject[str], action="server.console"):
+class FindConsole(InProject[str], action="server.console", reads=True):
     """The URL of its console."""
 
 
@@ -84,9 +83,9 @@ class SetServer(InProject["ServerDetails"], action="server.set"):
 
     restart: str = ""
     start_order: int | None = None
-    labels: Labels = field(default_factory=Labels)
+    labels: Labels = deferred(lambda: Labels())
     description: str | None = None
-    notes: ServerNotes = field(default_factory=ServerNotes)
+    notes: ServerNotes = deferred(lambda: ServerNotes())
 
 
 class LockServer(InProject[None], action="server.lock"):
@@ -136,7 +135,7 @@ class RevertServer(InProject["ServerWork"], action="server.revert"):
 class CreateGroup(InProject["GroupRecord"], action="group.create"):
     """A server group."""
 
-    policy: str = Policy.ANTI_AFFINITY.value
+    policy: str = deferred(lambda: Policy.ANTI_AFFINITY.value)
 
 
 class ListGroups(Request["tuple[GroupDetails, ...]"], action="group.list"):

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.metrics.history import Period
-from scheduler.requests.base import Request
+from scheduler.requests.base import Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
-    from scheduler.lifecycle.metrics.history import Series
+    from scheduler.lifecycle.metrics.history import Period, Series
     from scheduler.requests.answers.hosts import HostStats, ServerStats, StorageUsage
 
 
@@ -25,7 +24,7 @@ class ShowServerStats(Request["tuple[ServerStats, Series]"], action="server.stat
 
     name: str
     project: str = ""
-    period: Period = Period.HOUR
+    period: Period = deferred(lambda: Period.HOUR)
 
 
 class ListHostStats(Request["tuple[HostStats, ...]"], action="host.stats-list"):
@@ -36,7 +35,7 @@ class ShowHostStats(Request["tuple[HostStats, Series]"], action="host.stats-show
     """Of one host, with its history."""
 
     name: str
-    period: Period = Period.HOUR
+    period: Period = deferred(lambda: Period.HOUR)
 
 
 class ListStorageUsage(Request["tuple[StorageUsage, ...]"], action="storage.usage-list"):

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.lifecycle.volume_operations import Notes
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.labels import Labels
+    from scheduler.lifecycle.volume_operations import Notes
     from scheduler.records.types import SnapshotRecord
     from scheduler.requests.answers.storage import Message, VolumeDetails, VolumeWork
 
@@ -64,7 +64,7 @@ class SetVolume(InProject["VolumeDetails"], action="volume.set"):
     metadata_before   the change is refused unless the volume still has exactly these metadata
     """
 
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = deferred(lambda: Notes())
     bootable: bool | None = None
     read_only: bool | None = None
     image_metadata: Labels | None = None

@@ -21,7 +21,7 @@ from scheduler.errors import ErrorKind, RequestError, SchedulerError, ServiceErr
 from scheduler.images import receive
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.display_names import displayed, names_for
-from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
+from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, ImageSettings, check_labels
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_id, check_name
 from scheduler.records import store
 from scheduler.records.types import (
@@ -35,7 +35,7 @@ from scheduler.records.types import (
 )
 from scheduler.references import check_new_image_id
 from scheduler.requests.answers.images import ImageFile
-from scheduler.requests.images import ActivateImage, DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
+from scheduler.requests.images import ActivateImage, DownloadImage, QueueImage, UpdateImage, UploadImage
 from scheduler.service.images import own_image, visible_image
 from scheduler.service.service import Context, handles
 

@@ -18,12 +18,12 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.document import document_of, modern_step, patched, refuse_reserved, settings_of
 from ringstead.api.image.filters import matching
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.lifecycle.image_catalog import ImageSettings
 from scheduler.records.types import ImageRecord
 from scheduler.requests.images import (
     ActivateImage,
     DeleteImage,
     DownloadImage,
-    ImageSettings,
     ListImages,
     ListImportMethods,
     QueueImage,

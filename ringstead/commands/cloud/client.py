@@ -1,8 +1,6 @@
 """How the commands for servers and volumes reach a controller, wait for what takes long, and print.
 
-A command builds a request of `scheduler.service` and sends it to the controller's socket. It imports the request's class
-when it runs, because the service's modules take longer to import than all the rest and `--help` doesn't need them.
-Lists, `server create` and `--wait` send only the class's name, because that import takes longer than their work.
+A command builds a request of `scheduler.requests`, and `Controller.send` sends it to the controller's socket.
 
 What takes long comes back as a task; with `--wait` the command stays and shows the progress: a line that is rewritten on
 a terminal, a line a stage elsewhere. Whoever does not wait gets the task's number.
@@ -25,7 +23,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast, overload
+from typing import Any, Final, Literal, TypeVar, cast, overload
 
 import click
 
@@ -36,11 +34,11 @@ from ringstead.commands.sizes import SIZE as SIZE
 from ringstead.commands.sizes import BinarySize as BinarySize
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.processes.control_client import LOST, ask, control_path, gateway_path
+from ringstead.services.controller.request_json import OPERATION, encode_request
 from ringstead.settings.sizes import short_size_text
 from scheduler.errors import RequestError
-
-if TYPE_CHECKING:
-    from scheduler.requests.base import Request
+from scheduler.requests.base import Request
+from scheduler.requests.tasks import WaitForTask
 
 __getattr__ = renamed_in(__name__)
 
@@ -48,9 +46,8 @@ A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., Any])
 
 CONTROLLER: Final = "controller"
-REQUEST_OPERATION: Final = "request"
 DEFAULT_PROJECT: Final = "default"
-"""These two repeat the controller's constants, because its modules take long to import."""
+"""It repeats the controller's constant, because its modules take long to import."""
 CONNECT_TIMEOUT_S: Final = 30.0
 """How long a controller that does not answer yet is waited for. After a crash it can take 20 s to get its lease."""
 FAILOVER_TIMEOUT_S: Final = 60.0
@@ -85,41 +82,37 @@ class Controller:
     def send(self, request: Request[A], *, typed: bool = False) -> dict[str, Any] | A:
         """The answer as the JSON that `--json` prints. Raises RingsteadError with what the controller refuses.
 
-        A controller of an earlier release gets the old message, if one says all that the request says.
+        With `typed`, it is the answer of `CloudService.ask`. Importing its types takes too long for a list command.
         """
+        message = encode_request(request) | ({"typed": True} if typed else {})
+        try:
+            answer = self._checked(self._ask(OPERATION, message, request))
+        except OldController:
+            if typed or (old := _old_message(request)) is None:
+                raise
+            return self.ask(old[0], **old[1])
+        if not typed:
+            return answer
         from ringstead.services.controller import wire
 
-        if typed:
-            return self.call(request)
-        try:
-            return self.ask(wire.OPERATION, **wire.encode_request(request))
-        except OldController:
-            from ringstead.services.controller.old_messages.writing import old_message
-
-            if (found := old_message(request)) is None:
-                raise
-        operation, arguments = found
-        return self.ask(operation, **arguments)
+        return wire.decode_answer(request, answer["answer"])
 
     def send_fields(self, request_class: str, **fields: Any) -> dict[str, Any]:
-        """As `send`, without importing the class: the controller checks the fields, which are JSON values."""
-        try:
-            return self.ask(REQUEST_OPERATION, type=request_class, fields=fields)
-        except OldController:
-            from ringstead.services.controller import wire
-
-            return self.send(wire.decode_request({"type": request_class, "fields": fields}))
-
-    def call(self, request: Request[A]) -> A:
-        """The answer as `CloudService.ask` gives it. Raises RingsteadError with what the controller refuses."""
+        """As `send`, by the name of the class."""
         from ringstead.services.controller import wire
 
-        answer = self.ask(wire.OPERATION, typed=True, **wire.encode_request(request))
-        return wire.decode_answer(request, answer["answer"])
+        return self.send(wire.decode_request({"type": request_class, "fields": fields}))
+
+    def call(self, request: Request[A]) -> A:
+        """As `send` with `typed`."""
+        return self.send(request, typed=True)
 
     def ask(self, operation: str, **arguments: Any) -> dict[str, Any]:
         """The answer to an operation of the socket. Raises RingsteadError with what the controller refuses."""
-        answer = self._ask(operation, arguments)
+        return self._checked(self._ask(operation, arguments))
+
+    @staticmethod
+    def _checked(answer: dict[str, Any]) -> dict[str, Any]:
         if str(answer.get("error")).startswith("no such operation"):
             raise OldController("the controller runs an earlier release that can't do this; restart it")
         if answer.get("unknown"):
@@ -129,9 +122,9 @@ class Controller:
             raise error(str(answer["error"]))
         return answer
 
-    def _ask(self, operation: str, arguments: dict[str, Any]) -> dict[str, Any]:
+    def _ask(self, operation: str, arguments: dict[str, Any], request: Request[Any] | None = None) -> dict[str, Any]:
         if not operation.startswith("controller.") and self._gateway is not None:
-            return _ask_active(self._gateway, operation, arguments)
+            return _ask_active(self._gateway, operation, arguments, request)
         path = self._path or self._find()
         deadline = time.monotonic() + CONNECT_TIMEOUT_S
         while True:
@@ -204,7 +197,7 @@ class Controller:
         before somebody does something."""
         progress = Progress()
         while True:
-            state: dict[str, Any] = self.send_fields("WaitForTask", task_id=task, within_s=WAIT_STEP_S)["task"]
+            state: dict[str, Any] = self.send(WaitForTask(task, WAIT_STEP_S))["task"]
             if not quiet:
                 progress.show(_progress_line(state))
             if state["state"] != "open" or state.get("held") or state.get("refusals", 0) >= REFUSALS_MAX:
@@ -224,9 +217,23 @@ class Controller:
         return state
 
 
-def _ask_active(gateway: Path, operation: str, arguments: dict[str, Any]) -> dict[str, Any]:
+def _old_message(request: Request[Any]) -> tuple[str, dict[str, Any]] | None:
+    """The operation and arguments for a controller of an earlier release, if they can say all that the request says."""
+    from ringstead.services.controller import wire
+    from ringstead.services.controller.old_messages.writing import old_message
+
+    try:
+        return old_message(wire.decode_request(encode_request(request)))  # its fields may hold JSON
+    except wire.BadMessage:
+        return None
+
+
+def _ask_active(
+    gateway: Path, operation: str, arguments: dict[str, Any], request: Request[Any] | None
+) -> dict[str, Any]:
     """Raises ClusterDown if no controller answers."""
     deadline_s, may_have_run = math.inf, False
+    reads, is_repeatable = (request.is_read, request.is_repeatable) if request else (False, False)
     while True:
         try:
             answer = ask(gateway, operation, ANSWER_TIMEOUT_S, **arguments)
@@ -237,11 +244,8 @@ def _ask_active(gateway: Path, operation: str, arguments: dict[str, Any]) -> dic
         is_lost = answer.get("lost") is True
         if not is_lost and answer.get("unavailable") is not True:
             return answer
-        name, fields = str(arguments.get("type", "")), arguments.get("fields", {})
-        reads = name.startswith(("List", "Show", "Find", "WaitFor"))
-        has_id = name.startswith(("Create", "Clone", "RestoreNew")) and fields.get("wanted", fields).get("id")
         may_have_run |= is_lost and not reads
-        if not (reads or has_id if is_lost else answer["may_come"]) or time.monotonic() > deadline_s:
+        if not (is_repeatable if is_lost else answer["may_come"]) or time.monotonic() > deadline_s:
             raise ClusterDown(LOST if may_have_run else answer["error"])
         if deadline_s == math.inf:
             deadline_s = time.monotonic() + FAILOVER_TIMEOUT_S

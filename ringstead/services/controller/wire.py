@@ -2,7 +2,7 @@
 
 Problem: a message that is written and read field by field is a second definition of its request, and the two drift apart.
 
-Idea: the request class is the message. cattrs converts it from its annotations, so a new class or field needs no code here:
+Idea: the request class is the message. cattrs reads it by its annotations, so a new class or field needs no code here:
 
     {"do": "request", "type": "DeleteServer", "fields": {"name": "web", "project": "demo"}}
 
@@ -26,6 +26,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin, get
 from cattrs import Converter
 from cattrs.errors import ClassValidationError, ForbiddenExtraKeysError, IterableValidationError
 
+from ringstead.services.controller.request_json import OPERATION as OPERATION
+from ringstead.services.controller.request_json import encode_request as encode_request
 from scheduler.records.json_fields import JsonFields
 
 if TYPE_CHECKING:
@@ -33,8 +35,6 @@ if TYPE_CHECKING:
 
 A = TypeVar("A")
 
-OPERATION: Final = "request"
-"""The socket's one operation for all request classes."""
 _LISTS: Final[tuple[object, ...]] = (tuple, Sequence)
 
 
@@ -51,12 +51,6 @@ class _WrongType(Exception):
 
 
 # ---------------------------------------------------------------------------------------------------------------- requests
-
-
-def encode_request(request: Request[Any]) -> dict[str, Any]:
-    """The arguments of OPERATION."""
-    request.load_types()
-    return {"type": type(request).__name__, "fields": _converter(strict=True).unstructure(request)}
 
 
 def decode_request(message: Mapping[str, Any]) -> Request[Any]:
@@ -146,9 +140,7 @@ def decode_answer(request: Request[A], encoded: Any) -> A:
 @cache
 def _converter(*, strict: bool) -> Converter:
     """The strict one is for requests."""
-    converter = Converter(
-        omit_if_default=strict, forbid_extra_keys=strict, unstruct_collection_overrides={set: list, frozenset: list}
-    )
+    converter = Converter(forbid_extra_keys=strict, unstruct_collection_overrides={set: list, frozenset: list})
     converter.register_unstructure_hook(bytes, lambda data: base64.b64encode(data).decode())
     converter.register_structure_hook(bytes, lambda text, _: base64.b64decode(text, validate=True))
     converter.register_structure_hook(type(None), lambda value, _: None)

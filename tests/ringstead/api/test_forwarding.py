@@ -20,6 +20,8 @@ from ringstead.node.controllers.gateway import serve_gateway
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.relay import SILENCE_S_MAX, LinkBroken, RelayServer, open_link
 from ringstead.settings.cluster_key import make_cluster_key
+from scheduler.requests.servers import CreateServer, DeleteServer
+from scheduler.requests.tasks import WaitForTask
 from tests.ringstead.api.test_server import answers, connection_to, echo
 
 
@@ -126,10 +128,10 @@ async def test_a_change_whose_controller_fails_is_not_repeated(state, line, coun
 
 
 @pytest.mark.parametrize(
-    ("name", "fields", "repeated"),
-    [("WaitForTask", {}, True), ("CreateServer", {"id": "1"}, True), ("DeleteServer", {}, False)],
+    ("asked", "repeated"),
+    [(WaitForTask(1), True), (CreateServer({"id": "1"}), True), (DeleteServer("web", "demo"), False)],
 )
-async def test_commands_repeat_only_what_is_safe(state, name, fields, repeated):
+async def test_commands_repeat_only_what_is_safe(state, asked, repeated):
     """So `--wait` outlives a controller, and nothing runs twice."""
     seen = []
 
@@ -139,7 +141,7 @@ async def test_commands_repeat_only_what_is_safe(state, name, fields, repeated):
             raise LinkBroken
         await link.send({"line": '{"done": true}'})
 
-    send = partial(Controller(state.path, None).send_fields, name, **fields)
+    send = partial(Controller(state.path, None).send, asked)
     async with controller(state, control=fail_once):
         if repeated:
             assert await trio.to_thread.run_sync(send) == {"done": True}

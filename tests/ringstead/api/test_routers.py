@@ -312,7 +312,7 @@ async def test_the_commands(api, hosts, monkeypatch):
     """They print the router's state and host, and refuse bad input in one line."""
     operations = control_operations(api.cloud.service)
 
-    def ask(_, operation, arguments):
+    def ask(_, operation, arguments, _request):
         return json.loads(json.dumps(trio.from_thread.run(operations[operation], json.loads(json.dumps(arguments)))))
 
     async def run(line, code=0):

@@ -16,9 +16,10 @@ from ringstead.api.core.lists import listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.document import READ_ONLY, WRITABLE, document_of, patched
 from ringstead.api.image.images import image_of
+from scheduler.lifecycle.image_catalog import ImageSettings
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import ImageRecord
-from scheduler.requests.images import DeleteImage, ImageSettings, ListImages, UpdateImage
+from scheduler.requests.images import DeleteImage, ListImages, UpdateImage
 
 _STATUS: Final = {"active": ("ACTIVE", 100), "queued": ("SAVING", 25), "saving": ("SAVING", 50), "killed": ("ERROR", 0)}
 """With the progress that Nova gives for each."""

@@ -26,11 +26,11 @@ from scheduler.errors import RequestError, ServiceError
 from scheduler.images.download import Checksum, is_url, public_part
 from scheduler.images.publishers import CATALOGUE, SOURCE_CHECKSUM, cloud_image
 from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.image_catalog import ImageSettings
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
 from scheduler.requests.images import (
     DeleteImage,
     DownloadImage,
-    ImageSettings,
     ListImages,
     QueueImage,
     ShowImage,

@@ -136,7 +136,7 @@ async def test_requests_and_typed_answers_cross_the_socket(memory_path, monkeypa
     await nursery.start(serve_control, memory_path / "new", control_operations(service))
     monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "new")
     controller = Controller(Path(), None)
-    flavors = await trio.to_thread.run_sync(controller.call, ListFlavors())
+    flavors = await trio.to_thread.run_sync(lambda: controller.send(ListFlavors(), typed=True))
     assert flavors
     assert flavors == await service.ask(OPERATOR, ListFlavors())
     assert await trio.to_thread.run_sync(controller.send, ListAggregates()) == {"answer": []}

@@ -72,7 +72,7 @@ def test_a_request_sent_by_name_is_what_its_class_would_send(
     """So the controller takes it, and it has no field at its default, which an earlier controller might lack."""
     sent = []
 
-    def receive(_: object, operation: str, message: dict[str, Any]) -> dict[str, Any]:
+    def receive(_: object, operation: str, message: dict[str, Any], _request: object) -> dict[str, Any]:
         sent.append((operation, json.loads(json.dumps(message))))
         return {"keypairs": [{"name": "me", "id": "1"}], "task": 1, "server": {"name": "web"}}
 
