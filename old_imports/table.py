@@ -157,6 +157,7 @@ MOVED = {
     "ringstead.services.controller.views": "ringstead.services.controller.released",
     "ringstead.services.daemons.desk": "ringstead.services.daemons.control",
     "ringstead.services.storage.desk": "ringstead.services.storage.control",
+    "scheduler.networks.quotas": "scheduler.quotas",
     "scheduler.capabilities": "scheduler.drivers.capabilities",
     "scheduler.changes": "scheduler.drivers.changes",
     "scheduler.claims.memory": "scheduler.testing.claims_memory",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from scheduler import quotas
 from scheduler.drivers.limits import check_image_bytes
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
@@ -99,6 +100,7 @@ def capture_image(
         visibility=Visibility.PRIVATE if private else Visibility.PUBLIC,
     )
     if private:
+        quotas.check(desk.connection, project, "images", added=0)
         image = replace(image, **names_for(desk.connection, ImageRecord, image.id, image_name, project=project))
     check_name("image", image.name)
     store.add(desk.connection, image)

@@ -21,10 +21,10 @@ from typing import Final
 from sqlalchemy import Connection, bindparam, select, text
 
 from ring.messages import short
-from scheduler import references, statements
+from scheduler import quotas, references, statements
 from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
 from scheduler.errors import RequestError
-from scheduler.networks import host_limits, nodes, quotas, xcp_limits
+from scheduler.networks import nodes, xcp_limits
 from scheduler.networks.addresses import (
     first_free,
     host_address,
@@ -260,7 +260,6 @@ def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> Po
         raise RequestError(f"network {network.name} is {network.state.value}; this needs one that is active")
     store.add(connection, port)
     quotas.check(connection, port.project, "ports")
-    host_limits.check(connection, port.project, "ports")
     return port
 
 

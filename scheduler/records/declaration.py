@@ -37,10 +37,30 @@ class Stored(NamedTuple):
 
 
 class Quota(NamedTuple):
-    """A limit on the number of a project's resources. `name` is stored; a `default` of None is no limit."""
+    """A limit on a project's resources; see `scheduler.records.quota_table`.
+
+    name              a plural with underscores; it is stored
+    default           for projects that have no limit set; None is no limit
+    only_on_libvirt   the default holds only in a cluster with libvirt hosts
+    default_counts    a boolean field: only the records that have it set count against the default
+    through           for records without a project: the field with their parent's id, and the name of the parent's kind
+    unit_bytes        0 for a number of resources
+    label, help       for `ringstead quota` and the console, if the name does not say enough
+    """
 
     name: str
     default: int | None = None
+    only_on_libvirt: bool = False
+    default_counts: str = ""
+    through: tuple[str, str] | None = None
+    unit_bytes: int = 0
+    label: str = ""
+    help: str = ""
+
+    @property
+    def words(self) -> str:
+        """What output calls the quota."""
+        return self.label or self.name.replace("_", " ")
 
 
 class Listing(NamedTuple):

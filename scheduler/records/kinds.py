@@ -49,6 +49,7 @@ KINDS: Final = (
         Stored("scheduler.records.types.ImageRecord", "images", NAME_IN_PROJECT, wide="transfer_heartbeat"),
         name="image",
         owner=Owner.CLOUD,
+        quota=Quota("images", 1000),
         listing=Listing("ListImages", "images"),
         command=Command(
             "image", "ringstead.commands.cloud.volumes", SERVERS, "Disk images and ISOs that servers boot from."
@@ -151,7 +152,7 @@ KINDS: Final = (
         Stored("scheduler.records.balancers.BalancerRecord", "balancers", NAME_IN_PROJECT),
         name="load-balancer",
         owner=Owner.PROJECT,
-        quota=Quota("load_balancers"),
+        quota=Quota("load_balancers", 100, only_on_libvirt=True),
         listing=Listing("ListBalancers"),
         command=Command(
             "load-balancer",
@@ -165,6 +166,7 @@ KINDS: Final = (
         Stored("scheduler.records.balancers.CertificateRecord", "certificates", NAME_IN_PROJECT),
         name="certificate",
         owner=Owner.PROJECT,
+        quota=Quota("certificates", 1000),
         listing=Listing("ListCertificates"),
         command=Command(
             "certificate", "ringstead.commands.cloud.certificates", NETWORKS, "TLS certificates of load balancers."
@@ -175,7 +177,7 @@ KINDS: Final = (
         Stored("scheduler.records.networks.NetworkRecord", "networks", NAME_IN_PROJECT),
         name="network",
         owner=Owner.PROJECT,
-        quota=Quota("networks"),
+        quota=Quota("networks", 1000, only_on_libvirt=True),
         listing=Listing("ListNetworks", "networks"),
         command=Command("network", "ringstead.commands.cloud.networks", NETWORKS, "Networks that span pools."),
     ),
@@ -184,7 +186,7 @@ KINDS: Final = (
         Stored("scheduler.records.networks.SubnetRecord", "subnets", NAME_IN_PROJECT),
         name="subnet",
         owner=Owner.PROJECT,
-        quota=Quota("subnets"),
+        quota=Quota("subnets", 2000, only_on_libvirt=True),
         listing=Listing("ListSubnets", "subnets"),
         command=Command("subnet", "ringstead.commands.cloud.networks", NETWORKS, "Blocks of addresses on networks."),
     ),
@@ -193,14 +195,15 @@ KINDS: Final = (
         Stored("scheduler.records.networks.SubnetPoolRecord", "subnet_pools"),
         name="subnet-pool",
         owner=Owner.PROJECT,
-        quota=Quota("subnet_pools"),
+        quota=Quota("subnet_pools", 1000),
     ),
     Kind(
         "port",
         Stored("scheduler.records.networks.PortRecord", "ports", unique=("mac",), indexed="server_id"),
         name="port",
         owner=Owner.PROJECT,
-        quota=Quota("ports"),
+        # So many ports, in 100 groups each, take a third of the hosts' plan.
+        quota=Quota("ports", 5000, only_on_libvirt=True, help="Number of ports (NICs)."),
         listing=Listing("ListPorts"),
         command=Command(
             "port", "ringstead.commands.cloud.ports", NETWORKS, "Network ports, their filters and allowed addresses."
@@ -211,7 +214,7 @@ KINDS: Final = (
         Stored("scheduler.records.networks.SecurityGroupRecord", "security_groups", NAME_IN_PROJECT),
         name="security-group",
         owner=Owner.PROJECT,
-        quota=Quota("security_groups"),
+        quota=Quota("security_groups", 2000, only_on_libvirt=True),
         listing=Listing("ListSecurityGroups", "security_groups"),
         command=Command(
             "security-group", "ringstead.commands.cloud.security_groups", NETWORKS, "Packet filters that hosts enforce."
@@ -220,14 +223,20 @@ KINDS: Final = (
     Kind(
         "rule",
         Stored("scheduler.records.networks.RuleRecord", "security_group_rules", indexed="group_id"),
-        quota=Quota("rules"),
+        quota=Quota(
+            "rules",
+            20_000,
+            only_on_libvirt=True,
+            through=("group_id", "security-group"),
+            help="Number of rules in all security groups.",
+        ),
     ),
     Kind(
         "router",
         Stored("scheduler.records.networks.RouterRecord", "routers", NAME_IN_PROJECT),
         name="router",
         owner=Owner.PROJECT,
-        quota=Quota("routers"),
+        quota=Quota("routers", 100, only_on_libvirt=True, default_counts="on_hosts"),
         listing=Listing("ListRouters", "routers"),
         command=Command(
             "router", "ringstead.commands.cloud.routers", NETWORKS, "Routers between subnets and an external network."
@@ -238,7 +247,7 @@ KINDS: Final = (
         Stored("scheduler.records.networks.FloatingIpRecord", "floating_ips", indexed="port_id"),
         name="floating-ip",
         owner=Owner.PROJECT,
-        quota=Quota("floating_ips"),
+        quota=Quota("floating_ips", label="floating IPs"),
         listing=Listing("ListFloatingIps", "floating_ips", field="address"),
         command=Command(
             "floating-ip",

@@ -279,7 +279,7 @@ class PortForwardingRecord:
 
 @dataclass(frozen=True, slots=True)
 class NetworkQuotaRecord:
-    """The limits of the project `id`, by the kinds of `scheduler.networks.quotas`."""
+    """The limits of the project `id`, by the names of the counted quotas, also those that are not about networks."""
 
     id: str
     limits: Mapping[str, int]

@@ -16,7 +16,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import routers
@@ -24,7 +24,7 @@ from scheduler.lifecycle.networking.errors import InterfacesOverlap
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.networking.routers import add_port as add_port
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import host_limits, ports, quotas
+from scheduler.networks import ports
 from scheduler.networks.addresses import host_address, parse_address, parse_cidr
 from scheduler.networks.errors import AddressTaken
 from scheduler.networks.layout import FixedIp, Port, read_own_layout
@@ -61,7 +61,6 @@ def create(transaction: TransactionContext, name: str, project: str, *, any_name
     router = RouterRecord(router_id, project=check_name("project", project), network_id="", on_hosts=True, **names)
     store.add(connection, router)
     quotas.check(connection, project, "routers")
-    host_limits.check(connection, project, "routers")
     return router
 
 

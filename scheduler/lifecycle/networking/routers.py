@@ -14,12 +14,12 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.networking.errors import InterfacesOverlap, NoRouter
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import ports, quotas, xcp_limits
+from scheduler.networks import ports, xcp_limits
 from scheduler.networks.addresses import parse_address, version_of
 from scheduler.networks.errors import AddressTaken, PortInUse
 from scheduler.networks.layout import Layout, Port, read_layout

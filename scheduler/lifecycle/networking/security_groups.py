@@ -15,12 +15,12 @@ from typing import Final
 from sqlalchemy import Connection
 
 from old_imports import renamed_in
-from scheduler import references
+from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.networking.notes import check_text, touch
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import host_limits, quotas, xcp_limits
+from scheduler.networks import xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_own_layout
 from scheduler.networks.ports import DEFAULT_GROUP, check_group_count, checked_groups, lock
@@ -45,7 +45,6 @@ def create_group(transaction: TransactionContext, name: str, project: str) -> Se
     lock(connection)
     store.add(connection, group)
     quotas.check(connection, project, "security_groups")
-    host_limits.check(connection, project, "security_groups")
     if xcp_limits.pool_kinds(connection).is_libvirt_only:
         _add_rules(transaction, group, default_rules(group.id if name == DEFAULT_GROUP else ""))
     return group
@@ -138,9 +137,9 @@ def _add_rules(
             raise RequestError(f"a security group has at most {RULES_MAX} rules")
         present.add(meaning(rule))
         store.add(connection, rule)
-        quotas.check(connection, group.project, "rules")
         added.append(rule)
-    host_limits.check(connection, group.project, "rules")
+    if added:
+        quotas.check(connection, group.project, "rules", added=len(added))
     return added
 
 

@@ -14,18 +14,16 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from scheduler import quotas
 from scheduler.errors import QuotaExceeded, RequestError
 from scheduler.lifecycle.networking.notes import changed, check_text
 from scheduler.lifecycle.operations import InUse, check_name
-from scheduler.networks import quotas
 from scheduler.networks.addresses import Block, parse_cidr
 from scheduler.networks.errors import SubnetExhausted
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
 
 PREFIXES_MAX: Final = 100
-POOLS_MAX: Final = 1000
-"""Of one project."""
 _USUAL_LENGTHS: Final = {4: (8, 32), 6: (64, 128)}
 """Neutron's shortest and longest prefix length."""
 _QUOTA_UNIT: Final = {4: 1, 6: 1 << 64}
@@ -61,8 +59,6 @@ def create(
     )
     store.add(connection, pool)
     quotas.check(connection, project, "subnet_pools")
-    if store.count_of(connection, SubnetPoolRecord, project=project) > POOLS_MAX:
-        raise RequestError(f"a project has at most {POOLS_MAX} subnet pools")
     return change(connection, pool, wanted)
 
 

@@ -15,14 +15,13 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from ring.messages import short
-from scheduler import references
+from scheduler import quotas, references
 from scheduler.drivers.network_plan import VNI_MAX
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import dhcp, subnet_pools
 from scheduler.lifecycle.networking.errors import GatewayInUse, RangesOverlap, SubnetsOverlap
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import host_limits, quotas
 from scheduler.networks.addresses import Block, host_address, host_range, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import lock, release_addresses
@@ -252,7 +251,6 @@ def create_subnet(
     store.add(transaction.connection, subnet)
     dhcp.set_service_address(transaction.connection, subnet, required=wanted.dhcp_required)
     quotas.check(transaction.connection, network.project, "subnets")
-    host_limits.check(transaction.connection, network.project, "subnets")
     return subnet
 
 

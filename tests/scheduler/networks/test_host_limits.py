@@ -14,6 +14,7 @@ from scheduler.networks import host_limits
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMember, NewPool, Vip
 from scheduler.networks.ports import GROUPS_MAX
 from scheduler.networks.rules import NewRule
+from scheduler.records.quota_table import COUNTED
 from scheduler.requests import balancers, networks, ports, routers, security_groups
 from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
 from tests.scheduler.served import served_cloud
@@ -48,11 +49,11 @@ async def refusal(cloud, request) -> ServiceError:
     return raised.value
 
 
-@pytest.mark.parametrize("kind", host_limits.LIMITS)
+@pytest.mark.parametrize("kind", [name for name, quota in COUNTED.items() if quota.only_on_libvirt])
 async def test_a_project_without_a_quota_has_a_limit(cloud, monkeypatch, kind):
     """The refusal states it and leaves nothing. Other projects go on, and a higher quota replaces it."""
     limit = (await cloud.ask(ShowNetworkQuota("greedy"))).used[kind] + 1
-    monkeypatch.setitem(host_limits.LIMITS, kind, limit)
+    monkeypatch.setitem(COUNTED, kind, COUNTED[kind]._replace(default=limit))
     await cloud.ask(ONE_MORE[kind]("greedy", 1))
     refused = await refusal(cloud, ONE_MORE[kind]("greedy", 2))
     assert (refused.kind, f"at most {limit} " in str(refused)) == (ErrorKind.QUOTA, True)
@@ -64,7 +65,8 @@ async def test_a_project_without_a_quota_has_a_limit(cloud, monkeypatch, kind):
 @pytest.mark.slow
 async def test_a_cluster_without_libvirt_hosts_has_no_limit(tmp_path, monkeypatch):
     """As in release 0.2."""
-    monkeypatch.setattr(host_limits, "LIMITS", dict.fromkeys(host_limits.LIMITS, 0))
+    for kind in ONE_MORE:
+        monkeypatch.setitem(COUNTED, kind, COUNTED[kind]._replace(default=0))
     async with served_cloud(tmp_path) as cloud:
         await cloud.do(networks.CreateNetwork("lan", "demo", NewNetwork(vlan=7), NewSubnet("10.0.0.0/24")))
         await cloud.ask(ports.CreatePort("", "demo", "lan"))
@@ -77,7 +79,7 @@ def test_one_projects_ports_cannot_push_a_shared_network_out_of_the_plan():
     """They count for the network's owner, who would lose it only with half of the plan."""
     key, addresses = "f" * 36, ("255.255.255.255", ":".join(["ffff"] * 8))
     port = Port(key, "02:00:00:00:00:01", key, addresses, group_ids=(key,) * GROUPS_MAX, hostname="f" * 63)
-    assert len(pack(port)) * host_limits.LIMITS["ports"] < plan_size.PLAN_BYTES_MAX // 2
+    assert len(pack(port)) * COUNTED["ports"].default < plan_size.PLAN_BYTES_MAX // 2
 
 
 async def test_the_leases_of_a_lost_host_find_room(cloud, monkeypatch):

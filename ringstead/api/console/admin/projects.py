@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Final
 
 from proxy.identity.members import Members
@@ -34,17 +34,13 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.call import Call
 from ringstead.api.identity.projects import delete_empty_project
 from ringstead.settings.sizes import size_text
-from scheduler.requests.projects import SetQuota
+from scheduler.records.quota_table import CLAIMED, COUNTED, QUOTAS
+from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota
 
 routes = Routes()
 
-_CLOUD_LIMITS: Final = (
-    ("servers", "Servers", 0),
-    ("vcpus", "vCPUs", 0),
-    ("memory_mib", "Memory", 1 << 20),
-    ("volumes", "Volumes", 0),
-    ("disk_bytes", "Disks", 1),
-)
+_LABELS: Final = {"vcpus": "vCPUs", "disk_bytes": "Disks"}
+"""Those that are not the quota's words with a capital."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +52,8 @@ class Limit:
     unit_bytes: int
     used: int
     most: int | None
+    unset: str = "no limit"
+    """What holds without `most`."""
 
     def text(self, value: int | None) -> str:
         """As it is shown and typed."""
@@ -64,7 +62,7 @@ class Limit:
     def cell(self) -> Cell:
         """How much of it is used."""
         if self.most is None:
-            return f"{self.text(self.used)}, no limit"
+            return f"{self.text(self.used)}, {self.unset}"
         return Meter(self.used / self.most if self.most else 1, f"{self.text(self.used)} of {self.text(self.most)}")
 
     def wanted(self, visit: Visit) -> int:
@@ -167,13 +165,18 @@ async def _limits(visit: Visit) -> list[Limit]:
         Limit("objects", "Objects", 0, sum(one.object_count for one in usages), quota.object_count),
     ]
     if found := await cloud_quota(visit, name):
-        limits += [Limit(*one, getattr(found.usage, one[0]), getattr(found.quota, one[0])) for one in _CLOUD_LIMITS]
+        counted = await visit.ask(ShowNetworkQuota(name))
+        used, most = {**asdict(found.usage), **counted.used}, {**asdict(found.quota), **counted.limits}
+        for one in QUOTAS:
+            label = _LABELS.get(one.name, one.words[0].upper() + one.words[1:])
+            unset = "no limit" if one.default is None or one.only_on_libvirt else f"at most {one.default} by default"
+            limits.append(Limit(one.name, label, one.unit_bytes, used[one.name], most.get(one.name), unset))
     return limits
 
 
 async def _quota_form(visit: Visit) -> Form:
     fields = [Field(one.name, one.label, value=one.text(one.most)) for one in await _limits(visit)]
-    return Form(fields, "Empty means no limit. Sizes need a unit, such as 500 GiB.", submit="Save")
+    return Form(fields, "Empty means no limit, or the default. Sizes need a unit, such as 500 GiB.", submit="Save")
 
 
 @routes.action("/projects/quota", "Set quotas", ADMIN, form=_quota_form)
@@ -183,8 +186,14 @@ async def set_quota(visit: Visit) -> Done:
     edited = [one for one in await _limits(visit) if visit.text(one.name, "") != one.text(one.most)]
     wanted = {one.name: one.wanted(visit) for one in edited}
     items = dict(zip(("size", "objects"), ACCOUNT_QUOTA, strict=True))
-    if of_cloud := {key: value for key, value in wanted.items() if key not in items}:
-        await visit.ask(SetQuota(name, **of_cloud))
+    counted = {key: value for key, value in wanted.items() if key in COUNTED}
+    for key, value in counted.items():
+        if value < -1:  # before the other limits are set
+            raise Refused("A quota is a number, or empty.", field=key)
+    if claimed := {one.name: wanted[one.name] for one in CLAIMED if one.name in wanted}:
+        await visit.ask(SetQuota(name, **claimed))
+    if counted:
+        await visit.ask(SetNetworkQuota(name, counted))
     if of_store := {items[key]: "" if value < 0 else str(value) for key, value in wanted.items() if key in items}:
         await visit.backend.store.create_account(f"AUTH_{name}", of_store)
     changes = ", ".join(f"{one.label} {visit.text(one.name, 'unlimited')}" for one in edited)

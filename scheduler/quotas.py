@@ -1,0 +1,82 @@
+"""Checks the counted quotas of `scheduler.records.quota_table`.
+
+Use is counted, not stored, so it cannot drift. A limit that was set for the project replaces the default, even if it is higher.
+
+Some defaults hold only with libvirt hosts. There, all projects share one plan and the hosts' leases. One project could
+slow down every change, push a shared network out of the plan, or take the leases that routers need after a host has failed.
+Clusters of release 0.2 have only XCP-ng pools and no such defaults, and must not get any.
+
+Invariant: a check holds a lock until its transaction ends, so the next one counts what this one has added.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from sqlalchemy import Connection, func, select
+
+from scheduler.drivers.table import is_own_nodes
+from scheduler.errors import QuotaExceeded, RequestError, SchedulerError
+from scheduler.records import kinds, store
+from scheduler.records.networks import NetworkQuotaRecord
+from scheduler.records.quota_table import COUNTED
+from scheduler.records.types import PoolRecord
+
+KINDS: Final[Mapping[str, type[Any]]] = {kind.quota.name: kind.record for kind in kinds.KINDS if kind.quota}
+"""The records that each quota counts."""
+_RELEASED_REFUSALS: Final = {
+    "certificates": (SchedulerError, "project {project} has {limit} certificates; delete the expired ones"),
+    "subnet_pools": (RequestError, "a project has at most {limit} subnet pools"),
+}
+"""At these defaults, clients get another HTTP status than for a quota."""
+
+
+def limits_of(connection: Connection, project: str) -> Mapping[str, int]:
+    """The limits that were set for the project, by the quota's name."""
+    quota = store.find(connection, NetworkQuotaRecord, project)
+    return {} if quota is None else quota.limits
+
+
+def count(connection: Connection, project: str, kind: str) -> int:
+    """How much of a quota the project uses."""
+    if (through := COUNTED[kind].through) is None:
+        return store.count_of(connection, KINDS[kind], project=project)
+    column, parents = store.TABLES[KINDS[kind]].c[through[0]], store.TABLES[kinds.BY_NAME[through[1]].record].c
+    own = select(parents.id).where(parents.project == project)
+    return connection.scalar(select(func.count()).where(column.in_(own))) or 0
+
+
+def check(connection: Connection, project: str, kind: str, *, added: int = 1) -> None:
+    """QuotaExceeded if the records that were just `added` are too many. With 0, if there is no room for another."""
+    quota, own = COUNTED[kind], limits_of(connection, project).get(kind)
+    limit = quota.default if own is None else own
+    if limit is None or (own is None and quota.only_on_libvirt and not _has_libvirt(connection)):
+        return
+    store.lock_name(connection, f"{kind} of {project}")
+    if own is None and quota.default_counts:
+        used = store.count_of(connection, KINDS[kind], project=project, **{quota.default_counts: True}) - added
+    else:
+        used = count(connection, project, kind) - added
+    if used + max(added, 1) > limit:
+        raise _refusal(project, kind, limit, max(used, limit), is_default=own is None)
+
+
+def _has_libvirt(connection: Connection) -> bool:
+    return any(is_own_nodes(pool.url) for pool in store.all_of(connection, PoolRecord))
+
+
+def _refusal(project: str, kind: str, limit: int, used: int, *, is_default: bool) -> SchedulerError:
+    if not is_default:
+        message = f"project {project} has {used} of its quota of {limit} {kind}; delete one, or have the quota raised"
+    elif kind in _RELEASED_REFUSALS:
+        error, message = _RELEASED_REFUSALS[kind]
+        return error(message.format(project=project, limit=limit))
+    elif COUNTED[kind].only_on_libvirt:
+        message = (
+            f"a project without a quota has at most {limit} {COUNTED[kind].words} on libvirt hosts; delete one of"
+            f" project {project}, or have a higher quota set"
+        )
+    else:
+        message = f"a project has at most {limit} {COUNTED[kind].words}; delete one"
+    return QuotaExceeded(message, project=project, resource=kind, limit=limit, used=used, asked=1)

@@ -1,0 +1,28 @@
+"""Every quota of a project in the cloud. Commands and the console take their options and rows from here.
+
+A counted quota limits the number of a project's records of one kind. It is declared with that kind, and `scheduler.quotas`
+checks it. A claimed quota limits a sum of the project's claims, and is checked in the claim's transaction.
+
+Rejected: storing all limits in one database table. Controllers of earlier releases could not read them.
+"""
+
+from typing import Final
+
+from scheduler.records.declaration import Quota
+from scheduler.records.kinds import KINDS
+
+CLAIMED: Final = (
+    Quota("servers", help="Servers; -1 is no limit, or the default where there is one."),
+    Quota("vcpus", label="vCPUs", help="vCPUs of all servers."),
+    Quota("memory_mib", label="memory", unit_bytes=1 << 20, help="Memory of all servers, such as 64G."),
+    Quota("volumes"),
+    Quota("disk_bytes", label="disk", unit_bytes=1, help="Disks and volumes together, such as 2T."),
+)
+_FIRST: Final = (
+    *("networks", "subnets", "ports", "routers", "floating_ips"),
+    *("security_groups", "rules", "load_balancers", "subnet_pools"),
+)
+"""These keep their released order in output. A new quota needs no entry."""
+_DECLARED: Final = {kind.quota.name: kind.quota for kind in KINDS if kind.quota}
+COUNTED: Final = {name: _DECLARED[name] for name in _FIRST} | _DECLARED
+QUOTAS: Final = (*CLAIMED, *COUNTED.values())
