@@ -1,6 +1,6 @@
 """Checks the counted quotas of `scheduler.records.quota_table`.
 
-Use is counted, not stored, so it cannot drift. A limit that was set for the project replaces the default, even if it is higher.
+Use is counted, not stored, so it cannot drift. A project's own limit replaces the default, even if it is higher.
 
 Some defaults hold only with libvirt hosts. There, all projects share one plan and the hosts' leases. One project could
 slow down every change, push a shared network out of the plan, or take the leases that routers need after a host has failed.

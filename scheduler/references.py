@@ -9,7 +9,7 @@ use does not exist for it: the error is the one for a name that nothing has.
 Invariants:
 - An id comes before any name, so no project can catch another's references by the names that it chooses.
 - A pool's own names are for the operator. A project reaches a pool's network or template only if it was offered.
-- A chosen id is refused if anything has it now, or if the records show that another project had it.
+- A chosen id is refused if anything has it or still refers to it, or if the records show that another project had it.
 
 Rejected: checking all references before the request is carried out. The answer could be out of date by then. Only
 templates are checked beforehand, because the pools' inventories are not part of any transaction.
@@ -19,28 +19,29 @@ templates are checked beforehand, because the pools' inventories are not part of
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Mapping
+from functools import cache
 from typing import Final, TypeVar
 
-from sqlalchemy import ColumnElement, Connection, String, cast, exists, or_, select
+from sqlalchemy import ColumnElement, Connection, Select, String, bindparam, cast, exists, or_, select
 
 from ring.messages import short
 from scheduler.claims.tables import SPANS
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import PoolInventory, Unreachable
+from scheduler.drivers.network_plan import provider_device
 from scheduler.errors import RequestError
 from scheduler.metadata import METADATA
 from scheduler.records import store
-from scheduler.records.backups import BackupState
-from scheduler.records.networks import NetworkRecord, SecurityGroupRecord, SubnetPoolRecord, SubnetRecord
+from scheduler.records.backups import BackupState, ScheduleRecord
+from scheduler.records.networks import NetworkRecord, RuleRecord, SecurityGroupRecord, SubnetPoolRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
-from scheduler.records.tables import BACKUPS, SERVERS, TASKS
+from scheduler.records.tables import BACKUPS, SERVERS, TASKS, VOLUMES
 from scheduler.records.templates import data_images
 from scheduler.records.types import (
     FlavorRecord,
     ImageRecord,
-    ServerRecord,
     SnapshotRecord,
     TaskState,
     Visibility,
@@ -51,6 +52,14 @@ R = TypeVar("R")
 
 _HISTORY: Final = (TASKS.c.subject, BACKUPS.c.source_id, SPANS.c.owner)
 """Where the id of a server or volume outlives its record."""
+_TRACES: Final[Mapping[type, tuple[ColumnElement[str], ...]]] = {
+    ImageRecord: (SERVERS.c.image_id, VOLUMES.c.image_id),
+    ScheduleRecord: (BACKUPS.c.schedule_id,),
+    SnapshotRecord: (VOLUMES.c.source_snapshot_id,),
+}
+"""References that stay when a record is deleted. A new record with its id would inherit them."""
+_EC2_CHARACTERS: Final = 20
+"""So much of an id is in its EC2 form."""
 
 
 def owned(connection: Connection, kind: type[R], name: str, project: str, *, lock: bool = False) -> R:
@@ -250,6 +259,18 @@ def find_security_group(connection: Connection, name: str, project: str) -> Secu
     return found[0]
 
 
+def find_rule(connection: Connection, rule_id: str, group_id: str) -> RuleRecord:
+    """The group's rule whose id is or begins with `rule_id`. NoSuchRecord, AmbiguousName."""
+    exact = store.all_of(connection, RuleRecord, id=rule_id) if rule_id.isprintable() else []
+    found = [each for each in exact or store.matching(connection, RuleRecord, rule_id) if each.group_id == group_id]
+    if not found:
+        raise store.NoSuchRecord(f"there is no rule {short(rule_id)!r}")
+    if len(found) > 1:
+        ids = ", ".join(each.id for each in found)
+        raise store.AmbiguousName(f"{len(found)} rules are called {rule_id!r}; use the id: {ids}")
+    return found[0]
+
+
 def find_qos_policy(connection: Connection, name: str, project: str) -> QosPolicyRecord:
     """The project's own QoS policy of that name or id, or else a shared one. NoSuchRecord, AmbiguousName."""
     found = [
@@ -269,52 +290,69 @@ def find_qos_policy(connection: Connection, name: str, project: str) -> QosPolic
 # -------------------------------------------------------------------------------------------------------------- chosen ids
 
 
-def repeated(
-    connection: Connection, kind: type[R], chosen: str, project: str, pools: Iterable[PoolInventory]
-) -> R | None:
-    """What an earlier request of the project has created under this id; None if the id is free. NameTaken.
+class IdInUse(store.NameTaken):
+    """The caller's: a chosen id is not free. The message does not say what has it."""
 
-    The driver finds VMs and disks by their ids, so a new record with an id in use would take over what has it.
+    def __init__(self, chosen: str) -> None:
+        super().__init__(f"the id {chosen} is in use; send the request with a new one")
+
+
+def check_free(connection: Connection, kind: type, chosen: str, project: str, pools: Collection[PoolInventory]) -> None:
+    """IdInUse unless the project may give this id to a new record. It then stays free until the transaction ends.
+
+    The driver finds VMs, disks and networks by their ids, so a new record with an id in use would take over what has it.
     """
-    if not chosen:
-        return None
     store.lock_name(connection, chosen)
-    for known in store.all_of(connection, kind, id=chosen, project=project):
-        return known
-    if connection.scalar(select(or_(*_uses(chosen, project)))) or any(chosen in _ids_in(pool) for pool in pools):
-        raise store.NameTaken(f"the id {chosen} is in use; send the request with a new one")
-    return None
-
-
-def check_new_image_id(connection: Connection, chosen: str, project: str, pools: Collection[PoolInventory]) -> None:
-    """NameTaken unless no image has ever had this id, and nothing else has it.
-
-    An earlier release leaves no record of a deletion, so the traces of its images are looked for too.
-    """
     if (
-        repeated(connection, ImageRecord, chosen, project, pools)
-        or store.count_of(connection, ImageRecord, name=chosen)
-        or any(store.count_of(connection, kind, image_id=chosen) for kind in (ServerRecord, VolumeRecord))
-        or any(chosen == cached_image(disk.disk_id) for pool in pools for disk in pool.disks)
-        or any(chosen == disk.id for each in store.all_of(connection, ImageRecord) for disk in data_images(each))
+        is_in_use(connection, kind, chosen, project)
+        or any(chosen in _ids_in(pool) for pool in pools)
+        or (kind is ImageRecord and _means_an_image(connection, chosen, project, pools))
+        or (kind is NetworkRecord and _shares_a_device(connection, chosen))
     ):
-        raise store.NameTaken(f"the id {chosen} is in use; send the request with a new one")
+        raise IdInUse(chosen)
 
 
-def _uses(chosen: str, project: str) -> list[ColumnElement[bool]]:
+def is_in_use(connection: Connection, kind: type, chosen: str, project: str) -> bool:
+    """Whether the records forbid the project a new record of this kind and id."""
+    return bool(connection.scalar(_uses(kind), {"chosen": chosen, "project": project}))
+
+
+@cache
+def _uses(kind: type) -> Select[tuple[bool]]:
+    chosen, project = bindparam("chosen", type_=String), bindparam("project", type_=String)
     keys = [table.c.id for table in METADATA.tables.values() if "id" in table.c and isinstance(table.c.id.type, String)]
+    # An id comes before a name, so it would catch the references to that name.
+    names = [column for column in store.TABLES[kind].c if column.name == "name"]
     is_open = TASKS.c.state == TaskState.OPEN.value
-    return [
-        *(exists().where(column == chosen) for column in (*keys, SERVERS.c.disk_id)),
+    uses = (
+        *(exists().where(column == chosen) for column in (*keys, *names, SERVERS.c.disk_id, *_TRACES.get(kind, ()))),
         # A project may try its own id again, after a request that found no room.
         *(exists().where(column == chosen, column.table.c.project != project) for column in _HISTORY),
         # Snapshots and scratch disks have no record while a task makes them.
         exists().where(is_open, or_(TASKS.c.subject == chosen, cast(TASKS.c.data, String).contains(chosen))),
-    ]
+    )
+    return select(or_(*uses))
+
+
+def _means_an_image(connection: Connection, chosen: str, project: str, pools: Collection[PoolInventory]) -> bool:
+    """An earlier release leaves no record of a deleted image, but its cached copies may stay."""
+    images = store.all_of(connection, ImageRecord)
+    return (
+        any(chosen == cached_image(disk.disk_id) for pool in pools for disk in pool.disks)
+        or any(chosen == disk.id for each in images for disk in data_images(each))
+        or any(each.project != project and each.id.startswith(chosen[:_EC2_CHARACTERS]) for each in images)
+    )
+
+
+def _shares_a_device(connection: Connection, chosen: str) -> bool:
+    """A device's name has room for so few bits of a hash that a collision can be searched for."""
+    return provider_device(chosen) in {
+        provider_device(each.id) for each in store.all_of(connection, NetworkRecord, vni=0)
+    }
 
 
 def _ids_in(pool: PoolInventory) -> set[str]:
     """Also those of copies, and of what has lost its record."""
     of_vms = (each for vm in pool.vms for each in (vm.server_id, vm.snapshot_id, vm.copy_of))
     of_disks = (each for disk in pool.disks for each in (disk.disk_id, disk.server_id, disk.snapshot_of, disk.copy_of))
-    return {*of_vms, *of_disks}
+    return {*of_vms, *of_disks, *(network.network_id for network in pool.networks)}

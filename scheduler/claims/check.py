@@ -32,15 +32,10 @@ from scheduler.placement.claim import (
 )
 from scheduler.placement.request import Membership, Policy
 from scheduler.placement.reserve import Domains, without_room
+from scheduler.records.quota_table import CLAIMED
 
 _MIB = 1 << 20
-_QUOTA_WORDS = {
-    "servers": "servers",
-    "vcpus": "vCPUs",
-    "memory_mib": "MiB of memory",
-    "volumes": "volumes",
-    "disk_bytes": "bytes of disks",
-}
+_SIZE_WORDS = {"memory_mib": "MiB of memory", "disk_bytes": "bytes of disks"}
 
 
 class View(Protocol):
@@ -335,9 +330,11 @@ def _check_sr(after: SrUsage, *, may_be_closed: bool) -> None:
 
 def check_project_quota(project: str, quota: Quota, before: ProjectUsage, after: ProjectUsage) -> None:
     """QuotaExceeded if the project's usage grows beyond a limit."""
-    for resource, word in _QUOTA_WORDS.items():
+    for each in CLAIMED:
+        resource = each.name
         limit, used, wanted = getattr(quota, resource), getattr(before, resource), getattr(after, resource)
         if limit is not None and wanted > limit and wanted > used:
+            word = _SIZE_WORDS.get(resource, each.words)
             raise QuotaExceeded(
                 f"project {project} would have {wanted} {word}, its quota is {limit}; it has {used}",
                 project=project,

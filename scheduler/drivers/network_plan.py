@@ -12,6 +12,7 @@ written to files of their own. Hosts store these values, so a new field needs a 
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
@@ -567,3 +568,8 @@ def group_members(networks: Iterable[Network]) -> dict[str, list[tuple[str, str]
                 addresses = (*port.addresses, *(pair.cidr for pair in port.pairs))
                 found.setdefault(group_id, []).extend((network.id, each) for each in addresses)
     return found
+
+
+def provider_device(network_id: str) -> str:
+    """The host's end of a provider network's uplink."""
+    return "rsu" + hashlib.sha256(network_id.encode()).hexdigest()[:12]

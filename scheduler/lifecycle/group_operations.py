@@ -10,13 +10,13 @@ from scheduler.records import store
 from scheduler.records.types import GroupRecord, ServerRecord
 
 
-def create_group(desk: TransactionContext, name: str, project: str, policy: str) -> GroupRecord:
+def create_group(desk: TransactionContext, name: str, project: str, policy: str, *, id_: str = "") -> GroupRecord:
     """A server group. RequestError, NameTaken."""
     check_name("server group", name)
     check_name("project", project)
     if policy not in {known.value for known in Policy}:
         raise RequestError(f"policy {policy!r} is not one of {', '.join(known.value for known in Policy)}")
-    group = GroupRecord(desk.new_id(), name, project, policy)
+    group = GroupRecord(id_ or desk.new_id(), name, project, policy)
     store.add(desk.connection, group)
     return group
 

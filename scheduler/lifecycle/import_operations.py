@@ -77,7 +77,7 @@ def begun(desk: TransactionContext, wanted: NewImport, machine: Machine) -> Serv
     return None
 
 
-def new_server(desk: TransactionContext, wanted: NewImport, machine: Machine) -> ServerRecord:
+def new_server(desk: TransactionContext, wanted: NewImport, machine: Machine, *, id_: str = "") -> ServerRecord:
     """The record that the server would have. RequestError, NoSuchRecord."""
     if not machine.disks:
         raise RequestError("the file holds no disk")
@@ -99,7 +99,7 @@ def new_server(desk: TransactionContext, wanted: NewImport, machine: Machine) ->
         importing=wanted.key(machine),
     )
     return ServerRecord(
-        desk.new_id(),
+        id_ or desk.new_id(),
         check_name("server", wanted.name),
         check_name("project", wanted.project),
         ServerState.BUILDING,

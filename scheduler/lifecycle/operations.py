@@ -195,6 +195,13 @@ def check_storage(text: str) -> str:
     return text
 
 
+def id_for_each(ids: Sequence[str], count: int) -> Sequence[str]:
+    """The ids that a client chose for `count` new records, or empty ones. RequestError."""
+    if ids and len(ids) != count:
+        raise RequestError(f"the request creates {count} resources, but has {len(ids)} ids")
+    return ids or [""] * count
+
+
 def check_id(text: str) -> str:
     """An id that a client chose: a UUID, or empty. RequestError."""
     if text and not UUID.fullmatch(text):

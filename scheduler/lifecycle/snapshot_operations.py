@@ -30,7 +30,7 @@ from scheduler.records.types import (
 
 
 def snapshot_server(
-    desk: TransactionContext, name: str, project: str, snapshot: str
+    desk: TransactionContext, name: str, project: str, snapshot: str, *, id_: str = ""
 ) -> tuple[ServerRecord, TaskRecord, str]:
     """Keep its disks as they are now; also the snapshot's id."""
     server = idle_server(desk, name, project)
@@ -38,7 +38,7 @@ def snapshot_server(
     check_name("snapshot", snapshot)
     if any(known.name == snapshot for known in store.all_of(desk.connection, SnapshotRecord, server_id=server.id)):
         raise store.NameTaken(f"server {server.name} has a snapshot {snapshot!r} already")
-    data = NewSnapshotData(snapshot=desk.new_id(), name=snapshot)
+    data = NewSnapshotData(snapshot=id_ or desk.new_id(), name=snapshot)
     return server, desk.submit("snapshot", server.id, server.project, **data), data.snapshot
 
 
@@ -80,12 +80,13 @@ def capture_image(
     object_name: str,
     *,
     private: bool = False,
+    id_: str = "",
 ) -> tuple[ImageRecord, TaskRecord]:
     """An image from a server's disk; its record is there at once, `saving`. It is the cloud's unless `private`."""
     server = idle_server(desk, name, project)
     check_image_bytes(max(server.disk_bytes, 1 << 20))
     image = ImageRecord(
-        desk.new_id(),
+        id_ or desk.new_id(),
         image_name,
         ImageState.SAVING,
         image_format,

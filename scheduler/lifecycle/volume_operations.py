@@ -374,11 +374,13 @@ def move_volume(
 
 
 def snapshot_volume(
-    desk: TransactionContext, name: str, project: str, snapshot: str, notes: Notes | None = None
+    desk: TransactionContext, name: str, project: str, snapshot: str, notes: Notes | None = None, *, id_: str = ""
 ) -> tuple[VolumeRecord, TaskRecord]:
     """Keep it as it is now. A name in `notes` replaces `snapshot`."""
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
-    record = SnapshotRecord(desk.new_id(), snapshot, "", volume.id, volume.size_bytes, volume.pool_id, desk.now_s)
+    record = SnapshotRecord(
+        id_ or desk.new_id(), snapshot, "", volume.id, volume.size_bytes, volume.pool_id, desk.now_s
+    )
     fields = notes.fields_for(desk, record) if notes else {}
     snapshot = check_name("snapshot", fields.pop("name", snapshot))
     if any(known.name == snapshot for known in store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)):
@@ -467,6 +469,8 @@ def register_image(
     checksum: str,
     firmware: Firmware = Firmware.DEFAULT,
     template: Template | None = None,
+    *,
+    id_: str = "",
 ) -> ImageRecord:
     """An image whose object is in the store already. RequestError, NameTaken."""
     check_name("image", name)
@@ -474,7 +478,7 @@ def register_image(
         raise RequestError(f"image format {image_format!r} is not raw, vhd or iso")
     check_image_bytes(disk_bytes)
     image = ImageRecord(
-        desk.new_id(),
+        id_ or desk.new_id(),
         name,
         ImageState.READY,
         image_format,

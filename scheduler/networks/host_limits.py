@@ -1,4 +1,4 @@
-"""Limits that protect the libvirt hosts and that no operator sets. Callers hold the networking lock, and check after adding."""
+"""Fixed limits that protect the libvirt hosts. Callers hold the networking lock, and check after adding."""
 
 from __future__ import annotations
 

@@ -125,8 +125,13 @@ def add_cards(
     server: ServerRecord,
     cards: Sequence[NewCard],
     groups: Sequence[str],
+    *,
+    id_: str = "",
 ) -> list[PortRecord]:
-    """Ports with addresses. The security groups go to the new ones whose network has that protection."""
+    """Ports with addresses. The security groups go to the new ones whose network has that protection.
+
+    `id_` is for the port of a single NIC.
+    """
     if not cards and not groups:
         return []
     lock(connection)
@@ -140,7 +145,7 @@ def add_cards(
         own = group_ids if network.protection is Protection.SECURITY_GROUPS else ()
         if card.default_group and not groups:
             own = checked_groups(connection, server.project, default_groups(network), [network])
-        ports.append(add_port(connection, new_id(), server, network, own))
+        ports.append(add_port(connection, new_id(), server, network, own, id_=id_))
         _require_address(network, allocate(connection, network, ports[-1].id, card.addresses))
     xcp_limits.check_ports(connection, ports)
     return ports
@@ -183,7 +188,10 @@ def find_group(connection: Connection, name: str, project: str) -> SecurityGroup
 
 def _add_default_group(connection: Connection, project: str) -> None:
     def id_of(kind: str) -> str:
-        return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{kind}/{project}"))
+        made = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{kind}/{project}"))
+        while references.is_in_use(connection, SecurityGroupRecord, made, project):
+            made = str(uuid.uuid5(uuid.NAMESPACE_OID, made))  # anybody can compute these ids, and choose them first
+        return made
 
     group_id, kinds = id_of("group"), xcp_limits.pool_kinds(connection)
     wanted = [NewRule(protocol="any", remote_group=group_id)]
@@ -226,11 +234,20 @@ def check_groups(connection: Connection, group_ids: Iterable[str]) -> None:
 
 
 def add_port(
-    connection: Connection, port_id: str, server: ServerRecord, network: NetworkRecord, group_ids: tuple[str, ...] = ()
+    connection: Connection,
+    port_id: str,
+    server: ServerRecord,
+    network: NetworkRecord,
+    group_ids: tuple[str, ...] = (),
+    *,
+    id_: str = "",
 ) -> PortRecord:
-    """A port without addresses, after the server's other ports. RequestError, QuotaExceeded."""
+    """A port without addresses, after the server's other ports. RequestError, QuotaExceeded.
+
+    A chosen `id_` replaces `port_id`, but the MAC still follows from `port_id`: else choosing an id would choose a MAC.
+    """
     position = _next_position(connection, server)
-    port = PortRecord(port_id, server.project, network.id, server.id, position, mac_of_port(port_id), group_ids)
+    port = PortRecord(id_ or port_id, server.project, network.id, server.id, position, mac_of_port(port_id), group_ids)
     return _add(connection, network, port)
 
 
@@ -241,10 +258,14 @@ def add_standalone_port(
     network: NetworkRecord,
     group_ids: tuple[str, ...],
     mac: str = "",
+    *,
+    id_: str = "",
 ) -> PortRecord:
-    """A port without addresses and without a server. RequestError, MacTaken, QuotaExceeded."""
+    """A port without addresses and without a server; `id_` as in `add_port`. RequestError, MacTaken, QuotaExceeded."""
     mac = _free_mac(connection, mac) if mac else mac_of_port(port_id)
-    return _add(connection, network, PortRecord(port_id, project, network.id, "", 0, mac, group_ids, standalone=True))
+    return _add(
+        connection, network, PortRecord(id_ or port_id, project, network.id, "", 0, mac, group_ids, standalone=True)
+    )
 
 
 def _free_mac(connection: Connection, written: str) -> str:

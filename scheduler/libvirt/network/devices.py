@@ -11,7 +11,6 @@ bridge's MTU and a MAC that the bridge does not take for its own.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import signal
@@ -20,7 +19,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.drivers.network_plan import Cluster, Network, Peer
+from scheduler.drivers.network_plan import Cluster, Network, Peer, provider_device
 from scheduler.libvirt.network.local import BRIDGE, SERVICE_MAC, UPLINK
 from scheduler.libvirt.network.namespaces import HOST, Namespace
 
@@ -98,11 +97,6 @@ async def make_bridge(namespace: Namespace, links: Links, mtu: int) -> None:
     made = f"link add name {BRIDGE} address {SERVICE_MAC} group {GROUP} type bridge mcast_snooping 0"
     if not is_up(links, BRIDGE) or links[BRIDGE]["mtu"] != mtu:
         await namespace.batch("ip", *(() if BRIDGE in links else (made,)), f"link set dev {BRIDGE} mtu {mtu} up")
-
-
-def provider_device(network_id: str) -> str:
-    """The host's end of a provider network's uplink."""
-    return "rsu" + hashlib.sha256(network_id.encode()).hexdigest()[:12]
 
 
 async def make_uplink(namespace: Namespace, links: Links, network: Network, cluster: Cluster, own: Peer | None) -> None:

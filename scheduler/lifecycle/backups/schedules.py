@@ -40,9 +40,11 @@ class ScheduleSettings:
     paused: bool | None = None
 
 
-def create_schedule(desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
+def create_schedule(
+    desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings, *, id_: str = ""
+) -> ScheduleRecord:
     """RequestError, NoSuchRecord, NameTaken."""
-    blank = ScheduleRecord(desk.new_id(), check_name("backup schedule", name), check_name("project", project))
+    blank = ScheduleRecord(id_ or desk.new_id(), check_name("backup schedule", name), check_name("project", project))
     schedule = _changed(desk.connection, blank, wanted)
     store.add(desk.connection, schedule)
     return schedule

@@ -15,7 +15,7 @@ from ring.messages import short
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.notes import check_tags, check_text
-from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.operations import TransactionContext, id_for_each
 from scheduler.networks import host_limits
 from scheduler.networks.addresses import parse_address, parse_cidr
 from scheduler.networks.balancers import rules
@@ -140,9 +140,9 @@ class Editor:
         parts = (each for each in self._parts.values() if isinstance(each, kind))
         return [each for each in parts if pool_id in ("", getattr(each, "pool_id", ""))]
 
-    def _new(self, kind: type[P], /, **values: Any) -> P:
+    def _new(self, kind: type[P], id_: str, /, **values: Any) -> P:
         now_s = self._transaction.now_s
-        part: Any = kind(id=self._transaction.new_id(), balancer_id=self._record.id, created_s=now_s, **values)
+        part: Any = kind(id=id_ or self._transaction.new_id(), balancer_id=self._record.id, created_s=now_s, **values)
         return part  # type: ignore[no-any-return]
 
     def _put(self, part: Part) -> str:
@@ -151,12 +151,12 @@ class Editor:
 
     # -------------------------------------------------------------------------------------------------------- listeners
 
-    def add_listener(self, wanted: NewListener) -> str:
+    def add_listener(self, wanted: NewListener, *, id_: str = "") -> str:
         """Returns its id, as all methods that add or change a part do."""
         protocol = wanted.protocol or ("TERMINATED_HTTPS" if wanted.settings.certificate else "TCP")
         rules.check_choice("listener protocol", protocol, tuple(rules.POOL_PROTOCOLS))
         listener_id = self.change_listener(
-            self._new(ListenerRecord, protocol=protocol, port=wanted.port), wanted.settings
+            self._new(ListenerRecord, id_, protocol=protocol, port=wanted.port), wanted.settings
         )
         if wanted.new_pool is not None:
             self.add_pool(wanted.new_pool, self.find(ListenerRecord, listener_id))
@@ -195,12 +195,12 @@ class Editor:
 
     # ------------------------------------------------------------------------------------------------ pools and monitors
 
-    def add_pool(self, wanted: NewPool, listener: ListenerRecord | None = None) -> str:
+    def add_pool(self, wanted: NewPool, listener: ListenerRecord | None = None, *, id_: str = "") -> str:
         """With its members and monitor. Duplicate if the listener has a pool."""
         if listener is not None and listener.pool_id:
             raise rules.Duplicate(f"the listener on port {listener.port} has a pool already")
         protocol = wanted.protocol or rules.POOL_PROTOCOLS["TCP" if listener is None else listener.protocol][0]
-        pool = self._new(MemberPoolRecord, protocol=protocol)
+        pool = self._new(MemberPoolRecord, id_, protocol=protocol)
         self.change_pool(pool, wanted.settings)
         if listener is not None:
             self._put(replace(listener, pool_id=pool.id))
@@ -213,11 +213,11 @@ class Editor:
         """Its protocol stays."""
         return self._put(with_settings(pool if settings.persistence is None else replace(pool, cookie=""), settings))
 
-    def add_monitor(self, pool: MemberPoolRecord, wanted: NewMonitor) -> str:
+    def add_monitor(self, pool: MemberPoolRecord, wanted: NewMonitor, *, id_: str = "") -> str:
         """A pool has at most one."""
         http = "HTTPS" if pool.protocol == "HTTPS" else "HTTP"
         usual = http if wanted.settings.path else "UDP-CONNECT" if pool.protocol == "UDP" else "TCP"
-        return self.change(self._new(MonitorRecord, pool_id=pool.id, kind=wanted.kind or usual), wanted.settings)
+        return self.change(self._new(MonitorRecord, id_, pool_id=pool.id, kind=wanted.kind or usual), wanted.settings)
 
     def change(self, part: Part, settings: Settings) -> str:
         """For settings that refer to nothing."""
@@ -225,10 +225,13 @@ class Editor:
 
     # ---------------------------------------------------------------------------------------------------------- members
 
-    def add_members(self, pool: MemberPoolRecord, wanted: Sequence[NewMember]) -> tuple[str, ...]:
+    def add_members(
+        self, pool: MemberPoolRecord, wanted: Sequence[NewMember], *, ids: Sequence[str] = ()
+    ) -> tuple[str, ...]:
         """Returns their ids."""
         usual_port = self._usual_port(pool)
-        return tuple(self._put(self._member(pool, each, usual_port)) for each in wanted)
+        pairs = zip(wanted, id_for_each(ids, len(wanted)), strict=True)
+        return tuple(self._put(self._member(pool, each, usual_port, id_=id_)) for each, id_ in pairs)
 
     def set_members(self, pool: MemberPoolRecord, wanted: Sequence[NewMember], *, additive: bool) -> tuple[str, ...]:
         """A member that has the address and port of a wanted one keeps its id. Unless `additive`, the others go."""
@@ -252,7 +255,7 @@ class Editor:
             settings = replace(settings, monitor_address=self._address(settings.monitor_address))
         return with_settings(member, settings)
 
-    def _member(self, pool: MemberPoolRecord, wanted: NewMember, usual_port: int) -> MemberRecord:
+    def _member(self, pool: MemberPoolRecord, wanted: NewMember, usual_port: int, *, id_: str = "") -> MemberRecord:
         project = self._record.project
         subnet_id = wanted.subnet_id and references.find_subnet(self._connection, wanted.subnet_id, project).id
         if bool(wanted.address) == bool(wanted.server):
@@ -261,7 +264,7 @@ class Editor:
         if not (port := wanted.port or usual_port):
             raise RequestError(f"member {short(name or address)} needs a port, because its pool has no default port")
         values = {"name": name, "address": self._address(address), "port": port, "subnet_id": subnet_id}
-        return self._with_member_settings(self._new(MemberRecord, pool_id=pool.id, **values), wanted.settings)
+        return self._with_member_settings(self._new(MemberRecord, id_, pool_id=pool.id, **values), wanted.settings)
 
     def _usual_port(self, pool: MemberPoolRecord) -> int:
         ports = {each.port for each in self._all(MemberRecord, pool.id)} or {

@@ -40,9 +40,11 @@ def network_of(connection: Connection, vip: Vip, project: str) -> NetworkRecord:
     return networks.pop()
 
 
-def draft(transaction: TransactionContext, project: str, network: NetworkRecord, vip: Vip) -> BalancerRecord:
+def draft(
+    transaction: TransactionContext, project: str, network: NetworkRecord, vip: Vip, *, id_: str = ""
+) -> BalancerRecord:
     """A load balancer that holds its port and address. It has no name and is not stored yet. RequestError, PortInUse."""
-    connection, balancer_id = transaction.connection, transaction.new_id()
+    connection, balancer_id = transaction.connection, id_ or transaction.new_id()
     subnet_id = vip.subnet and references.find_subnet(connection, vip.subnet, project).id
     if vip.port:
         port = references.owned(connection, PortRecord, vip.port, project)

@@ -50,9 +50,9 @@ def require_on_hosts(router: RouterRecord, feature: str) -> None:
         raise RequestError(f"router {router.name} is a VM, and only routers on libvirt hosts have {feature}")
 
 
-def create(transaction: TransactionContext, name: str, project: str, *, any_name: bool) -> RouterRecord:
+def create(transaction: TransactionContext, name: str, project: str, *, any_name: bool, id_: str = "") -> RouterRecord:
     """A router without ports. RequestError, NameTaken, QuotaExceeded."""
-    connection, router_id = transaction.connection, transaction.new_id()
+    connection, router_id = transaction.connection, id_ or transaction.new_id()
     names = (
         names_for(connection, RouterRecord, router_id, name, project=project)
         if any_name
@@ -70,8 +70,10 @@ def delete(connection: Connection, router: RouterRecord) -> None:
     ports.release_server(connection, router.id)
 
 
-def _new_port(transaction: TransactionContext, router: RouterRecord, network: NetworkRecord) -> PortRecord:
-    port = ports.add_standalone_port(transaction.connection, transaction.new_id(), router.project, network, ())
+def _new_port(
+    transaction: TransactionContext, router: RouterRecord, network: NetworkRecord, *, id_: str = ""
+) -> PortRecord:
+    port = ports.add_standalone_port(transaction.connection, transaction.new_id(), router.project, network, (), id_=id_)
     routers.take_port(transaction.connection, router, port)
     return port
 
@@ -102,13 +104,13 @@ def set_gateway(
     store.change(connection, RouterRecord, router.id, network_id=network.id if network else "", snat=True)
 
 
-def add_subnet(transaction: TransactionContext, router: RouterRecord, name: str) -> None:
+def add_subnet(transaction: TransactionContext, router: RouterRecord, name: str, *, id_: str = "") -> None:
     """Give the router a port with the subnet's gateway address. RequestError, InUse."""
     connection = transaction.connection
     subnet = references.find_subnet(connection, name, router.project)
     if not subnet.gateway:
         raise RequestError(f"subnet {subnet.name} has no gateway address: give it one, or connect the router by a port")
-    port = _new_port(transaction, router, routers.inner_network(connection, router, subnet.network_id))
+    port = _new_port(transaction, router, routers.inner_network(connection, router, subnet.network_id), id_=id_)
     try:
         ports.take(connection, subnet, subnet.gateway, port.id)
     except AddressTaken:

@@ -112,7 +112,7 @@ def _check_apart(subnet: SubnetRecord, own: Sequence[Port]) -> None:
             )
 
 
-def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str) -> PortRecord:
+def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str, *, id_: str = "") -> PortRecord:
     """Give a router's server a port with the subnet's gateway address. RequestError, InUse."""
     connection = transaction.connection
     own = read_layout(connection).ports.get(server.id, ())
@@ -123,7 +123,7 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str)
     network = store.get(connection, NetworkRecord, subnet.network_id)
     if network.external:
         raise RequestError(f"subnet {subnet.name} is on an external network, whose gateway is not Ringstead's")
-    port = ports.add_port(connection, transaction.new_id(), server, network)
+    port = ports.add_port(connection, transaction.new_id(), server, network, id_=id_)
     try:
         ports.take(connection, subnet, subnet.gateway, port.id)
     except AddressTaken:
@@ -190,10 +190,10 @@ def removable_port(connection: Connection, router: RouterRecord, subnet_name: st
 
 
 def create_floating(
-    transaction: TransactionContext, external: str, project: str, address: ports.WantedAddress
+    transaction: TransactionContext, external: str, project: str, address: ports.WantedAddress, *, id_: str = ""
 ) -> FloatingIpRecord:
     """Reserve an address of an external network for a project."""
-    connection, floating_id = transaction.connection, transaction.new_id()
+    connection, floating_id = transaction.connection, id_ or transaction.new_id()
     network = external_network(connection, external, check_name("project", project))
     floating = FloatingIpRecord(
         floating_id, _allocate(connection, network, floating_id, address).address, project, network.id

@@ -19,7 +19,7 @@ from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.networking.notes import check_text, touch
-from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.lifecycle.operations import InUse, TransactionContext, check_name, id_for_each
 from scheduler.networks import xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_own_layout
@@ -36,11 +36,11 @@ RULES_MAX: Final = 1000
 """In one group."""
 
 
-def create_group(transaction: TransactionContext, name: str, project: str) -> SecurityGroupRecord:
+def create_group(transaction: TransactionContext, name: str, project: str, *, id_: str = "") -> SecurityGroupRecord:
     """A group that allows all egress if the cluster has only libvirt hosts, and else nothing. RequestError, NameTaken."""
     connection = transaction.connection
     group = SecurityGroupRecord(
-        transaction.new_id(), check_name("security group", name), check_name("project", project)
+        id_ or transaction.new_id(), check_name("security group", name), check_name("project", project)
     )
     lock(connection)
     store.add(connection, group)
@@ -103,17 +103,19 @@ def referring_servers(connection: Connection, group_ids: Iterable[str]) -> set[s
     return {server for each in {rule.group_id for rule in rules} for server in servers_in(connection, each)}
 
 
-def add_rule(transaction: TransactionContext, name: str, project: str, wanted: NewRule) -> RuleRecord:
+def add_rule(transaction: TransactionContext, name: str, project: str, wanted: NewRule, *, id_: str = "") -> RuleRecord:
     """Allow more traffic. RequestError, NameTaken, Unenforceable."""
-    return add_rules(transaction, name, project, [wanted])[0]
+    return add_rules(transaction, name, project, [wanted], ids=[id_])[0]
 
 
-def add_rules(transaction: TransactionContext, name: str, project: str, wanted: Sequence[NewRule]) -> list[RuleRecord]:
+def add_rules(
+    transaction: TransactionContext, name: str, project: str, wanted: Sequence[NewRule], *, ids: Sequence[str] = ()
+) -> list[RuleRecord]:
     """As `add_rule`. XCP-ng's limits judge the rules together, so their order does not matter."""
     connection = transaction.connection
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)
-    rules = _add_rules(transaction, group, wanted)
+    rules = _add_rules(transaction, group, wanted, ids=ids)
     touch(transaction, group)
     for group_ids, whose in _bound_combinations(connection, group).items():
         if reason := xcp_limits.groups_obstacle(connection, group_ids):
@@ -122,15 +124,15 @@ def add_rules(transaction: TransactionContext, name: str, project: str, wanted: 
 
 
 def _add_rules(
-    transaction: TransactionContext, group: SecurityGroupRecord, wanted: Sequence[NewRule]
+    transaction: TransactionContext, group: SecurityGroupRecord, wanted: Sequence[NewRule], *, ids: Sequence[str] = ()
 ) -> list[RuleRecord]:
     connection, added = transaction.connection, []
     present = {meaning(rule) for rule in store.all_of(connection, RuleRecord, group_id=group.id)}
     any_network = xcp_limits.pool_kinds(connection).has_libvirt
-    for each in wanted:
+    for each, id_ in zip(wanted, id_for_each(ids, len(wanted)), strict=True):
         check_text("description", each.description)
         remote = each.remote_group and references.owned(connection, type(group), each.remote_group, group.project).id
-        rule = replace(new_rule(transaction.new_id(), group.id, each, remote), any_network=any_network)
+        rule = replace(new_rule(id_ or transaction.new_id(), group.id, each, remote), any_network=any_network)
         if meaning(rule) in present:
             raise store.NameTaken(f"security group {group.name} has this rule already")
         if len(present) >= RULES_MAX:
@@ -147,9 +149,7 @@ def remove_rule(connection: Connection, name: str, project: str, rule_id: str) -
     """Revoke a rule. NoSuchRecord, Unenforceable."""
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)
-    rule = store.named(connection, RuleRecord, rule_id)
-    if rule.group_id != group.id:
-        raise store.NoSuchRecord(f"there is no rule {rule_id!r}")
+    rule = references.find_rule(connection, rule_id, group.id)
     # A group can outlive the libvirt hosts that enforced it. Revoking rules is how it is repaired.
     bound = _bound_combinations(connection, group)
     enforced = [group_ids for group_ids in bound if not xcp_limits.groups_obstacle(connection, group_ids)]

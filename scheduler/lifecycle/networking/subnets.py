@@ -227,7 +227,7 @@ def forget_network(connection: Connection, network_id: str) -> None:
 
 
 def create_subnet(
-    transaction: TransactionContext, name: str, network: NetworkRecord, wanted: NewSubnet
+    transaction: TransactionContext, name: str, network: NetworkRecord, wanted: NewSubnet, *, id_: str = ""
 ) -> SubnetRecord:
     """Add a subnet; the caller holds the lock. RequestError, InUse, NameTaken, Unenforceable."""
     check_name("subnet", name)
@@ -238,7 +238,7 @@ def create_subnet(
         wanted = replace(wanted, dhcp_asked=has_modes or dhcp.is_usual(transaction.connection, network, block))
     dhcp.check_ipv6_modes(block, wanted.ipv6_address_mode, wanted.ipv6_ra_mode)
     subnet = SubnetRecord(
-        transaction.new_id(),
+        id_ or transaction.new_id(),
         name,
         network.project,
         network.id,
