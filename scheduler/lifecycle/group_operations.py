@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from scheduler import references
 from scheduler.errors import RequestError
-from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.lifecycle.new_records import add_record
+from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.placement.request import Policy
 from scheduler.records import store
 from scheduler.records.types import GroupRecord, ServerRecord
@@ -12,13 +13,9 @@ from scheduler.records.types import GroupRecord, ServerRecord
 
 def create_group(desk: TransactionContext, name: str, project: str, policy: str, *, id_: str = "") -> GroupRecord:
     """A server group. RequestError, NameTaken."""
-    check_name("server group", name)
-    check_name("project", project)
     if policy not in {known.value for known in Policy}:
         raise RequestError(f"policy {policy!r} is not one of {', '.join(known.value for known in Policy)}")
-    group = GroupRecord(id_ or desk.new_id(), name, project, policy)
-    store.add(desk.connection, group)
-    return group
+    return add_record(desk, GroupRecord(id_, name, project, policy))
 
 
 def delete_group(desk: TransactionContext, name: str, project: str) -> GroupRecord:

@@ -11,6 +11,7 @@ from scheduler import references
 from scheduler.backups.policy import DAY_S
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import Source, check_lock
+from scheduler.lifecycle.new_records import add_record
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
 from scheduler.records.backups import ScheduleRecord
@@ -44,10 +45,8 @@ def create_schedule(
     desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings, *, id_: str = ""
 ) -> ScheduleRecord:
     """RequestError, NoSuchRecord, NameTaken."""
-    blank = ScheduleRecord(id_ or desk.new_id(), check_name("backup schedule", name), check_name("project", project))
-    schedule = _changed(desk.connection, blank, wanted)
-    store.add(desk.connection, schedule)
-    return schedule
+    blank = ScheduleRecord(id_, check_name("backup schedule", name), check_name("project", project))
+    return add_record(desk, _changed(desk.connection, blank, wanted))
 
 
 def set_schedule(desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:

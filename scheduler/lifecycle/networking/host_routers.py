@@ -16,14 +16,14 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import quotas, references
+from scheduler import references
 from scheduler.errors import RequestError
-from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import routers
 from scheduler.lifecycle.networking.errors import InterfacesOverlap
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.networking.routers import add_port as add_port
-from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.lifecycle.new_records import add_record
+from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.networks import ports
 from scheduler.networks.addresses import host_address, parse_address, parse_cidr
 from scheduler.networks.errors import AddressTaken
@@ -52,16 +52,7 @@ def require_on_hosts(router: RouterRecord, feature: str) -> None:
 
 def create(transaction: TransactionContext, name: str, project: str, *, any_name: bool, id_: str = "") -> RouterRecord:
     """A router without ports. RequestError, NameTaken, QuotaExceeded."""
-    connection, router_id = transaction.connection, id_ or transaction.new_id()
-    names = (
-        names_for(connection, RouterRecord, router_id, name, project=project)
-        if any_name
-        else {"name": check_name("router", name)}
-    )
-    router = RouterRecord(router_id, project=check_name("project", project), network_id="", on_hosts=True, **names)
-    store.add(connection, router)
-    quotas.check(connection, project, "routers")
-    return router
+    return add_record(transaction, RouterRecord(id_, name, project, "", on_hosts=True), any_name=any_name)
 
 
 def delete(connection: Connection, router: RouterRecord) -> None:

@@ -19,6 +19,7 @@ from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.networking.notes import check_text, touch
+from scheduler.lifecycle.new_records import add_record
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name, id_for_each
 from scheduler.networks import xcp_limits
 from scheduler.networks.errors import Unenforceable
@@ -39,12 +40,8 @@ RULES_MAX: Final = 1000
 def create_group(transaction: TransactionContext, name: str, project: str, *, id_: str = "") -> SecurityGroupRecord:
     """A group that allows all egress if the cluster has only libvirt hosts, and else nothing. RequestError, NameTaken."""
     connection = transaction.connection
-    group = SecurityGroupRecord(
-        id_ or transaction.new_id(), check_name("security group", name), check_name("project", project)
-    )
     lock(connection)
-    store.add(connection, group)
-    quotas.check(connection, project, "security_groups")
+    group = add_record(transaction, SecurityGroupRecord(id_, name, project))
     if xcp_limits.pool_kinds(connection).is_libvirt_only:
         _add_rules(transaction, group, default_rules(group.id if name == DEFAULT_GROUP else ""))
     return group
