@@ -507,6 +507,7 @@ RENAMED = {
         "TABLES": "old_imports.members.tables.TABLES",
     },
     "scheduler.records.volume_types": {"VOLUME_TYPES": "old_imports.members.tables.VOLUME_TYPES"},
+    "scheduler.service.project_images": {"IMAGES_MAX": "old_imports.members.constants.IMAGES_MAX"},
     "scheduler.xen.pool.tags": {"PASSPORT": "scheduler.xen.pool.tags.MIGRATION_STATE"},
     "scheduler.xen.verbs.snapshots": {"SET_ASIDE": "scheduler.xen.pool.tags.SET_ASIDE"},
     "scheduler.xensim.model.database": {

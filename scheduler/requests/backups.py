@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, deferred
@@ -117,6 +118,7 @@ class CreateSchedule(InProject["ScheduleDetails"], action="backup-schedule.creat
     """Its first backups begin at once."""
 
     settings: ScheduleSettings
+    id: str = field(default="", kw_only=True)
 
 
 class SetSchedule(InProject["ScheduleDetails"], action="backup-schedule.set"):
@@ -148,6 +150,7 @@ class BackUpVolume(InProject["VolumeBackup"], action="volume.back-up"):
     incremental: bool = False
     force: bool = False
     zone: str = ""
+    id: str = field(default="", kw_only=True)
 
 
 class ListVolumeBackups(Request["tuple[VolumeBackup, ...]"], action="backup.volume-list"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, deferred
@@ -49,6 +50,7 @@ class CreateBalancer(InProject["BalancerRecord"], action="load-balancer.create")
     settings: Settings = deferred(lambda: Settings())
     provider: str = ""
     any_name: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateBalancer(InProject["BalancerRecord"], action="load-balancer.update"):
@@ -68,6 +70,7 @@ class AddListener(InProject[str], action="load-balancer.listener-add"):
     """On another port."""
 
     wanted: NewListener
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateListener(InProject[str], action="load-balancer.listener-update"):
@@ -89,6 +92,7 @@ class AddMemberPool(InProject[str], action="load-balancer.pool-add"):
 
     wanted: NewPool
     listener: str = ""
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateMemberPool(InProject[str], action="load-balancer.pool-update"):
@@ -110,6 +114,7 @@ class AddMonitor(InProject[str], action="load-balancer.monitor-add"):
     member_pool: str = ""
     wanted: NewMonitor = deferred(lambda: NewMonitor())
     replaces: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateMonitor(InProject[str], action="load-balancer.monitor-update"):
@@ -130,6 +135,7 @@ class AddMembers(InProject[tuple[str, ...]], action="load-balancer.member-add"):
 
     members: tuple[NewMember, ...]
     member_pool: str = ""
+    ids: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 class SetMembers(InProject[tuple[str, ...]], action="load-balancer.member-set"):

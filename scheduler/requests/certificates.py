@@ -18,6 +18,7 @@ class CreateCertificate(InProject["CertificateRecord"], action="certificate.crea
     content: bytes = field(default=b"", repr=False)
     passphrase: str = field(default="", repr=False)
     any_name: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certificate.list"):

@@ -35,6 +35,7 @@ class CreateKeyPair(InProject["KeyPairRecord"], action="keypair.create"):
     """Keep the white space of an OpenSSH line, for clients that compare it with what they sent."""
     x509: bool = False
     """`public_key` is a certificate; see `scheduler.first_boot.certificates`."""
+    id: str = field(default="", kw_only=True)
 
 
 class ListKeyPairs(Request["tuple[KeyPairRecord, ...]"], action="keypair.list"):

@@ -97,6 +97,7 @@ class CreateAggregate(Request["AggregateDetails"], action="aggregate.create"):
 
     name: str
     zone: str = ""
+    id: str = field(default="", kw_only=True)
 
 
 class ListAggregates(Request["tuple[AggregateDetails, ...]"], action="aggregate.list"):

@@ -28,6 +28,8 @@ class CreateFlavor(Request["FlavorRecord"], action="flavor.create"):
     description: str = ""
     private: bool = False
     """Only for the projects that `SetFlavorAccess` names."""
+    exist_ok: bool = field(default=False, kw_only=True)
+    """Answer a repeat with the same `id`. Otherwise it is refused, as Nova's clients expect."""
 
 
 class ListFlavors(Request["tuple[FlavorRecord, ...]"], action="flavor.list"):
@@ -53,6 +55,7 @@ class RegisterImage(Request["ImageRecord"], action="image.create"):
     template: Template | None = None
     properties: Mapping[str, str] = field(default_factory=dict)
     min_ram_mib: int = 0
+    id: str = field(default="", kw_only=True)
 
 
 class ListImages(Request["tuple[ImageRecord, ...]"], action="image.list"):
@@ -88,6 +91,7 @@ class CaptureImage(InProject["ImageWork"], action="image.capture"):
     format: str = "vhd"
     properties: Mapping[str, str] = field(default_factory=dict)
     public: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class QueueImage(InProject["ImageRecord"], action="image.queue"):
@@ -95,6 +99,8 @@ class QueueImage(InProject["ImageRecord"], action="image.queue"):
 
     settings: ImageSettings = deferred(lambda: ImageSettings())
     id: str = ""
+    exist_ok: bool = field(default=False, kw_only=True)
+    """Answer a repeat with the same `id`. Otherwise it is refused, as Glance's clients expect."""
 
 
 class UpdateImage(Request["ImageRecord"], action="image.update"):
@@ -234,3 +240,4 @@ class UploadVolume(InProject["ImageWork"], action="volume.upload"):
     visibility: Visibility = deferred(lambda: Visibility.PRIVATE)
     protected: bool = False
     sharing: Sharing = deferred(lambda: Sharing.NONE)
+    id: str = field(default="", kw_only=True)

@@ -31,6 +31,7 @@ class CreateNetwork(InProject["NetworkDetails"], action="network.create"):
     """As `usual_protection`, but only in a cluster that has only libvirt hosts. Controllers of earlier releases have none,
     so the request's old message means the same without it."""
     up: bool = True
+    id: str = field(default="", kw_only=True)
 
 
 class CreateProjectNetwork(InProject["NetworkDetails"], action="network.allocate"):
@@ -49,6 +50,7 @@ class CreateProjectNetwork(InProject["NetworkDetails"], action="network.allocate
     kind: Literal["", "overlay", "vlan"] = ""
     mtu: int = 0
     up: bool = True
+    id: str = field(default="", kw_only=True)
 
 
 class ExtendNetwork(InProject["NetworkDetails"], action="network.extend"):
@@ -92,6 +94,7 @@ class CreateSubnet(InProject["SubnetDetails"], action="subnet.create"):
     wanted: NewSubnet
     notes: Notes = deferred(lambda: Notes())
     any_name: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class ListSubnets(Request["tuple[SubnetDetails, ...]"], action="subnet.list"):
@@ -117,6 +120,7 @@ class AddCard(InProject["CardWork"], action="server.nic-add"):
 
     card: ports.NewCard
     security_groups: tuple[str, ...] = ()
+    id: str = field(default="", kw_only=True)
 
 
 class RemoveCard(InProject["CardWork"], action="server.nic-remove"):
@@ -131,6 +135,7 @@ class CreateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.create
     wanted: PoolSettings = deferred(lambda: PoolSettings())
     shared: bool = False
     notes: Notes = deferred(lambda: Notes())
+    id: str = field(default="", kw_only=True)
 
 
 class ListSubnetPools(Request["tuple[SubnetPoolRecord, ...]"], action="subnet-pool.list"):

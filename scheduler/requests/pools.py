@@ -24,6 +24,7 @@ class AddPool(Request["PoolDetails"], action="pool.create"):
     password: str = field(default="", repr=False)
     zone: str = ""
     verify: str = "system"
+    id: str = field(default="", kw_only=True)
 
 
 class ListPools(Request["tuple[PoolDetails, ...]"], action="pool.list"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, Resource, deferred
@@ -48,6 +49,7 @@ class CreatePort(InProject["PortRecord"], action="port.create"):
     mac: str = ""
     device_id: str = ""
     device_owner: str = ""
+    id: str = field(default="", kw_only=True)
 
 
 class UpdatePort(InProject["PortRecord"], action="port.update"):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, deferred
@@ -41,6 +41,7 @@ class CreateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.create")
     is_default: bool = False
     notes: Notes = deferred(lambda: Notes())
     any_name: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.update"):
@@ -61,6 +62,7 @@ class AddBandwidthLimit(InProject["BandwidthLimitRecord"], action="qos-policy.li
     """For a direction that the policy does not limit yet."""
 
     limit: Limit
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateBandwidthLimit(InProject["BandwidthLimitRecord"], action="qos-policy.limit-update"):

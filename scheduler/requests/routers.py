@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, deferred
@@ -37,6 +38,7 @@ class CreateRouter(InProject["RouterWork"], action="router.create"):
     snat: bool = True
     second_address: ports.WantedAddress = deferred(lambda: ports.WantedAddress())
     up: bool = True
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateRouter(InProject[tuple[int, ...]], action="router.update"):
@@ -70,6 +72,7 @@ class AddRouterSubnet(InProject["RouterWork"], action="router.add-subnet"):
     """Make a router the gateway of another subnet."""
 
     subnet: str
+    id: str = field(default="", kw_only=True)
 
 
 class RemoveRouterSubnet(InProject["RouterWork"], action="router.remove-subnet"):
@@ -92,6 +95,7 @@ class CreateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.create
     port: str = ""
     fixed_address: str = ""
     notes: Notes = deferred(lambda: Notes())
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.update"):
@@ -152,6 +156,7 @@ class AddPortForwarding(InProject[str], action="floating-ip.forward"):
 
     wanted: Forwarding
     forwarding: str = ""
+    id: str = field(default="", kw_only=True)
 
 
 class RemovePortForwarding(InProject["FloatingIpRecord"], action="floating-ip.unforward"):

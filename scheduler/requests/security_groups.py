@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, deferred
@@ -24,6 +25,7 @@ class CreateSecurityGroup(InProject["SecurityGroupRecord"], action="security-gro
     notes: Notes = deferred(lambda: Notes())
     stateful: bool | None = None
     any_name: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class UpdateSecurityGroup(InProject["SecurityGroupRecord"], action="security-group.update"):
@@ -64,12 +66,14 @@ class AddRule(InProject["RuleDetails"], action="security-group.allow"):
     """Allow more traffic."""
 
     wanted: security_groups.NewRule
+    id: str = field(default="", kw_only=True)
 
 
 class AddRules(InProject["tuple[RuleRecord, ...]"], action="security-group.allow-several"):
     """Several rules: all or none."""
 
     wanted: tuple[security_groups.NewRule, ...]
+    ids: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 class RemoveRule(InProject["RuleDetails"], action="security-group.revoke"):

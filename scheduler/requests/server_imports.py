@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, Resource
@@ -29,6 +30,7 @@ class BeginImport(Request["ImportBegun"], action="server.import"):
 
     wanted: NewImport
     machine: Machine
+    id: str = field(default="", kw_only=True)
 
     @property
     def resource(self) -> Resource:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request, Resource, deferred
@@ -118,6 +119,7 @@ class SnapshotServer(InProject["ServerWork"], action="server.snapshot"):
     """Keep its disks as they are now."""
 
     snapshot: str
+    id: str = field(default="", kw_only=True)
 
 
 class DeleteServerSnapshot(InProject["ServerWork"], action="server.snapshot-delete"):
@@ -136,6 +138,7 @@ class CreateGroup(InProject["GroupRecord"], action="group.create"):
     """A server group."""
 
     policy: str = deferred(lambda: Policy.ANTI_AFFINITY.value)
+    id: str = field(default="", kw_only=True)
 
 
 class ListGroups(Request["tuple[GroupDetails, ...]"], action="group.list"):

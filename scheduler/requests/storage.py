@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from scheduler.requests.base import InProject, Request
@@ -61,6 +62,7 @@ class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):
     bytes_per_s: int | None = None
     description: str | None = None
     everywhere: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class ListVolumeTypes(Request["tuple[VolumeTypeDetails, ...]"], action="volume-type.list"):
@@ -85,6 +87,7 @@ class SetQosSpec(Request["QosSpecRecord"], action="qos-spec.set"):
     bytes_per_s: int | None = None
     consumer: str | None = None
     existing: bool = False
+    id: str = field(default="", kw_only=True)
 
 
 class ListQosSpecs(Request["tuple[QosSpecRecord, ...]"], action="qos-spec.list"):

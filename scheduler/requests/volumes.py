@@ -124,6 +124,7 @@ class SnapshotVolume(InProject["VolumeWork"], action="volume.snapshot"):
 
     snapshot: str
     notes: Notes | None = None
+    id: str = field(default="", kw_only=True)
 
 
 class DeleteVolumeSnapshot(InProject["VolumeWork"], action="volume.snapshot-delete"):

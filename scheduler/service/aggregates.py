@@ -14,6 +14,7 @@ from scheduler.records.aggregates import AggregateRecord
 from scheduler.records.types import HostRecord
 from scheduler.requests.answers.hosts import AggregateDetails
 from scheduler.requests.hosts import CreateAggregate, DeleteAggregate, ListAggregates, SetAggregate
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
 
@@ -23,16 +24,17 @@ def _details(connection: Connection, record: AggregateRecord) -> AggregateDetail
 
 
 @handles(CreateAggregate)
+@repeatable(AggregateRecord, lambda transaction, record: _details(transaction.connection, record))
 async def create_aggregate(request: CreateAggregate, context: Context) -> AggregateDetails:
     def create(desk: TransactionContext) -> AggregateDetails:
         store.lock_name(desk.connection, "aggregates")
         number = 1 + max((each.number for each in store.all_of(desk.connection, AggregateRecord)), default=0)
         name = check_name("aggregate", request.name)
-        record = AggregateRecord(desk.new_id(), name, number, desk.now_s, check_zone(desk, request.zone))
+        record = AggregateRecord(request.id or desk.new_id(), name, number, desk.now_s, check_zone(desk, request.zone))
         store.add(desk.connection, record)
         return AggregateDetails(record, ())
 
-    return await context.controller.request(create)
+    return await context.request(create)
 
 
 @handles(ListAggregates)

@@ -17,10 +17,8 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
 from scheduler.lifecycle.backups.description import RestoredServer
 from scheduler.lifecycle.backups.operations import Source
-from scheduler.lifecycle.creation_operations import first_task
 from scheduler.lifecycle.networking.hosts import check_unmanaged
-from scheduler.lifecycle.operations import TransactionContext, check_id, check_zone
-from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.operations import TransactionContext, check_zone
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord, VolumeState
@@ -44,10 +42,11 @@ from scheduler.requests.backups import (
     ShowProtection,
     VerifyBackup,
 )
+from scheduler.service.repeats import placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
-from scheduler.service.volumes import volume_details
+from scheduler.service.volumes import created_volume, volume_details
 
 
 async def _begin(context: Context, work: Callable[[TransactionContext], tuple[BackupRecord, TaskRecord]]) -> BackupWork:
@@ -59,19 +58,21 @@ def _of(project: str) -> dict[str, str]:
     return {"project": project} if project else {}
 
 
+def _backup_work(transaction: TransactionContext, backup: BackupRecord) -> BackupWork:
+    return BackupWork(
+        backup, task_id_of(transaction, operations.queue_of(backup.source_id), "backup", backup=backup.id)
+    )
+
+
 @handles(CreateBackup)
+@repeatable(BackupRecord, _backup_work)
 async def create_backup(request: CreateBackup, context: Context) -> BackupWork:
     if bool(request.server) == bool(request.volume):
         raise RequestError("a backup is of a server or of a volume: name one of the two")
     context.require("server" if request.server else "volume", request.server or request.volume, request.project)
-    pools = context.inventories()
 
     def create(desk: TransactionContext) -> tuple[BackupRecord, TaskRecord]:
         connection = desk.connection
-        if known := references.repeated(connection, BackupRecord, check_id(request.id), request.project, pools):
-            for task in store.all_of(connection, TaskRecord, subject=operations.queue_of(known.source_id)):
-                if Uses.of(task.data).backup == known.id:
-                    return known, task
         source: Source
         if request.server:
             source = references.owned(connection, ServerRecord, request.server, request.project, lock=True)
@@ -81,7 +82,7 @@ async def create_backup(request: CreateBackup, context: Context) -> BackupWork:
             desk, source, name=request.name, lock_s=request.lock_s, full=request.full, id_=request.id
         )
 
-    return await _begin(context, create)
+    return await _begin(context, context.with_free_ids(create))
 
 
 @handles(ListBackups)
@@ -205,7 +206,13 @@ def _protection(
 # -------------------------------------------------------------------------------------------------------------- restoring
 
 
+def _restored_server(transaction: TransactionContext, server: ServerRecord) -> ServerWork | None:
+    build, restore = (task_id_of(transaction, server.id, kind) for kind in ("build", "restore-new"))
+    return None if build and not restore else ServerWork(server_details(transaction.connection, server), restore)
+
+
 @handles(RestoreNewServer)
+@repeatable(ServerRecord, _restored_server, wait=placed)
 async def restore_new_server(request: RestoreNewServer, context: Context) -> ServerWork:
     context.require("server", request.server, request.project)
     controller = context.controller
@@ -215,21 +222,16 @@ async def restore_new_server(request: RestoreNewServer, context: Context) -> Ser
         request.network,
         request.disks,
         request.stopped,
-        check_id(request.id),
+        request.id,
         context.is_operator,
     )
     backup = await controller.read(lambda c: operations.complete_backup(c, request.name, request.project))
     manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id, certain=False)
     await controller.refresher.look()
-    seen = context.inventories()
-    macs = {mac for inventory in seen for vm in inventory.vms for mac, _ in vm.cards}
+    macs = {mac for inventory in context.inventories() for vm in inventory.vms for mac, _ in vm.cards}
 
     def create(desk: TransactionContext) -> tuple[int, ServerWork]:
         connection = desk.connection
-        if known := references.repeated(connection, ServerRecord, request.id, request.project, seen):
-            begun = {task.kind: task.id for task in store.all_of(connection, TaskRecord, subject=known.id)}
-            if {"build", "restore-new"} <= begun.keys():
-                return begun["build"], ServerWork(server_details(connection, known), begun["restore-new"])
         if request.network and not references.named_network(
             connection, request.network, request.project, pools_too=wanted.pool_networks
         ):
@@ -257,37 +259,21 @@ async def restore_into_server(request: RestoreIntoServer, context: Context) -> S
 
 
 @handles(RestoreNewVolume)
+@repeatable(VolumeRecord, created_volume, wait=placed)
 async def restore_new_volume(request: RestoreNewVolume, context: Context) -> VolumeWork:
     context.require("volume", request.volume, request.project)
-    pools = context.inventories()
 
     def create(desk: TransactionContext) -> VolumeWork:
-        connection, volume_id = desk.connection, check_id(request.id) or desk.new_id()
-        known = references.repeated(connection, VolumeRecord, request.id, request.project, pools)
-        task = first_task(desk, known.id) if known else None
-        if task is None:
-            backup = operations.complete_backup(connection, request.name, request.project)
-            index = restores.one_disk(backup, request.disk)
-            host = (
-                references.owned(connection, ServerRecord, request.near, request.project).host_id
-                if request.near
-                else ""
-            )
-            size_bytes, zone = backup.disks[index].size_bytes, check_zone(desk, request.zone)
-            volume = VolumeRecord(
-                volume_id,
-                request.volume,
-                request.project,
-                VolumeState.CREATING,
-                size_bytes,
-                desk.now_s,
-                request.type,
-                zone,
-            )
-            task = restores.to_new_volume(desk, backup, index, volume, host)
-        return VolumeWork(
-            volume_details(connection, references.owned(connection, VolumeRecord, volume_id, request.project)), task.id
+        connection, volume_id = desk.connection, request.id or desk.new_id()
+        backup = operations.complete_backup(connection, request.name, request.project)
+        index = restores.one_disk(backup, request.disk)
+        host = references.owned(connection, ServerRecord, request.near, request.project).host_id if request.near else ""
+        size_bytes, zone = backup.disks[index].size_bytes, check_zone(desk, request.zone)
+        volume = VolumeRecord(
+            volume_id, request.volume, request.project, VolumeState.CREATING, size_bytes, desk.now_s, request.type, zone
         )
+        task = restores.to_new_volume(desk, backup, index, volume, host)
+        return VolumeWork(volume_details(connection, store.get(connection, VolumeRecord, volume_id)), task.id)
 
     answer = await context.request(create)
     await await_claim(context.controller, answer.task_id, f"volume {request.volume} is not created")
@@ -315,13 +301,14 @@ def _details(desk: TransactionContext, schedule: ScheduleRecord) -> ScheduleDeta
 
 
 @handles(CreateSchedule)
+@repeatable(ScheduleRecord, _details)
 async def create_schedule(request: CreateSchedule, context: Context) -> ScheduleDetails:
     def create(desk: TransactionContext) -> ScheduleDetails:
-        schedule = schedules.create_schedule(desk, request.name, request.project, request.settings)
+        schedule = schedules.create_schedule(desk, request.name, request.project, request.settings, id_=request.id)
         planner.plan(desk, expire=False)
         return _details(desk, schedule)
 
-    return await context.controller.request(create)
+    return await context.controller.request(context.with_free_ids(create))
 
 
 @handles(SetSchedule)

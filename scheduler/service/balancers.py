@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from sqlalchemy import Connection
 
@@ -21,9 +21,10 @@ from scheduler.drivers.hypervisor import Unreachable
 from scheduler.lifecycle.networking import balancers, keeper, router_kinds
 from scheduler.lifecycle.networking.balancer_parts import Editor, with_settings
 from scheduler.lifecycle.networking.fabric import cluster_fabric, fabric_status, host_count
+from scheduler.lifecycle.new_records import add_record
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import Pools
-from scheduler.networks import host_limits, ports, quotas
+from scheduler.networks import host_limits, ports
 from scheduler.networks.balancers import rules
 from scheduler.networks.balancers.configuration import Configuration, read_configuration, read_configurations
 from scheduler.networks.balancers.status import COUNTERS, Operating, Provisioning, operating_states
@@ -32,7 +33,14 @@ from scheduler.networks.balancers.wanted import (
 )
 from scheduler.networks.errors import Unenforceable
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord, ListenerRecord
+from scheduler.records.balancers import (
+    BalancerRecord,
+    ListenerRecord,
+    MemberPoolRecord,
+    MemberRecord,
+    MonitorRecord,
+    Part,
+)
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
 from scheduler.records.types import HostRecord
 from scheduler.requests.answers.networks import BalancerDetails
@@ -57,6 +65,7 @@ from scheduler.requests.balancers import (
     UpdateMonitor,
 )
 from scheduler.requests.base import InProject
+from scheduler.service.repeats import each_id, id_of, part_of, repeatable
 from scheduler.service.routers import HOST_PROBLEM
 from scheduler.service.service import Context, handles
 
@@ -134,8 +143,7 @@ async def _change(context: Context, work: Callable[[TransactionContext], tuple[B
         return work(transaction)
 
     record, answer = await context.request(locked)
-    with suppress(Unreachable):  # a client would take an error for "not created", and try again
-        await keeper.apply_for(context.controller.tools, [record.id])
+    await _applied(context, record)
     return answer
 
 
@@ -150,7 +158,16 @@ async def _edit(context: Context, request: InProject[T], edit: Callable[[Editor]
     return await _change(context, work)
 
 
+async def _applied(context: Context, record: BalancerRecord | Part) -> None:
+    with suppress(Unreachable):  # a client would take an error for "not created", and try again
+        await keeper.apply_for(context.controller.tools, [getattr(record, "balancer_id", record.id)])
+
+
+_PART: Final = part_of(BalancerRecord, "balancer_id")
+
+
 @handles(CreateBalancer)
+@repeatable(BalancerRecord, wait=_applied)
 async def create_balancer(request: CreateBalancer, context: Context) -> BalancerRecord:
     provider = request.provider or rules.PROVIDERS[0]
     rules.check_choice("provider", provider, rules.PROVIDERS)
@@ -163,13 +180,12 @@ async def create_balancer(request: CreateBalancer, context: Context) -> Balancer
         network = balancers.network_of(connection, request.vip, request.project)
         if not request.vip.port:
             context.check_addresses(connection, network.id, request.project, request.vip.address)
-        record = with_settings(balancers.draft(transaction, request.project, network, request.vip), request.settings)
-        record = balancers.named(
-            connection, replace(record, provider=provider), request.name, any_name=request.any_name
+        record = with_settings(
+            balancers.draft(transaction, request.project, network, request.vip, id_=request.id), request.settings
         )
-        store.add(connection, record)
-        quotas.check(connection, request.project, "load_balancers")
-        host_limits.check(connection, request.project, "load_balancers")
+        record = add_record(
+            transaction, replace(record, name=request.name, provider=provider), any_name=request.any_name
+        )
         host_limits.check_leases(connection, hosts)
         if request.security_groups:
             balancers.set_groups(connection, record, request.security_groups)
@@ -212,8 +228,9 @@ async def delete_balancer(request: DeleteBalancer, context: Context) -> Balancer
 
 
 @handles(AddListener)
+@repeatable(ListenerRecord, id_of, find=_PART, wait=_applied)
 async def add_listener(request: AddListener, context: Context) -> str:
-    return await _edit(context, request, lambda editor: editor.add_listener(request.wanted))
+    return await _edit(context, request, lambda editor: editor.add_listener(request.wanted, id_=request.id))
 
 
 @handles(UpdateListener)
@@ -237,10 +254,11 @@ async def remove_listener(request: RemoveListener, context: Context) -> str:
 
 
 @handles(AddMemberPool)
+@repeatable(MemberPoolRecord, id_of, find=_PART, wait=_applied)
 async def add_member_pool(request: AddMemberPool, context: Context) -> str:
     def add(editor: Editor) -> str:
         return editor.add_pool(
-            request.wanted, editor.find(ListenerRecord, request.listener) if request.listener else None
+            request.wanted, editor.find(ListenerRecord, request.listener) if request.listener else None, id_=request.id
         )
 
     return await _edit(context, request, add)
@@ -259,13 +277,14 @@ async def remove_member_pool(request: RemoveMemberPool, context: Context) -> str
 
 
 @handles(AddMonitor)
+@repeatable(MonitorRecord, id_of, find=_PART, wait=_applied)
 async def add_monitor(request: AddMonitor, context: Context) -> str:
     def add(editor: Editor) -> str:
         pool = editor.pool(request.member_pool)
         if request.replaces:
             with suppress(store.NoSuchRecord):
                 editor.remove(editor.monitor(pool))
-        return editor.add_monitor(pool, request.wanted)
+        return editor.add_monitor(pool, request.wanted, id_=request.id)
 
     return await _edit(context, request, add)
 
@@ -288,9 +307,12 @@ async def remove_monitor(request: RemoveMonitor, context: Context) -> str:
 
 
 @handles(AddMembers)
+@repeatable(MemberRecord, id_of, find=_PART, wait=_applied, several=each_id)
 async def add_members(request: AddMembers, context: Context) -> tuple[str, ...]:
     return await _edit(
-        context, request, lambda editor: editor.add_members(editor.pool(request.member_pool), request.members)
+        context,
+        request,
+        lambda editor: editor.add_members(editor.pool(request.member_pool), request.members, ids=request.ids),
     )
 
 

@@ -11,8 +11,8 @@ from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.errors import RequestError
-from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.lifecycle.new_records import add_record
+from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.networks import ports
 from scheduler.networks.balancers.certificates import BadCertificate, parse_apart
 from scheduler.networks.balancers.configuration import read_configurations
@@ -20,10 +20,9 @@ from scheduler.records import store
 from scheduler.records.balancers import CertificateRecord
 from scheduler.requests.answers.networks import CertificateDetails
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
-CERTIFICATES_MAX: Final = 1000
-"""For one project."""
 _PARSING: Final = trio.Lock()
 """One file is read at a time, so that many uploads can't fill the machine with processes."""
 _TURNS: Final[WeakValueDictionary[str, trio.Lock]] = WeakValueDictionary()
@@ -41,6 +40,7 @@ def _details(connection: Connection, records: list[CertificateRecord], **where: 
 
 
 @handles(CreateCertificate)
+@repeatable(CertificateRecord)
 async def create_certificate(request: CreateCertificate, context: Context) -> CertificateRecord:
     try:
         async with _TURNS.setdefault(request.project, trio.Lock()), _PARSING:
@@ -49,29 +49,20 @@ async def create_certificate(request: CreateCertificate, context: Context) -> Ce
         raise RequestError(str(error)) from None
 
     def create(transaction: TransactionContext) -> CertificateRecord:
-        connection, key = transaction.connection, transaction.new_id()
-        ports.lock(connection)
         if bundle.expires_s < transaction.now_s:
             raise RequestError(f"the certificate expired on {datetime.fromtimestamp(bundle.expires_s, UTC):%F}")
-        if store.count_of(connection, CertificateRecord, project=request.project) >= CERTIFICATES_MAX:
-            raise InUse(f"project {request.project} has {CERTIFICATES_MAX} certificates; delete the expired ones")
-        names = (
-            names_for(connection, CertificateRecord, key, request.name, project=request.project)
-            if request.any_name
-            else {"name": check_name("certificate", request.name)}
-        )
         record = CertificateRecord(
-            id=key,
-            project=check_name("project", request.project),
+            id=request.id,
+            name=request.name,
+            project=request.project,
             domains=bundle.domains,
             issuer=bundle.issuer,
             fingerprint=bundle.fingerprint,
             expires_s=bundle.expires_s,
             created_s=transaction.now_s,
-            **names,
         )
-        store.add(connection, record)
-        context.secrets.seal_certificate(connection, key, bundle.pem)
+        record = add_record(transaction, record, any_name=request.any_name)
+        context.secrets.seal_certificate(transaction.connection, record.id, bundle.pem)
         return record
 
     return await context.request(create)

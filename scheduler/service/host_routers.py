@@ -9,7 +9,7 @@ from scheduler.lifecycle.networking import host_routers, hosts, port_forwarding
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.networks import ports
 from scheduler.records import store
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, RouterRecord
+from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord, PortRecord, RouterRecord
 from scheduler.requests.answers.networks import RouterWork
 from scheduler.requests.routers import (
     AddPortForwarding,
@@ -19,6 +19,7 @@ from scheduler.requests.routers import (
     RemoveRouterPort,
 )
 from scheduler.service.networks import card_task, pluggable_server, require_fit
+from scheduler.service.repeats import id_of, part_of, repeatable
 from scheduler.service.routers import change_floating, change_on_hosts, require_reach
 from scheduler.service.service import Context, handles
 
@@ -80,9 +81,16 @@ async def change_routes(request: ChangeRoutes, context: Context) -> RouterWork:
     return await change_on_hosts(context, change)
 
 
+async def _forwarded(context: Context, record: PortForwardingRecord) -> None:
+    await change_floating(context, record.floating_id, record.project, lambda *_: None)
+
+
 @handles(AddPortForwarding)
+@repeatable(
+    PortForwardingRecord, id_of, find=part_of(FloatingIpRecord, "floating_id"), wait=_forwarded, unless="forwarding"
+)
 async def add_port_forwarding(request: AddPortForwarding, context: Context) -> str:
-    forwarding_id = request.forwarding or context.controller.tools.new_id()
+    forwarding_id = request.forwarding or request.id or context.controller.tools.new_id()
 
     def add(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
         connection = transaction.connection

@@ -28,13 +28,21 @@ from scheduler.requests.images import (
     RegisterImage,
     ShowImage,
 )
+from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 
 
 @handles(CreateFlavor)
 async def create_flavor(request: CreateFlavor, context: Context) -> FlavorRecord:
-    return await context.controller.request(
-        lambda transaction: volume_operations.create_flavor(
+    def create(transaction: TransactionContext) -> FlavorRecord:
+        store.lock_name(transaction.connection, "flavors")  # their ids are no UUIDs, so `repeatable` does not fit
+        if (
+            request.exist_ok
+            and request.id.isprintable()
+            and (known := store.find(transaction.connection, FlavorRecord, request.id))
+        ):
+            return known
+        return volume_operations.create_flavor(
             transaction,
             request.name,
             request.memory_mib,
@@ -46,7 +54,8 @@ async def create_flavor(request: CreateFlavor, context: Context) -> FlavorRecord
             description=request.description,
             private=request.private,
         )
-    )
+
+    return await context.controller.request(create)
 
 
 @handles(ListFlavors)
@@ -90,6 +99,7 @@ def own_image(context: Context, connection: Connection, name: str, project: str)
 
 
 @handles(RegisterImage)
+@repeatable(ImageRecord)
 async def register_image(request: RegisterImage, context: Context) -> ImageRecord:
     check_labels(request.properties)
     if not 0 <= request.min_ram_mib <= IMAGE_RAM_MIB_MAX:
@@ -106,12 +116,13 @@ async def register_image(request: RegisterImage, context: Context) -> ImageRecor
             request.checksum,
             request.firmware,
             request.template,
+            id_=request.id,
         )
         further: dict[str, Any] = {"properties": request.properties, "min_ram_mib": request.min_ram_mib}
         store.change(transaction.connection, ImageRecord, image.id, **further)
         return replace(image, **further)
 
-    return await context.controller.request(work)
+    return await context.request(work)
 
 
 @handles(ListImages)
@@ -156,7 +167,19 @@ async def delete_image(request: DeleteImage, context: Context) -> ImageRecord:
     return image
 
 
+def _captured(
+    connection: Connection, kind: type[ImageRecord], request: CaptureImage, chosen: str
+) -> ImageRecord | None:
+    where = {"project": "", "visibility": Visibility.PUBLIC} if request.public else {"project": request.project}
+    return next(iter(store.all_of(connection, kind, id=chosen, **where)), None)
+
+
 @handles(CaptureImage)
+@repeatable(
+    ImageRecord,
+    lambda transaction, image: ImageWork(image, task_id_of(transaction, "", "capture", image=image.id)),
+    find=_captured,
+)
 async def capture_image(request: CaptureImage, context: Context) -> ImageWork:
     context.require("server", request.server, request.project)
     if request.public:
@@ -177,9 +200,10 @@ async def capture_image(request: CaptureImage, context: Context) -> ImageWork:
             request.format,
             object_name,
             private=not request.public,
+            id_=request.id,
         )
         properties = {**image.properties, **request.properties}
         store.change(transaction.connection, ImageRecord, image.id, properties=properties)
         return ImageWork(replace(image, properties=properties), task.id)
 
-    return await context.controller.request(work)
+    return await context.controller.request(context.with_free_ids(work))

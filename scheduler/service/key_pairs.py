@@ -5,14 +5,17 @@ from __future__ import annotations
 from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.first_boot import certificates, keys
+from scheduler.lifecycle.new_records import add_record
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
 from scheduler.records.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
 
 @handles(CreateKeyPair)
+@repeatable(KeyPairRecord)
 async def create_key_pair(request: CreateKeyPair, context: Context) -> KeyPairRecord:
     check_name("key pair", request.name)
     check_name("project", request.project)
@@ -23,7 +26,7 @@ async def create_key_pair(request: CreateKeyPair, context: Context) -> KeyPairRe
     def work(transaction: TransactionContext) -> KeyPairRecord:
         text = request.public_key if request.verbatim and request.public_key.split() == key.line.split() else key.line
         pair = KeyPairRecord(
-            transaction.new_id(),
+            request.id,
             request.name,
             request.project,
             text,
@@ -32,10 +35,9 @@ async def create_key_pair(request: CreateKeyPair, context: Context) -> KeyPairRe
             certificate=request.public_key if request.x509 else "",
             creator=context.caller.user,
         )
-        store.add(transaction.connection, pair)
-        return pair
+        return add_record(transaction, pair)
 
-    return await context.controller.request(work)
+    return await context.request(work)
 
 
 @handles(ListKeyPairs)

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import keeper, security_groups
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.records.networks import PortRecord, RuleRecord, SecurityGroupRecord
+from scheduler.records.networks import NetworkRecord, PortRecord, RuleRecord, SecurityGroupRecord, SubnetRecord
 from scheduler.requests.answers.networks import NetworkDetails, SubnetDetails
 from scheduler.requests.base import Request
 from scheduler.requests.network_batches import (
@@ -22,9 +22,16 @@ from scheduler.requests.network_batches import (
     CreateSecurityGroups,
     CreateSubnets,
 )
-from scheduler.service.networks import prepare_network, prepare_project_network, record_subnet
+from scheduler.service.networks import (
+    created_network,
+    created_subnet,
+    prepare_network,
+    prepare_project_network,
+    record_subnet,
+)
 from scheduler.service.ports import record_port
-from scheduler.service.security_groups import record_security_group
+from scheduler.service.repeats import Chosen, applied, each_id, repeatable
+from scheduler.service.security_groups import RULE_ENFORCED, RULE_OF_GROUP, record_security_group
 from scheduler.service.service import Context, handles
 
 T = TypeVar("T")
@@ -46,7 +53,13 @@ async def _together(context: Context, steps: Sequence[Callable[[TransactionConte
     return await context.request(lambda transaction: tuple(step(transaction) for step in steps))
 
 
+def _ids(batch: Any) -> Chosen:
+    items = (*batch.provided, *batch.allocated) if isinstance(batch, CreateNetworks) else batch.wanted
+    return [pair for item in items for pair in each_id(item)]
+
+
 @handles(CreateNetworks)
+@repeatable(NetworkRecord, created_network, several=_ids)
 async def create_networks(request: CreateNetworks, context: Context) -> tuple[NetworkDetails, ...]:
     _admit(context, [*request.provided, *request.allocated])
     provided = [await prepare_network(each, context) for each in request.provided]
@@ -55,6 +68,7 @@ async def create_networks(request: CreateNetworks, context: Context) -> tuple[Ne
 
 
 @handles(CreateSubnets)
+@repeatable(SubnetRecord, created_subnet, wait=applied(), several=_ids)
 async def create_subnets(request: CreateSubnets, context: Context) -> tuple[SubnetDetails, ...]:
     _admit(context, request.wanted)
     made = await _together(context, [partial(record_subnet, each) for each in request.wanted])
@@ -63,6 +77,7 @@ async def create_subnets(request: CreateSubnets, context: Context) -> tuple[Subn
 
 
 @handles(CreatePorts)
+@repeatable(PortRecord, several=_ids)
 async def create_ports(request: CreatePorts, context: Context) -> tuple[PortRecord, ...]:
     _admit(context, request.wanted)
     if sum(len(each.addresses) for each in request.wanted) > BATCH_ADDRESSES_MAX:
@@ -71,16 +86,19 @@ async def create_ports(request: CreatePorts, context: Context) -> tuple[PortReco
 
 
 @handles(CreateSecurityGroups)
+@repeatable(SecurityGroupRecord, several=_ids)
 async def create_security_groups(request: CreateSecurityGroups, context: Context) -> tuple[SecurityGroupRecord, ...]:
     _admit(context, request.wanted)
     return await _together(context, [partial(record_security_group, each) for each in request.wanted])
 
 
 @handles(AddRulesToGroups)
+@repeatable(RuleRecord, find=RULE_OF_GROUP, wait=RULE_ENFORCED, several=_ids)
 async def add_rules_to_groups(request: AddRulesToGroups, context: Context) -> tuple[RuleRecord, ...]:
     def add(transaction: TransactionContext) -> tuple[tuple[RuleRecord, ...], set[str]]:
         added = (
-            security_groups.add_rules(transaction, each.name, each.project, each.wanted) for each in request.wanted
+            security_groups.add_rules(transaction, each.name, each.project, each.wanted, ids=each.ids)
+            for each in request.wanted
         )
         rules = tuple(rule for each in added for rule in each)
         groups = {rule.group_id for rule in rules}

@@ -1,14 +1,16 @@
-"""Quotas of networking: what can be asked for. The kinds are those of `scheduler.networks.quotas`."""
+"""Shows and sets the counted quotas. The requests are named after networks, which had the first of them."""
 
 from __future__ import annotations
 
 from sqlalchemy import Connection
 
+from scheduler import quotas
 from scheduler.errors import RequestError
 from scheduler.lifecycle.operations import TransactionContext, check_name
-from scheduler.networks import ports, quotas
+from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.networks import NetworkQuotaRecord
+from scheduler.records.quota_table import COUNTED
 from scheduler.requests.answers.projects import NetworkQuota
 from scheduler.requests.projects import ListNetworkQuotas, SetNetworkQuota, ShowNetworkQuota
 from scheduler.service.service import Context, handles
@@ -16,7 +18,7 @@ from scheduler.service.service import Context, handles
 
 def _quota(connection: Connection, project: str) -> NetworkQuota:
     limits = quotas.limits_of(connection, check_name("project", project))
-    return NetworkQuota(limits, {kind: quotas.count(connection, project, kind) for kind in quotas.KINDS})
+    return NetworkQuota(limits, {kind: quotas.count(connection, project, kind) for kind in COUNTED})
 
 
 @handles(ShowNetworkQuota)
@@ -38,8 +40,8 @@ async def set_network_quota(request: SetNetworkQuota, context: Context) -> Netwo
         ports.lock(transaction.connection)
         before = _quota(transaction.connection, request.project)
         for kind, limit in request.limits.items():
-            if kind not in quotas.KINDS or limit < -1:
-                raise RequestError(f"a quota is a number of {', '.join(quotas.KINDS)}, or -1 for none")
+            if kind not in COUNTED or limit < -1:
+                raise RequestError(f"a quota is a number of {', '.join(COUNTED)}, or -1 for none")
             if request.check_use and 0 <= limit < before.used[kind]:
                 raise RequestError(f"project {request.project} has {before.used[kind]} {kind}, more than {limit}")
         limits = {kind: limit for kind, limit in {**before.limits, **request.limits}.items() if limit >= 0}

@@ -11,7 +11,7 @@ from typing import TypeVar
 from sqlalchemy import Connection
 
 from ring.messages import short
-from scheduler import references
+from scheduler import quotas, references
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.first_boot.devices import tag_devices
@@ -24,7 +24,7 @@ from scheduler.lifecycle.networking.subnets import NewNetwork
 from scheduler.lifecycle.operations import InUse, TransactionContext, idle_server
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.task_data import CardData, VlanData
-from scheduler.networks import host_limits, nodes, ports, quotas
+from scheduler.networks import nodes, ports
 from scheduler.networks.addresses import free_count, version_of
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.guest_services import read_settings
@@ -57,6 +57,7 @@ from scheduler.requests.networks import (
     UpdateNetwork,
     UpdateSubnet,
 )
+from scheduler.service.repeats import applied, part_of, repeatable, task_id_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 
@@ -95,7 +96,14 @@ def _vlan_task(pools: Pools) -> VlanData:
     return VlanData(pools=tuple(able), notices=notices)
 
 
+def created_network(transaction: TransactionContext, network: NetworkRecord) -> NetworkDetails:
+    """The answer to a repeated request for a network."""
+    task_id = task_id_of(transaction, network.id, "network-create") or None
+    return NetworkDetails(network, _subnets(transaction.connection, network), task_id=task_id)
+
+
 @handles(CreateNetwork)
+@repeatable(NetworkRecord, created_network)
 async def create_network(request: CreateNetwork, context: Context) -> NetworkDetails:
     return await context.request(await prepare_network(request, context))
 
@@ -116,6 +124,7 @@ async def prepare_network(request: CreateNetwork, context: Context) -> Callable[
 
 
 @handles(CreateProjectNetwork)
+@repeatable(NetworkRecord, created_network)
 async def create_project_network(request: CreateProjectNetwork, context: Context) -> NetworkDetails:
     return await context.request(await prepare_project_network(request, context))
 
@@ -145,7 +154,7 @@ async def _prepare(
 ) -> Callable[[TransactionContext], NetworkDetails]:
     """With `vlans`, the tag is chosen from them. Tag and VNI are chosen in the transaction that records them."""
     tools, project = context.controller.tools, request.project
-    network_id = tools.new_id()
+    network_id = request.id or tools.new_id()
 
     def complete(others: list[NetworkRecord]) -> NewNetwork:
         if wanted.overlay:
@@ -174,7 +183,6 @@ async def _prepare(
         network = qos.with_first_policy(connection, network, request.qos_policy)
         network = admin_state.switch_network(connection, network, request.up)
         quotas.check(connection, project, "networks")
-        host_limits.check(connection, project, "networks")
         for other in others:
             if network.vni and other.vni == network.vni:
                 raise InUse(f"network {other.name} of project {other.project} has VNI {other.vni} already")
@@ -322,7 +330,13 @@ async def delete_network(request: DeleteNetwork, context: Context) -> NetworkDet
     return NetworkDetails(network, task_id=task)
 
 
+def created_subnet(transaction: TransactionContext, subnet: SubnetRecord) -> SubnetDetails:
+    """The answer to a repeated request for a subnet."""
+    return _subnet(transaction.connection, store.get(transaction.connection, NetworkRecord, subnet.network_id), subnet)
+
+
 @handles(CreateSubnet)
+@repeatable(SubnetRecord, created_subnet, wait=applied())
 async def create_subnet(request: CreateSubnet, context: Context) -> SubnetDetails:
     return await _change_subnet(context, partial(record_subnet, request))
 
@@ -332,7 +346,7 @@ def record_subnet(request: CreateSubnet, transaction: TransactionContext) -> Sub
     ports.lock(transaction.connection)
     network = references.owned(transaction.connection, NetworkRecord, request.network, request.project)
     name = transaction.new_id() if request.any_name else request.name
-    subnet = subnets.create_subnet(transaction, name, network, request.wanted)
+    subnet = subnets.create_subnet(transaction, name, network, request.wanted, id_=request.id)
     subnet = rename(transaction.connection, subnet, request.name if request.any_name else None)
     subnet = annotate(transaction.connection, subnet, request.notes)
     return _subnet(transaction.connection, network, subnet)
@@ -397,7 +411,13 @@ def _plain_server(transaction: TransactionContext, name: str, project: str) -> S
     return server
 
 
+def _added_nic(transaction: TransactionContext, port: PortRecord) -> CardWork:
+    server = server_details(transaction.connection, store.get(transaction.connection, ServerRecord, port.server_id))
+    return CardWork(server, task_id_of(transaction, port.server_id, "nic-add", mac=port.mac), port.mac)
+
+
 @handles(AddCard)
+@repeatable(PortRecord, _added_nic, find=part_of(ServerRecord, "server_id"), unless="card.port")
 async def add_card(request: AddCard, context: Context) -> CardWork:
     controller = context.controller
     network = await controller.read(lambda c: ports.network_of(c, request.card, request.project))
@@ -408,7 +428,7 @@ async def add_card(request: AddCard, context: Context) -> CardWork:
         require_fit(server, unfit)
         context.check_addresses(transaction.connection, network.id, request.project, *request.card.addresses)
         [port] = ports.add_cards(
-            transaction.connection, transaction.new_id, server, [request.card], request.security_groups
+            transaction.connection, transaction.new_id, server, [request.card], request.security_groups, id_=request.id
         )
         tag_devices(transaction.connection, server, {port.mac: request.card.tag})
         return card_task(transaction, "nic-add", server, port.mac)

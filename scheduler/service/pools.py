@@ -32,6 +32,7 @@ from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord, VolumeRecord
 from scheduler.requests.answers.pools import Finding, NetworkDetails, PoolDetails, Reconciled
 from scheduler.requests.pools import AddPool, ListPoolNetworks, ListPools, Reconcile, RemovePool, SetPool
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
 PROBE_TIMEOUT_S: Final = 25.0
@@ -39,12 +40,19 @@ BY_CLUSTER_KEY: Final = "cluster-key"
 """`PoolRecord.verify` of a pool of the cluster's own nodes."""
 
 
+async def _linked(context: Context, record: PoolRecord) -> PoolDetails:
+    await context.controller.sync_pools()
+    await context.controller.refresher.look()
+    return PoolDetails.of(record, context.controller.tools.pools.links.get(record.id))
+
+
 @handles(AddPool)
+@repeatable(PoolRecord, wait=_linked)
 async def add_pool(request: AddPool, context: Context) -> PoolDetails:
     controller = context.controller
     name = check_name("pool", request.name)
     record = PoolRecord(
-        controller.tools.new_id(), name, request.url, *_login_and_zone(request), controller.tools.now_s()
+        request.id or controller.tools.new_id(), name, request.url, *_login_and_zone(request), controller.tools.now_s()
     )
     return await connect_and_record(request, context, record)
 
@@ -75,10 +83,8 @@ async def connect_and_record(request: AddPool, context: Context, record: PoolRec
         context.secrets.seal(transaction.connection, record.id, request.password)
         known_hosts.save(transaction.connection, context.secrets, record.id, known)
 
-    await controller.request(work)
-    await controller.sync_pools()
-    await controller.refresher.look()
-    return PoolDetails.of(record, controller.tools.pools.links.get(record.id))
+    await context.request(work)
+    return await _linked(context, record)
 
 
 def _no_login(url: str) -> RequestError:

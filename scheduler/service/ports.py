@@ -34,6 +34,7 @@ from scheduler.records.networks import (
 from scheduler.records.types import ServerRecord
 from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePort
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
 
@@ -90,6 +91,7 @@ async def list_ports(request: ListPorts, context: Context) -> tuple[PortDetails,
 
 
 @handles(CreatePort)
+@repeatable(PortRecord)
 async def create_port(request: CreatePort, context: Context) -> PortRecord:
     return await context.request(partial(record_port, request, context))
 
@@ -104,7 +106,9 @@ def record_port(request: CreatePort, context: Context, transaction: TransactionC
     names = request.security_groups
     if names is None:
         names = () if request.protected is False else ports.default_groups(network)
-    port = ports.add_standalone_port(connection, transaction.new_id(), request.project, network, (), request.mac)
+    port = ports.add_standalone_port(
+        connection, transaction.new_id(), request.project, network, (), request.mac, id_=request.id
+    )
     port = changed(connection, port, member_mac=bool(request.mac) and not context.is_operator)
     context.check_addresses(connection, network.id, request.project, *(each.address for each in request.addresses))
     ports.assign(connection, network, port.id, request.addresses)

@@ -15,14 +15,16 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from ring.messages import short
+from scheduler import quotas
 from scheduler.drivers.limits import DISK_BYTES_MAX, check_image_bytes
 from scheduler.errors import ErrorKind, RequestError, SchedulerError, ServiceError
 from scheduler.images import receive
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, ImageSettings, check_labels
-from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_id, check_name
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name
 from scheduler.records import store
 from scheduler.records.types import (
     DEACTIVATED,
@@ -33,14 +35,13 @@ from scheduler.records.types import (
     Transfer,
     Visibility,
 )
-from scheduler.references import check_new_image_id
 from scheduler.requests.answers.images import ImageFile
 from scheduler.requests.images import ActivateImage, DownloadImage, QueueImage, UpdateImage, UploadImage
 from scheduler.service.images import own_image, visible_image
+from scheduler.service.repeats import own_record, repeatable
 from scheduler.service.service import Context, handles
 
-IMAGES_MAX: Final = 1000
-"""Of one project."""
+__getattr__ = renamed_in(__name__)
 MEMORY_MIB_MAX: Final = IMAGE_RAM_MIB_MAX
 
 
@@ -76,28 +77,25 @@ def _takes_a_file(image: ImageRecord) -> bool:
     return image.state is ImageState.QUEUED and image.transfer in (Transfer.NONE, Transfer.SAVING)
 
 
-@handles(QueueImage)
-async def queue_image(request: QueueImage, context: Context) -> ImageRecord:
-    pools = context.inventories()
-    if request.id and len(pools) < len(context.controller.tools.pools.links):
-        message = "a pool has not answered yet, so a chosen id can't be checked; leave it out, or try again later"
-        raise ServiceError(ErrorKind.UNAVAILABLE, message)
+def _queued(connection: Connection, kind: type[ImageRecord], request: QueueImage, chosen: str) -> ImageRecord | None:
+    return own_record(connection, kind, request, chosen) if request.exist_ok else None
 
+
+@handles(QueueImage)
+@repeatable(ImageRecord, find=_queued)
+async def queue_image(request: QueueImage, context: Context) -> ImageRecord:
     def create(transaction: TransactionContext) -> ImageRecord:
-        image_id = check_id(request.id) if request.id else transaction.new_id()
-        if request.id:
-            check_new_image_id(transaction.connection, image_id, request.project, pools)
-        if store.count_of(transaction.connection, ImageRecord, project=request.project) >= IMAGES_MAX:
-            raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
+        quotas.check(transaction.connection, check_name("project", request.project), "images", added=0)
+        image_id = request.id or transaction.new_id()
         blank = ImageRecord(image_id, "", ImageState.QUEUED, "", 0, 0, "", "", transaction.now_s)
-        blank = replace(blank, project=check_name("project", request.project), visibility=Visibility.PRIVATE)
+        blank = replace(blank, project=request.project, visibility=Visibility.PRIVATE)
         image = replace(
             blank, **_checked(context, transaction.connection, blank, replace(request.settings, name=request.name))
         )
         store.add(transaction.connection, image)
         return image
 
-    return await context.controller.request(create)
+    return await context.request(create)
 
 
 @handles(UpdateImage)

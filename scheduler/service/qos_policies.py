@@ -33,6 +33,7 @@ from scheduler.requests.qos_policies import (
     UpdateBandwidthLimit,
     UpdateQosPolicy,
 )
+from scheduler.service.repeats import applied, part_of, repeatable
 from scheduler.service.service import Context, handles
 
 A = TypeVar("A")
@@ -78,12 +79,17 @@ async def list_qos_policies(request: ListQosPolicies, context: Context) -> tuple
     return await context.controller.read(read)
 
 
-def _add_limit(transaction: TransactionContext, policy: QosPolicyRecord, limit: Limit) -> BandwidthLimitRecord:
-    record = BandwidthLimitRecord(transaction.new_id(), policy.id, limit.direction, limit.rate_kbps, limit.burst_kbit)
+def _add_limit(
+    transaction: TransactionContext, policy: QosPolicyRecord, limit: Limit, *, id_: str = ""
+) -> BandwidthLimitRecord:
+    record = BandwidthLimitRecord(
+        id_ or transaction.new_id(), policy.id, limit.direction, limit.rate_kbps, limit.burst_kbit
+    )
     return qos.put_limit(transaction.connection, record)
 
 
 @handles(CreateQosPolicy)
+@repeatable(QosPolicyRecord, lambda transaction, policy: _details(transaction.connection, policy))
 async def create_qos_policy(request: CreateQosPolicy, context: Context) -> QosPolicyDetails:
     context.require_operator("create QoS policies")
 
@@ -94,7 +100,7 @@ async def create_qos_policy(request: CreateQosPolicy, context: Context) -> QosPo
         name = check_text("name", request.name) if request.any_name else check_name("QoS policy", request.name)
         if not request.any_name and store.count_of(connection, QosPolicyRecord, name=name, project=project):
             raise store.NameTaken(f"there is a QoS policy {name!r} already")
-        policy = QosPolicyRecord(transaction.new_id(), name, project, request.shared, request.is_default)
+        policy = QosPolicyRecord(request.id or transaction.new_id(), name, project, request.shared, request.is_default)
         store.add(connection, policy)
         qos.check_policy(connection, policy)
         for limit in request.limits:
@@ -131,8 +137,15 @@ async def delete_qos_policy(request: DeleteQosPolicy, context: Context) -> QosPo
 
 
 @handles(AddBandwidthLimit)
+@repeatable(
+    BandwidthLimitRecord,
+    find=part_of(QosPolicyRecord, "policy_id"),
+    wait=applied(lambda connection, limit: qos.limited_servers(connection, limit.policy_id)),
+)
 async def add_bandwidth_limit(request: AddBandwidthLimit, context: Context) -> BandwidthLimitRecord:
-    return await _change(context, request, lambda transaction, policy: _add_limit(transaction, policy, request.limit))
+    return await _change(
+        context, request, lambda transaction, policy: _add_limit(transaction, policy, request.limit, id_=request.id)
+    )
 
 
 def _limit_of(connection: Connection, policy: QosPolicyRecord, limit_id: str) -> BandwidthLimitRecord:

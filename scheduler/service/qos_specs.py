@@ -12,6 +12,7 @@ from scheduler.records import store
 from scheduler.records.volume_limits import QosSpecRecord, TypeLimitsRecord
 from scheduler.records.volume_types import VolumeTypeRecord
 from scheduler.requests.storage import AssociateQosSpec, DeleteQosSpec, DisassociateQosSpec, ListQosSpecs, SetQosSpec
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 from scheduler.service.volume_types import change_types, store_limits
 
@@ -19,6 +20,7 @@ CONSUMERS: Final = ("front-end", "both")
 
 
 @handles(SetQosSpec)
+@repeatable(QosSpecRecord, unless="existing")
 async def set_qos_spec(request: SetQosSpec, context: Context) -> QosSpecRecord:
     if request.consumer not in (None, *CONSUMERS):
         raise RequestError(f"hosts enforce the limits, so the consumer is {' or '.join(CONSUMERS)}")
@@ -31,7 +33,7 @@ async def set_qos_spec(request: SetQosSpec, context: Context) -> QosSpecRecord:
         if request.existing:
             spec_id = store.named(connection, QosSpecRecord, request.name, lock=True).id
         else:
-            spec_id = desk.new_id()
+            spec_id = request.id or desk.new_id()
             store.add(connection, QosSpecRecord(spec_id, check_name("QoS spec", request.name)))
         if changes:
             store.change(connection, QosSpecRecord, spec_id, **changes)

@@ -30,7 +30,7 @@ from scheduler.networks import host_limits, ports, router_config
 from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord, RouterRecord
+from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord, PortRecord, RouterRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState
 from scheduler.references import find_image
 from scheduler.requests.answers.networks import (
@@ -57,6 +57,7 @@ from scheduler.requests.routers import (
     UpdateRouter,
 )
 from scheduler.service.networks import card_task, pluggable_server, require_fit
+from scheduler.service.repeats import applied, part_of, placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details, with_silence
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
@@ -167,7 +168,16 @@ def _set_snat(context: Context, connection: Connection, router: RouterRecord, sn
     changed(connection, router, snat=snat)
 
 
+async def _started(context: Context, router: RouterRecord) -> None:
+    await (keeper.apply_for(context.controller.tools, {router.id}) if router.on_hosts else placed(context, router))
+
+
 @handles(CreateRouter)
+@repeatable(
+    RouterRecord,
+    lambda transaction, router: RouterWork(router, task_id_of(transaction, router.id, "build") or None),
+    wait=_started,
+)
 async def create_router(request: CreateRouter, context: Context) -> RouterWork:
     pools, on_hosts = context.controller.tools.pools, request.on_hosts
     named, likely = await context.controller.read(partial(_networks, request))
@@ -197,7 +207,7 @@ def _create_on_hosts(
     request: CreateRouter, context: Context, host_count: int, transaction: TransactionContext
 ) -> RouterRecord:
     connection = transaction.connection
-    router = host_routers.create(transaction, request.name, request.project, any_name=request.any_name)
+    router = host_routers.create(transaction, request.name, request.project, any_name=request.any_name, id_=request.id)
     host_limits.check_leases(connection, host_count)
     if request.external:
         address = ports.WantedAddress(request.external_subnet_id, request.address)
@@ -223,6 +233,7 @@ async def _create_as_vm(request: CreateRouter, context: Context) -> RouterWork:
         any_name=request.any_name,
         first_boot=first_boot,
         no_network=True,
+        id=request.id,
     )
 
     def create(transaction: TransactionContext) -> tuple[RouterRecord, int]:
@@ -351,7 +362,15 @@ async def show_router(request: ShowRouter, context: Context) -> RouterDetails:
     return found
 
 
+def _added_subnet(transaction: TransactionContext, port: PortRecord) -> RouterWork:
+    router = store.get(transaction.connection, RouterRecord, port.server_id)
+    return RouterWork(router, task_id_of(transaction, router.id, "nic-add", mac=port.mac) or None)
+
+
 @handles(AddRouterSubnet)
+@repeatable(
+    PortRecord, _added_subnet, find=part_of(RouterRecord, "server_id"), wait=applied(lambda _, port: {port.server_id})
+)
 async def add_router_subnet(request: AddRouterSubnet, context: Context) -> RouterWork:
     found = await find_router(context, request.name, request.project)
     network = await context.controller.read(lambda c: _network_of(c, request.subnet, request.project))
@@ -359,7 +378,7 @@ async def add_router_subnet(request: AddRouterSubnet, context: Context) -> Route
 
     def add_on_hosts(transaction: TransactionContext) -> RouterRecord:
         router = references.owned(transaction.connection, RouterRecord, found.id, request.project)
-        host_routers.add_subnet(transaction, router, request.subnet)
+        host_routers.add_subnet(transaction, router, request.subnet, id_=request.id)
         return router
 
     if found.on_hosts:
@@ -370,7 +389,7 @@ async def add_router_subnet(request: AddRouterSubnet, context: Context) -> Route
         router = references.owned(transaction.connection, RouterRecord, found.id, request.project)
         server = pluggable_server(transaction, router.id, request.project)
         require_fit(server, unfit)
-        port = routers.add_subnet(transaction, server, request.subnet)
+        port = routers.add_subnet(transaction, server, request.subnet, id_=request.id)
         return RouterWork(router, card_task(transaction, "nic-add", server, port.mac).task_id)
 
     return await context.request(add)
@@ -474,11 +493,12 @@ async def change_floating(
 
 
 @handles(CreateFloatingIp)
+@repeatable(FloatingIpRecord, wait=applied(lambda _, floating: {floating.router_id}))
 async def create_floating_ip(request: CreateFloatingIp, context: Context) -> FloatingIpRecord:
     def create(transaction: TransactionContext) -> FloatingIpRecord:
         connection, address = transaction.connection, ports.WantedAddress(request.subnet_id, request.name)
         context.check_addresses(connection, request.network, request.project, request.name)
-        floating = routers.create_floating(transaction, request.network, request.project, address)
+        floating = routers.create_floating(transaction, request.network, request.project, address, id_=request.id)
         if request.port:
             routers.attach_to_port(transaction, floating, request.port, request.fixed_address)
         return annotate(connection, store.get(connection, FloatingIpRecord, floating.id), request.notes)

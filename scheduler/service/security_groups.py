@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -28,6 +29,7 @@ from scheduler.requests.security_groups import (
     ShowSecurityGroup,
     UpdateSecurityGroup,
 )
+from scheduler.service.repeats import applied, each_id, part_of, repeatable
 from scheduler.service.service import Context, handles
 
 
@@ -67,6 +69,7 @@ async def _change_rules(
 
 
 @handles(CreateSecurityGroup)
+@repeatable(SecurityGroupRecord)
 async def create_security_group(request: CreateSecurityGroup, context: Context) -> SecurityGroupRecord:
     return await context.request(partial(record_security_group, request))
 
@@ -75,11 +78,11 @@ def record_security_group(request: CreateSecurityGroup, transaction: Transaction
     """The part that belongs in a transaction."""
     xcp_limits.check_stateful(transaction.connection, request.stateful)
     if not request.any_name:
-        group = security_groups.create_group(transaction, request.name, request.project)
+        group = security_groups.create_group(transaction, request.name, request.project, id_=request.id)
     elif request.name == ports.DEFAULT_GROUP:
         raise store.NameTaken("every project has its default security group already")
     else:
-        group = security_groups.create_group(transaction, transaction.new_id(), request.project)
+        group = security_groups.create_group(transaction, transaction.new_id(), request.project, id_=request.id)
         group = security_groups.rename(transaction.connection, group, request.name)
     return annotate(transaction.connection, group, request.notes)
 
@@ -144,18 +147,28 @@ async def delete_security_group(request: DeleteSecurityGroup, context: Context) 
     return await context.request(delete)
 
 
+RULE_OF_GROUP: Final = part_of(SecurityGroupRecord, "group_id")
+RULE_ENFORCED: Final = applied(lambda connection, rule: security_groups.servers_in(connection, rule.group_id))
+
+
+def _added_rule(transaction: TransactionContext, rule: RuleRecord) -> RuleDetails:
+    return _rule(transaction.connection, rule, stateful=xcp_limits.pool_kinds(transaction.connection).is_libvirt_only)
+
+
 @handles(AddRule)
+@repeatable(RuleRecord, _added_rule, find=RULE_OF_GROUP, wait=RULE_ENFORCED)
 async def add_rule(request: AddRule, context: Context) -> RuleDetails:
     [rule] = await _change_rules(
-        context, lambda t: [security_groups.add_rule(t, request.name, request.project, request.wanted)]
+        context, lambda t: [security_groups.add_rule(t, request.name, request.project, request.wanted, id_=request.id)]
     )
     return rule
 
 
 @handles(AddRules)
+@repeatable(RuleRecord, find=RULE_OF_GROUP, wait=RULE_ENFORCED, several=each_id)
 async def add_rules(request: AddRules, context: Context) -> tuple[RuleRecord, ...]:
     added = await _change_rules(
-        context, lambda t: security_groups.add_rules(t, request.name, request.project, request.wanted)
+        context, lambda t: security_groups.add_rules(t, request.name, request.project, request.wanted, ids=request.ids)
     )
     return tuple(each.record for each in added)
 

@@ -43,6 +43,7 @@ from scheduler.server_import import devices
 from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES, BadFile, Machine
 from scheduler.server_import.reading import HEAD_BYTES, describe
 from scheduler.service.defaults import with_defaults
+from scheduler.service.repeats import placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import WAIT_S_MAX, await_claim
@@ -79,13 +80,18 @@ async def plan_import(request: PlanImport, context: Context) -> ImportPlan:
 
 
 @handles(BeginImport)
+@repeatable(
+    ServerRecord,
+    lambda transaction, server: ImportBegun(server.id, task_id_of(transaction, server.id, "build"), ()),
+    wait=placed,
+)
 async def begin_import(request: BeginImport, context: Context) -> ImportBegun:
     wanted, machine = request.wanted, request.machine
 
     def begin(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord | None]:
-        if server := import_operations.begun(desk, wanted, machine):
+        if not request.id and (server := import_operations.begun(desk, wanted, machine)):
             return server, tasks.open_task(desk.connection, server.id)
-        server = import_operations.new_server(desk, wanted, machine)
+        server = import_operations.new_server(desk, wanted, machine, id_=request.id)
         build = _record(context, desk, server, wanted, machine)
         return server, desk.submit("build", server.id, server.project, **build)
 

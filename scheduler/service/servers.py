@@ -73,6 +73,7 @@ from scheduler.requests.servers import (
 from scheduler.service.defaults import with_defaults, with_keys
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.host_names import IDS, with_names
+from scheduler.service.repeats import placed, repeatable, snapshot_of, task_id_of
 from scheduler.service.server_details import details_of_servers, machine_type_of, server_details, silence_of, stall_of
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
@@ -123,26 +124,17 @@ async def begin_work(
 # -------------------------------------------------------------------------------------------------------------- creating
 
 
+def built_server(transaction: TransactionContext, server: ServerRecord) -> ServerWork:
+    """The answer to a repeated request for a new server."""
+    return ServerWork(server_details(transaction.connection, server), task_id_of(transaction, server.id, "build"))
+
+
 @handles(CreateServer)
+@repeatable(ServerRecord, built_server, wait=placed)
 async def create_server(request: CreateServer, context: Context) -> ServerWork:
-    wanted, pools = request.wanted, context.inventories()
-
-    def earlier(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord] | None:
-        for known in store.all_of(transaction.connection, ServerRecord, id=wanted.id, project=wanted.project):
-            if begun := creation_operations.first_task(transaction, known.id):
-                return known, begun
-        return None
-
-    def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-        known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
-        return (known and earlier(transaction)) or creation_operations.create_server(transaction, wanted)
-
-    # A repeated request gets its first answer, also if it would be refused by now.
-    found = await context.request(earlier) if operations.check_id(wanted.id) else None
-    if found is None:
-        wanted = await _checked(context, wanted)
-        await _offering(context, wanted)
-    answer = await begin_work(context, lambda transaction: found or create(transaction))
+    wanted = await _checked(context, request.wanted)
+    await _offering(context, wanted)
+    answer = await begin_work(context, lambda transaction: creation_operations.create_server(transaction, wanted))
     await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
     return answer
 
@@ -365,10 +357,19 @@ async def migrate_server(request: MigrateServer, context: Context) -> ServerWork
     return answer
 
 
+def _snapshot_work(transaction: TransactionContext, snapshot: SnapshotRecord) -> ServerWork:
+    server = server_details(transaction.connection, store.get(transaction.connection, ServerRecord, snapshot.server_id))
+    return ServerWork(server, task_id_of(transaction, snapshot.server_id, "snapshot", snapshot=snapshot.id))
+
+
 @handles(SnapshotServer)
+@repeatable(SnapshotRecord, _snapshot_work, find=snapshot_of(ServerRecord, "server_id"))
 async def snapshot_server(request: SnapshotServer, context: Context) -> ServerWork:
     return await begin_work(
-        context, lambda d: snapshot_operations.snapshot_server(d, request.name, request.project, request.snapshot)[:2]
+        context,
+        lambda d: snapshot_operations.snapshot_server(
+            d, request.name, request.project, request.snapshot, id_=request.id
+        )[:2],
     )
 
 
@@ -390,9 +391,10 @@ async def revert_server(request: RevertServer, context: Context) -> ServerWork:
 
 
 @handles(CreateGroup)
+@repeatable(GroupRecord)
 async def create_group(request: CreateGroup, context: Context) -> GroupRecord:
-    return await context.controller.request(
-        lambda d: group_operations.create_group(d, request.name, request.project, request.policy)
+    return await context.request(
+        lambda d: group_operations.create_group(d, request.name, request.project, request.policy, id_=request.id)
     )
 
 

@@ -90,6 +90,8 @@ class Context:
     may: May
     caller: Caller
     action: str
+    check_ids: Callable[[Connection], None] = lambda _: None
+    """Locks and checks the ids that the request has chosen; see `scheduler.service.repeats`."""
 
     async def handle(self, request: Request[A]) -> A:
         """Run the handler of a request's class, or of its nearest base class."""
@@ -103,7 +105,7 @@ class Context:
         """One transaction in the caller's name: tasks record who asked, and locks of servers hold."""
         who = self.caller
         return await self.controller.request(
-            lambda desk: work(
+            lambda desk: self.with_free_ids(work)(
                 replace(
                     desk,
                     user=who.user,
@@ -114,6 +116,15 @@ class Context:
                 )
             )
         )
+
+    def with_free_ids(self, work: Callable[[TransactionContext], A]) -> Callable[[TransactionContext], A]:
+        """`work` after `check_ids`. `request` does this by itself."""
+
+        def checked(transaction: TransactionContext) -> A:
+            self.check_ids(transaction.connection)
+            return work(transaction)
+
+        return checked
 
     def require(self, kind: str, name: str, project: str = "") -> None:
         """Go on only if the caller may do this with that, too. ServiceError."""

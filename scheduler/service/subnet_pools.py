@@ -12,16 +12,18 @@ from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.networks import SubnetPoolRecord
 from scheduler.requests.networks import CreateSubnetPool, DeleteSubnetPool, ListSubnetPools, UpdateSubnetPool
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
 
 @handles(CreateSubnetPool)
+@repeatable(SubnetPoolRecord)
 async def create_subnet_pool(request: CreateSubnetPool, context: Context) -> SubnetPoolRecord:
     if request.shared or request.wanted.is_default:
         context.require_operator("create a shared or default subnet pool")
 
     def create(transaction: TransactionContext) -> SubnetPoolRecord:
-        connection, pool_id = transaction.connection, transaction.new_id()
+        connection, pool_id = transaction.connection, request.id or transaction.new_id()
         ports.lock(connection)
         pool = subnet_pools.create(
             connection, pool_id, request.name, request.project, request.wanted, shared=request.shared

@@ -33,6 +33,7 @@ from scheduler.requests.backups import (
     SetVolumeBackup,
     ShowVolumeBackup,
 )
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 from scheduler.service.volumes import volume_details
 
@@ -65,7 +66,13 @@ def _own_name(connection: Connection, wanted: str, project: str) -> str:
     return "" if store.count_of(connection, BackupRecord, project=project, name=wanted) else wanted
 
 
+def _backed_up(transaction: TransactionContext, backup: BackupRecord) -> VolumeBackup | None:
+    notes = store.find(transaction.connection, BackupNotesRecord, backup.id)
+    return VolumeBackup(backup, notes) if notes else None
+
+
 @handles(BackUpVolume)
+@repeatable(BackupRecord, _backed_up)
 async def back_up_volume(request: BackUpVolume, context: Context) -> VolumeBackup:
     operations.backup_store(context.controller.tools)
     return await context.request(partial(_create, request))
@@ -81,7 +88,9 @@ def _create(request: BackUpVolume, desk: TransactionContext) -> VolumeBackup:
     if request.incremental and not earlier:
         raise RequestError(f"volume {volume.name} has no backup that an incremental one could build on")
     name = _own_name(connection, request.notes.name or "", request.project)
-    backup, _ = operations.create_backup(desk, volume, name=name, full=not request.incremental, snapshot=snapshot)
+    backup, _ = operations.create_backup(
+        desk, volume, name=name, full=not request.incremental, snapshot=snapshot, id_=request.id
+    )
     notes = BackupNotesRecord(
         backup.id,
         "",

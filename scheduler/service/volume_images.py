@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from ring.messages import short
+from scheduler import quotas
 from scheduler.drivers.limits import check_image_bytes
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.images import export, qemu
@@ -18,7 +19,8 @@ from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, Visibility, VolumeRecord, VolumeState
 from scheduler.requests.answers.images import ImageWork
 from scheduler.requests.images import UploadVolume
-from scheduler.service.project_images import IMAGES_MAX, used_image_bytes
+from scheduler.service.project_images import used_image_bytes
+from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 
 _BLANK: Final = ImageRecord("", "", ImageState.SAVING, "", 0, 0, "", "", 0.0)
@@ -33,6 +35,10 @@ _NOT_INHERITED: Final = frozenset(
 
 
 @handles(UploadVolume)
+@repeatable(
+    ImageRecord,
+    lambda transaction, image: ImageWork(image, task_id_of(transaction, "", "volume-upload", image=image.id)),
+)
 async def upload_volume(request: UploadVolume, context: Context) -> ImageWork:
     if request.visibility is Visibility.PUBLIC:
         context.require_operator("make an image public")
@@ -58,8 +64,7 @@ async def upload_volume(request: UploadVolume, context: Context) -> ImageWork:
 def _room_bytes(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord, bytes_max: int) -> int:
     """What the project has left for images."""
     room_bytes = bytes_max - used_image_bytes(desk.connection, request.project)
-    if store.count_of(desk.connection, ImageRecord, project=request.project) >= IMAGES_MAX:
-        raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
+    quotas.check(desk.connection, request.project, "images", added=0)
     if room_bytes < (volume.size_bytes if request.format == "raw" else 1):
         message = f"the images of a project may take {bytes_max / (1 << 30):g} GiB, and this one does not fit"
         raise ServiceError(ErrorKind.QUOTA, f"{message}; delete another")
@@ -67,7 +72,7 @@ def _room_bytes(request: UploadVolume, desk: TransactionContext, volume: VolumeR
 
 
 def _image(request: UploadVolume, desk: TransactionContext, volume: VolumeRecord) -> ImageRecord:
-    image_id, shown = desk.new_id(), f"image-{desk.new_id()}"
+    image_id, shown = request.id or desk.new_id(), f"image-{desk.new_id()}"
     is_direct = request.format in export.DIRECT_FORMATS
     properties = {key: value for key, value in volume.image_metadata.items() if key not in _NOT_INHERITED}
     check_labels(properties)

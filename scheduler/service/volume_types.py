@@ -21,6 +21,7 @@ from scheduler.records.volume_limits import TypeLimitsRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 from scheduler.requests.answers.storage import StorageDetails, VolumeTypeDetails
 from scheduler.requests.storage import DeleteVolumeType, ListStorage, ListVolumeTypes, SetVolumeType
+from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
 T = TypeVar("T")
@@ -44,7 +45,7 @@ def _details(connection: Connection, record: VolumeTypeRecord) -> VolumeTypeDeta
 
 async def change_types(context: Context, write: Callable[[TransactionContext], T]) -> T:
     """Carry out a change of types or their limits, and tell placement."""
-    answer = await context.controller.request(write)
+    answer = await context.controller.request(context.with_free_ids(write))
     await context.controller.refresher.settle()
     return answer
 
@@ -80,6 +81,7 @@ def _check_enforced(context: Context, connection: Connection, kind: VolumeTypeRe
 
 
 @handles(SetVolumeType)
+@repeatable(VolumeTypeRecord, lambda transaction, record: _details(transaction.connection, record), unless="existing")
 async def set_volume_type(request: SetVolumeType, context: Context) -> VolumeTypeDetails:
     check_disk_limits(request.iops or 0, request.bytes_per_s or 0)
     srs = tuple(sr.sr_id for sr in context.controller.chooser.srs()) if request.everywhere else request.srs
@@ -96,7 +98,8 @@ async def set_volume_type(request: SetVolumeType, context: Context) -> VolumeTyp
         sr_ids = tuple(sorted({store.named(connection, SrRecord, name).id for name in srs}))
         if not request.existing:
             store.add(
-                connection, VolumeTypeRecord(desk.new_id(), check_name("volume type", request.name), sr_ids, tags)
+                connection,
+                VolumeTypeRecord(request.id or desk.new_id(), check_name("volume type", request.name), sr_ids, tags),
             )
         known = _details(connection, store.named(connection, VolumeTypeRecord, request.name, lock=True))
         if not only_limits:

@@ -14,7 +14,7 @@ from scheduler.disk_ids import cached_image
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.errors import RequestError
-from scheduler.lifecycle import creation_operations, operations, takeover_operations, tasks, volume_operations
+from scheduler.lifecycle import takeover_operations, tasks, volume_operations
 from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwritable, restorable
 from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS, image_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata
@@ -44,6 +44,7 @@ from scheduler.requests.volumes import (
     UnreserveVolume,
 )
 from scheduler.service.disk_safety import SafetyView
+from scheduler.service.repeats import placed, repeatable, snapshot_of, task_id_of
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -96,14 +97,17 @@ async def _begin(context: Context, work: Callable[[TransactionContext], tuple[Vo
     return await context.request(carry_out)
 
 
-@handles(CreateVolume)
-async def create_volume(request: CreateVolume, context: Context) -> VolumeWork:
-    chosen, pools = operations.check_id(request.id), context.inventories()
+def created_volume(transaction: TransactionContext, volume: VolumeRecord) -> VolumeWork:
+    """The answer to a repeated request for a new volume."""
+    return VolumeWork(
+        volume_details(transaction.connection, volume), task_id_of(transaction, volume.id, "volume-create")
+    )
 
+
+@handles(CreateVolume)
+@repeatable(VolumeRecord, created_volume, wait=placed)
+async def create_volume(request: CreateVolume, context: Context) -> VolumeWork:
     def create(transaction: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
-        known = references.repeated(transaction.connection, VolumeRecord, chosen, request.project, pools)
-        if known is not None and (begun := creation_operations.first_task(transaction, known.id)):
-            return known, begun
         saved = (
             restorable(transaction.connection, request.backup, request.project, request.size_bytes)
             if request.backup
@@ -271,11 +275,19 @@ async def move_volume(request: MoveVolume, context: Context) -> VolumeWork:
     return answer
 
 
+def _snapshot_work(transaction: TransactionContext, snapshot: SnapshotRecord) -> VolumeWork:
+    volume = volume_details(transaction.connection, store.get(transaction.connection, VolumeRecord, snapshot.volume_id))
+    return VolumeWork(volume, task_id_of(transaction, snapshot.volume_id, "volume-snapshot", snapshot=snapshot.id))
+
+
 @handles(SnapshotVolume)
+@repeatable(SnapshotRecord, _snapshot_work, find=snapshot_of(VolumeRecord, "volume_id"))
 async def snapshot_volume(request: SnapshotVolume, context: Context) -> VolumeWork:
     return await _begin(
         context,
-        lambda d: volume_operations.snapshot_volume(d, request.name, request.project, request.snapshot, request.notes),
+        lambda d: volume_operations.snapshot_volume(
+            d, request.name, request.project, request.snapshot, request.notes, id_=request.id
+        ),
     )
 
 

@@ -9,11 +9,11 @@ import pytest
 from sqlalchemy import Engine
 
 from scheduler import quotas
-from scheduler.errors import QuotaExceeded, SchedulerError
+from scheduler.errors import ErrorKind, QuotaExceeded, SchedulerError
 from scheduler.records import store
 from scheduler.records.networks import NetworkQuotaRecord, SecurityGroupRecord
 from scheduler.records.quota_table import COUNTED
-from scheduler.service.errors import ErrorKind, explain
+from scheduler.service.errors import explain
 from tests.scheduler.records.conftest import engine as engine
 
 

@@ -91,18 +91,12 @@ def _allocate(
     return ports.allocate(connection, network, port.id, versions=[min(versions)])[0]
 
 
-def named(connection: Connection, record: BalancerRecord, name: str, *, any_name: bool) -> BalancerRecord:
-    """With `any_name`, as in `scheduler.lifecycle.display_names`. RequestError."""
-    if not any_name:
-        return replace(record, name=check_name("load balancer", name))
-    return replace(record, **names_for(connection, BalancerRecord, record.id, name, project=record.project))
-
-
 def update(transaction: TransactionContext, record: BalancerRecord, settings: Settings) -> BalancerRecord:
     """RequestError."""
     record = replace(with_settings(record, replace(settings, new_name=None)), updated_s=transaction.now_s)
     if settings.new_name is not None:
-        record = named(transaction.connection, record, settings.new_name, any_name=True)
+        names = names_for(transaction.connection, BalancerRecord, record.id, settings.new_name, project=record.project)
+        record = replace(record, **names)
     store.change(transaction.connection, BalancerRecord, record.id, **asdict(record))
     return record
 

@@ -36,7 +36,7 @@ REFERENCES = {
     "group": "group",
     "keypair": "key_pairs",
     "project": "project default_of SetTemplate.add SetTemplate.remove ImageSettings.owner",
-    "id": "id",
+    "id": "id ids",
 }
 """By kind: the names of the fields that refer to it. `Class.field` comes before a bare name."""
 PLAIN = """
