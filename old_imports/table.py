@@ -305,6 +305,11 @@ MOVED = {
     "storage_node.work": "storage_node.device.upkeep.work",
 }
 
+
+def _now_in(module: str, names: str) -> dict[str, str]:
+    return {name: f"{module}.{name}" for name in names.split()}
+
+
 RENAMED = {
     "scheduler.service.service": {"InProject": "scheduler.requests.base.InProject"},
     "proxy.http.client_socket": {"Wire": "proxy.http.client_socket.ClientSocket"},
@@ -366,7 +371,23 @@ RENAMED = {
         name: f"ringstead.api.identity.assignments.{name}"
         for name in ("check_held", "held", "list_assignments", "list_held", "set_held")
     },
-    "ringstead.commands.cloud.client": {"PATIENCE_S": "ringstead.commands.cloud.client.CONNECT_TIMEOUT_S"},
+    "ringstead.commands.cloud.client": {
+        "F": "ringstead.commands.options.F",
+        "PATIENCE_S": "ringstead.commands.cloud.client.CONNECT_TIMEOUT_S",
+        "REFUSALS_MAX": "ringstead.commands.cloud.following.REFUSALS_MAX",
+        "finish": "ringstead.commands.cloud.session.finish",
+        "size_text": "ringstead.settings.sizes.short_size_text",
+        **_now_in("ringstead.commands.cloud.options", "cloud_command project_option storage_option wait_option"),
+        **_now_in("ringstead.commands.cloud.printing", "say short show_list show_pairs state_text table"),
+        **_now_in("ringstead.commands.sizes", "LIMIT SIZE BinarySize"),
+    },
+    "ringstead.commands.cloud.servers": _now_in(
+        "ringstead.commands.cloud.server_groups", "group_create group_delete group_list"
+    ),
+    "ringstead.commands.cloud.volumes": {
+        **_now_in("ringstead.commands.cloud.flavors", "flavor flavor_create flavor_delete flavor_list"),
+        **_now_in("ringstead.commands.cloud.images", "image image_create image_delete image_list image_show"),
+    },
     "ringstead.commands.cloud.first_boot": {"with_first_boot": "old_imports.members.commands.with_first_boot"},
     "ringstead.commands.cloud.pools": {
         "PASSWORD_BYTES_MAX": "ringstead.commands.cloud.logins.PASSWORD_BYTES_MAX",

@@ -27,7 +27,7 @@ KINDS: Final = (
         name="flavor",
         owner=Owner.CLOUD,
         listing=Listing("ListFlavors", "flavors", by_project=False),
-        command=Command("flavor", "ringstead.commands.cloud.volumes", SERVERS, "Server sizes: vCPUs, memory and disk."),
+        command=Command("flavor", "ringstead.commands.cloud.flavors", SERVERS, "Server sizes: vCPUs, memory and disk."),
     ),
     Kind(
         "server group",
@@ -52,7 +52,7 @@ KINDS: Final = (
         quota=Quota("images", 1000),
         listing=Listing("ListImages", "images"),
         command=Command(
-            "image", "ringstead.commands.cloud.volumes", SERVERS, "Disk images and ISOs that servers boot from."
+            "image", "ringstead.commands.cloud.images", SERVERS, "Disk images and ISOs that servers boot from."
         ),
     ),
     Kind(
@@ -144,7 +144,7 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         listing=Listing("ListKeyPairs", "keypairs"),
         command=Command(
-            "keypair", "ringstead.commands.cloud.first_boot", SERVERS, "SSH keys for logging in to servers."
+            "keypair", "ringstead.commands.cloud.key_pairs", SERVERS, "SSH keys for logging in to servers."
         ),
     ),
     Kind(
@@ -188,7 +188,7 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         quota=Quota("subnets", 2000, only_on_libvirt=True),
         listing=Listing("ListSubnets", "subnets"),
-        command=Command("subnet", "ringstead.commands.cloud.networks", NETWORKS, "Blocks of addresses on networks."),
+        command=Command("subnet", "ringstead.commands.cloud.subnets", NETWORKS, "Blocks of addresses on networks."),
     ),
     Kind(
         "subnet pool",
@@ -251,7 +251,7 @@ KINDS: Final = (
         listing=Listing("ListFloatingIps", "floating_ips", field="address"),
         command=Command(
             "floating-ip",
-            "ringstead.commands.cloud.routers",
+            "ringstead.commands.cloud.floating_ips",
             NETWORKS,
             "External addresses that routers forward to servers.",
         ),

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import click
 
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    finish,
-    owner_option,
-    wait_option,
-)
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.session import Session, task_command
+from scheduler.requests.pools import ListPools
+from scheduler.requests.servers import AdoptServer, AdoptVm, DisownServer, ListServers
 
 
 @click.command()
@@ -28,12 +24,8 @@ from ringstead.commands.cloud.client import (
     help="An address that the guest has.  [those that it reports]",
 )
 @click.option("--security-group", "security_groups", multiple=True, metavar="NAME", help="Put it into this group.")
-@owner_option
-@wait_option
-@cloud_command
-def adopt(
-    where: str, vm: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool, **more: Any
-) -> None:
+@task_command
+def adopt(session: Session, where: str, vm: str, project: str, **more: Any) -> None:
     """Manage an existing VM as a server.
 
     VM is a UUID or name in POOL. It keeps its disks and networks, and is not restarted.
@@ -41,25 +33,19 @@ def adopt(
     With a server's name in the place of POOL, that server switches to VM, such as a copy that another tool has restored.
     `ringstead reconcile` lists what is in the pools.
     """
-    from scheduler.requests.servers import AdoptServer, AdoptVm
-
-    controller = Controller(data, config)
-    if any(more.values()) or _means_pool(controller, where, project):
+    if any(more.values()) or _means_pool(session, where, project):
         more["name"] = more["name"] or ""
-        answer = controller.send(AdoptVm(project=project, pool=where, vm=vm, **more))
-        wait = True  # it is quick, and its notices matter
+        answer = session.send(AdoptVm(project=project, pool=where, vm=vm, **more))
+        session.wait = True  # it is quick, and its notices matter
     else:
-        answer = controller.send(AdoptServer(where, project, vm))
-        if not as_json and answer["server"]["state"] == "building":
+        answer = session.send(AdoptServer(where, project, vm))
+        if not session.as_json and answer["server"]["state"] == "building":
             click.echo(f"note: no pool is called {where}, so that is the new server's name", err=True)
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
+    session.finish(answer, "server")
 
 
 def _means_pool(controller: Controller, where: str, project: str) -> bool:
     """Which of the command's two forms is meant. A server comes before a pool of its name."""
-    from scheduler.requests.pools import ListPools
-    from scheduler.requests.servers import ListServers
-
     if not any(where in (pool["name"], pool["id"]) for pool in controller.send(ListPools())["pools"]):
         return False
     return all(server["name"] != where for server in controller.send(ListServers(project))["servers"])
@@ -68,14 +54,9 @@ def _means_pool(controller: Controller, where: str, project: str) -> bool:
 @click.command()
 @click.argument("name")
 @click.option("--release-addresses", is_flag=True, help="Free its addresses, although the guest may still use them.")
-@owner_option
-@wait_option
-@cloud_command
-def disown(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+@task_command
+def disown(session: Session, **wanted: Any) -> None:
     """Stop managing a server and its volumes. The VM keeps running, and nothing is deleted."""
-    from scheduler.requests.servers import DisownServer
-
-    controller = Controller(data, config)
-    answer = controller.send(DisownServer(**wanted))
+    answer = session.send(DisownServer(**wanted))
     gone = {"server": {**answer["server"], "state": "disowned"}}
-    finish(controller, answer, "server", wait=wait, as_json=as_json, again=lambda: gone)
+    session.finish(answer, "server", again=lambda: gone)

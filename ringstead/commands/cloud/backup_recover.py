@@ -16,9 +16,13 @@ import click
 
 from ring.messages import short
 from ringstead.commands.cloud.backup_replicate import fields_of, print_backups, surveyed, with_replicas
-from ringstead.commands.cloud.client import CONTROLLER, Controller, Progress, cloud_command
+from ringstead.commands.cloud.client import CONTROLLER, Controller
+from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.options import cloud_command
 from ringstead.commands.cluster.bucket_replicate import printable
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from scheduler.requests.backups import RecoverBackup
+from scheduler.requests.tasks import WaitForTask
 
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
@@ -140,13 +144,11 @@ class _Recovery:
         return self._rows
 
     def _begin(self, found: Found) -> None:
-        from scheduler.requests.backups import RecoverBackup
-
         if found.record is None or found.problem or self._dry_run:
             self._end(found, found.state, found.problem)
             return
         try:
-            work = self._controller.call(RecoverBackup(found.record, self._place))
+            work = self._controller.send(RecoverBackup(found.record, self._place), typed=True)
         except ClusterDown:
             raise
         except RingsteadError as error:
@@ -161,9 +163,7 @@ class _Recovery:
     def _poll(self) -> None:
         """Ask for each task, and show the oldest."""
         for position, (task_id, found) in enumerate(list(self._running)):
-            task = self._controller.send_fields("WaitForTask", task_id=task_id, within_s=0 if position else POLL_S)[
-                "task"
-            ]
+            task = self._controller.send(WaitForTask(task_id=task_id, within_s=0 if position else POLL_S))["task"]
             if task["state"] != "open":
                 self._running.remove((task_id, found))
                 problem = (task["error"] or "its task has failed") if task["state"] == "failed" else ""

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from ringstead.commands.cloud.client import Progress, cloud_command, given, show_list
+from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.options import cloud_command, given
+from ringstead.commands.cloud.printing import show_list
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.cluster.bucket_compare import compare_link
 from ringstead.commands.cluster.bucket_replicate import chosen_link, printable, rate_of, set_link, show, stop_link

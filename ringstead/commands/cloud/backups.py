@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import re
 import uuid
 from collections.abc import Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -14,29 +12,38 @@ import click
 from ring.messages import short
 from ringstead.commands.cloud.backup_recover import recover
 from ringstead.commands.cloud.backup_replicate import compare, replicate
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    filled,
-    finish,
-    given,
-    owner_option,
-    project_option,
-    say,
-    show_list,
-    show_pairs,
-    wait_option,
-)
+from ringstead.commands.cloud.options import combined, filled, given, project_option
+from ringstead.commands.cloud.printing import show_list
+from ringstead.commands.cloud.resources import Fields, Pairs, delete_command, list_command, show_command
+from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.when import Duration, duration_text, when_text
 from ringstead.commands.control_backup import backup_cluster
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
+from scheduler.requests.backups import (
+    CreateBackup,
+    CreateSchedule,
+    DeleteBackup,
+    DeleteSchedule,
+    ListBackups,
+    ListSchedules,
+    RestoreIntoServer,
+    RestoreIntoVolume,
+    RestoreNewServer,
+    RestoreNewVolume,
+    ScanBackups,
+    SetSchedule,
+    ShowBackup,
+    ShowProtection,
+    VerifyBackup,
+)
+from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
-    from scheduler.requests.base import Request
 
+_KEEP: Final = ("last", "daily", "weekly", "monthly")
 _RESTORE_OPTIONS: Final = {
     "new_server": {"zone", "network", "stopped"},
     "into_server": set[str](),
@@ -68,6 +75,7 @@ _lock_option = click.option(
 
 @click.group(
     cls=Group,
+    commands=[backup_cluster, replicate, compare, recover],
     sections={
         "Back up and restore": "create list show restore delete schedule",
         "Check": "status verify scan",
@@ -79,84 +87,57 @@ def backup() -> None:
     """Backups of servers, volumes and the cluster's control data."""
 
 
-backup.add_command(backup_cluster)
-backup.add_command(replicate)
-backup.add_command(compare)
-backup.add_command(recover)
-
-
 @backup.command()
 @click.argument("server", required=False)
 @click.option("--volume", metavar="NAME", help="Back up this volume instead of a SERVER.")
 @click.option("--name", metavar="NAME", help="The backup's name.  [its source and the time]")
 @click.option("--full", is_flag=True, help="Read whole disks, not only the changed blocks.")
 @_lock_option
-@owner_option
-@wait_option
-@cloud_command
-def create(name: str | None, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+@task_command
+def create(session: Session, name: str | None, **wanted: Any) -> None:
     """Back up SERVER with its volumes, while it runs."""
-    from scheduler.requests.backups import CreateBackup
-
-    controller = Controller(data, config)
-    answer = controller.send(CreateBackup(name or "", id=str(uuid.uuid4()), **given(**wanted)))
-    finish(controller, answer, "backup", wait=wait, as_json=as_json)
+    session.run(CreateBackup(name or "", id=str(uuid.uuid4()), **given(**wanted)), "backup")
 
 
-@backup.command(name="list")
-@click.argument("source", required=False)
-@project_option
-@cloud_command
-def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
-    """List backups, or those of the server or volume SOURCE."""
-
-    show_list(
-        Controller(data, config).send_fields("ListBackups", **filled(**where))["backups"],
-        {
-            "NAME": "name",
-            "PROJECT": "project",
-            "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
-            "STATE": "state",
-            "CREATED": lambda each: when_text(each["created_s"]),
-            "READ": lambda each: short_size_text(each["read_bytes"]),
-            "ADDED": lambda each: short_size_text(each["stored_bytes"]),
-            "LOCKED UNTIL": lambda each: _when(each["locked_until_s"]),
-        },
-        right=["READ", "ADDED"],
-        as_json=as_json,
-    )
+list_ = list_command(
+    backup,
+    ListBackups,
+    "List backups, or those of the server or volume SOURCE.",
+    {
+        "NAME": "name",
+        "PROJECT": "project",
+        "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
+        "STATE": "state",
+        "CREATED": lambda each: when_text(each["created_s"]),
+        "READ": lambda each: short_size_text(each["read_bytes"]),
+        "ADDED": lambda each: short_size_text(each["stored_bytes"]),
+        "LOCKED UNTIL": lambda each: _when(each["locked_until_s"]),
+    },
+    options=[click.argument("source", required=False), project_option],
+    right=["READ", "ADDED"],
+)
 
 
-@backup.command()
-@click.argument("name")
-@project_option
-@cloud_command
-def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+@show_command(backup, ShowBackup)
+def show(found: Fields) -> Pairs:
     """Show a backup."""
-
-    found = Controller(data, config).send_fields("ShowBackup", **given(**which))["backup"]
-    if as_json:
-        click.echo(json.dumps(found))
-        return
-    show_pairs(
-        [
-            *((field, found[field]) for field in ("id", "name", "project", "state", "fault", "note")),
-            ("of", f"{found['source_kind']} {found['source_name']}"),
-            (
-                "disks",
-                ", ".join(f"{each['name']} ({short_size_text(each['size_bytes'])})" for each in found["contents"]),
-            ),
-            ("read", short_size_text(found["read_bytes"]) + (", changed blocks only" if found["increments"] else "")),
-            ("added", short_size_text(found["stored_bytes"])),
-            ("created", when_text(found["created_s"])),
-            ("verified", _when(found["verified_s"])),
-            (
-                "test restore",
-                f"{_when(found['tested_s'])}: {found['test_fault'] or 'passed'}" if found["tested_s"] else "",
-            ),
-            ("locked until", _when(found["locked_until_s"])),
-        ]
-    )
+    return [
+        *((field, found[field]) for field in ("id", "name", "project", "state", "fault", "note")),
+        ("of", f"{found['source_kind']} {found['source_name']}"),
+        (
+            "disks",
+            ", ".join(f"{each['name']} ({short_size_text(each['size_bytes'])})" for each in found["contents"]),
+        ),
+        ("read", short_size_text(found["read_bytes"]) + (", changed blocks only" if found["increments"] else "")),
+        ("added", short_size_text(found["stored_bytes"])),
+        ("created", when_text(found["created_s"])),
+        ("verified", _when(found["verified_s"])),
+        (
+            "test restore",
+            f"{_when(found['tested_s'])}: {found['test_fault'] or 'passed'}" if found["tested_s"] else "",
+        ),
+        ("locked until", _when(found["locked_until_s"])),
+    ]
 
 
 @backup.command()
@@ -164,11 +145,10 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     "--max-age", "age_s_max", type=Duration(), help="Report a problem if the newest verified backup is older."
 )
 @project_option
-@cloud_command
-def status(age_s_max: int | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def status(session: Session, age_s_max: int | None, project: str | None) -> None:
     """Show the age of each server's newest verified backup. Exits with 1 if there is a problem."""
-
-    rows = Controller(data, config).send_fields("ShowProtection", **filled(project=project))["sources"]
+    rows = session.send(ShowProtection(**filled(project=project)))["sources"]
     for row in rows:
         if age_s_max and not row["problem"] and (row["age_s"] is None or row["age_s"] > age_s_max):
             row["problem"] = f"no verified backup in the last {duration_text(age_s_max)}"
@@ -181,7 +161,7 @@ def status(age_s_max: int | None, project: str | None, data: Path, config: Path 
         "RESTORE TESTED": lambda each: _when(each["tested_s"]),
         "PROBLEM": "problem",
     }
-    show_list(rows, columns, right=["AGE"], as_json=as_json)
+    show_list(rows, columns, right=["AGE"], as_json=session.as_json)
     if any(row["problem"] for row in rows):
         click.get_current_context().exit(1)
 
@@ -193,15 +173,10 @@ def status(age_s_max: int | None, project: str | None, data: Path, config: Path 
     is_flag=True,
     help="Also restore it to temporary disks, compare those, and boot a server without a network.",
 )
-@owner_option
-@wait_option
-@cloud_command
-def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+@task_command
+def verify(session: Session, **wanted: Any) -> None:
     """Check every block of a backup against its checksum."""
-    from scheduler.requests.backups import VerifyBackup
-
-    controller = Controller(data, config)
-    finish(controller, controller.send(VerifyBackup(**wanted)), "backup", wait=wait, as_json=as_json)
+    session.run(VerifyBackup(**wanted), "backup")
 
 
 @backup.command()
@@ -218,10 +193,8 @@ def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @click.option("--stopped", is_flag=True, help="Do not start the new server.")
 @click.option("--near", metavar="SERVER", help="Put the new volume where this server's host can reach it.")
 @click.option("--type", metavar="TYPE", help="Type of the new volume.")
-@owner_option
-@wait_option
-@cloud_command
-def restore(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+@task_command
+def restore(session: Session, **wanted: Any) -> None:
     """Restore a backup to a new or an existing server or volume."""
     targets = [option for option in _RESTORE_OPTIONS if wanted[option] is not None]
     if len(targets) != 1:
@@ -233,18 +206,15 @@ def restore(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted
             raise UsageError(f"--{option} cannot be combined with --{flag}")
     if noun == "volume" and len(wanted["disks"]) > 1:
         raise UsageError("a volume holds one disk: give --disk once")
-    controller = Controller(data, config)
-    answer = controller.send(_restore_request(target, wanted))
+    answer = session.send(_restore_request(target, wanted))
     build = answer[noun]["task"]
-    if wait and build and build["id"] != answer["task"]:
-        controller.follow(build["id"], quiet=as_json)
-    finish(controller, answer, noun, wait=wait, as_json=as_json)
+    if session.wait and build and build["id"] != answer["task"]:
+        session.wait_for(build["id"])
+    session.finish(answer, noun)
 
 
 def _restore_request(target: str, wanted: Mapping[str, Any]) -> Request[Any]:
     """`target` is a key of `_RESTORE_OPTIONS`."""
-    from scheduler.requests.backups import RestoreIntoServer, RestoreIntoVolume, RestoreNewServer, RestoreNewVolume
-
     which = (wanted["name"], wanted["project"], wanted[target])
     options = given(**{option: wanted[option] for option in _RESTORE_OPTIONS[target]})
     disks, disk = wanted["disks"], next(iter(wanted["disks"]), "")
@@ -257,27 +227,20 @@ def _restore_request(target: str, wanted: Mapping[str, Any]) -> Request[Any]:
 
 @backup.command()
 @click.argument("name")
-@owner_option
-@wait_option
-@cloud_command
-def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
+@task_command
+def delete(session: Session, **which: Any) -> None:
     """Delete a backup. No other backup depends on it."""
-    from scheduler.requests.backups import DeleteBackup
-
-    controller = Controller(data, config)
-    answer = controller.send(DeleteBackup(**which))
+    answer = session.send(DeleteBackup(**which))
     gone = {"backup": {**answer["backup"], "state": "deleted"}}
-    finish(controller, answer, "backup", wait=wait, as_json=as_json, again=lambda: gone)
+    session.finish(answer, "backup", again=lambda: gone)
 
 
 @backup.command()
-@cloud_command
-def scan(data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def scan(session: Session) -> None:
     """Find backups that the controller's database has lost. It searches the object store."""
-    from scheduler.requests.backups import ScanBackups
-
-    answer = Controller(data, config).send(ScanBackups())
-    say(answer, f"backups found and recorded: {len(answer['backups'])}", as_json=as_json)
+    answer = session.send(ScanBackups())
+    session.say(answer, f"backups found and recorded: {len(answer['backups'])}")
     if answer["problems"]:
         raise RingsteadError("; ".join(answer["problems"]))
 
@@ -287,29 +250,22 @@ def schedule() -> None:
     """Backups that are made, tested and deleted automatically."""
 
 
-def _schedule_options(function: Any) -> Any:
-    options = (
-        click.argument("name"),
-        click.option("--server", "servers", multiple=True, metavar="NAME", help="This server; may be repeated."),
-        click.option("--volume", "volumes", multiple=True, metavar="NAME", help="This volume; may be repeated."),
-        click.option("--tag", "tags", multiple=True, metavar="TAG", help="Servers with this tag; may be repeated."),
-        click.option("--every", "every_s", type=Duration(), help="How often, such as 6h or 1w.  [1d]"),
-        click.option("--at", "at_s", type=TimeOfDay(), help="Start time, in UTC.  [00:00]"),
-        click.option("--keep-last", type=int, metavar="N", help="Keep the newest N backups.  [7]"),
-        click.option("--keep-daily", type=int, metavar="N", help="Also keep the last one of each of N days."),
-        click.option("--keep-weekly", type=int, metavar="N", help="Also keep the last one of each of N weeks."),
-        click.option("--keep-monthly", type=int, metavar="N", help="Also keep the last one of each of N months."),
-        _lock_option,
-        click.option(
-            "--test-every", "test_every_s", type=Duration(), help="How often to test a restore, or never.  [1w]"
-        ),
-        click.option("--pause/--resume", "paused", default=None, help="A paused schedule makes and deletes nothing."),
-        owner_option,
-        cloud_command,
-    )
-    for option in reversed(options):
-        function = option(function)
-    return function
+_schedule_options = combined(
+    click.argument("name"),
+    click.option("--server", "servers", multiple=True, metavar="NAME", help="This server; may be repeated."),
+    click.option("--volume", "volumes", multiple=True, metavar="NAME", help="This volume; may be repeated."),
+    click.option("--tag", "tags", multiple=True, metavar="TAG", help="Servers with this tag; may be repeated."),
+    click.option("--every", "every_s", type=Duration(), help="How often, such as 6h or 1w.  [1d]"),
+    click.option("--at", "at_s", type=TimeOfDay(), help="Start time, in UTC.  [00:00]"),
+    click.option("--keep-last", type=int, metavar="N", help="Keep the newest N backups.  [7]"),
+    click.option("--keep-daily", type=int, metavar="N", help="Also keep the last one of each of N days."),
+    click.option("--keep-weekly", type=int, metavar="N", help="Also keep the last one of each of N weeks."),
+    click.option("--keep-monthly", type=int, metavar="N", help="Also keep the last one of each of N months."),
+    _lock_option,
+    click.option("--test-every", "test_every_s", type=Duration(), help="How often to test a restore, or never.  [1w]"),
+    click.option("--pause/--resume", "paused", default=None, help="A paused schedule makes and deletes nothing."),
+    owner_command,
+)
 
 
 def _settings(options: dict[str, Any]) -> ScheduleSettings:
@@ -329,55 +285,38 @@ def _summary(found: dict[str, Any]) -> str:
 
 @schedule.command(name="create")
 @_schedule_options
-def schedule_create(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def schedule_create(session: Session, name: str, project: str, **wanted: Any) -> None:
     """Create a schedule. Its first backups begin at once."""
-    from scheduler.requests.backups import CreateSchedule
-
-    answer = Controller(data, config).send(CreateSchedule(name, project, _settings(wanted)))
-    say(answer, _summary(answer["schedule"]), as_json=as_json)
+    answer = session.send(CreateSchedule(name, project, _settings(wanted)))
+    session.say(answer, _summary(answer["schedule"]))
 
 
 @schedule.command(name="set")
 @_schedule_options
-def schedule_set(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def schedule_set(session: Session, name: str, project: str, **wanted: Any) -> None:
     """Change a schedule. --server, --volume and --tag each replace their list; an empty value empties it."""
-    from scheduler.requests.backups import SetSchedule
-
-    answer = Controller(data, config).send(SetSchedule(name, project, _settings(wanted)))
-    say(answer, _summary(answer["schedule"]), as_json=as_json)
+    answer = session.send(SetSchedule(name, project, _settings(wanted)))
+    session.say(answer, _summary(answer["schedule"]))
 
 
-@schedule.command(name="list")
-@project_option
-@cloud_command
-def schedule_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List schedules."""
-
-    rules = ("last", "daily", "weekly", "monthly")
-    show_list(
-        Controller(data, config).send_fields("ListSchedules", **filled(project=project))["schedules"],
-        {
-            "NAME": "name",
-            "PROJECT": "project",
-            "EVERY": lambda each: duration_text(each["every_s"]),
-            "NEXT": lambda each: "paused" if each["paused"] else when_text(each["next_s"]),
-            "KEEPS": lambda each: ", ".join(f"{each[f'keep_{rule}']} {rule}" for rule in rules if each[f"keep_{rule}"]),
-            "LOCK": lambda each: duration_text(each["lock_s"]) if each["lock_s"] else "",
-            "TEST": lambda each: duration_text(each["test_every_s"]) if each["test_every_s"] else "never",
-            "TAGS": lambda each: ", ".join(each["tags"]),
-            "COVERS": lambda each: ", ".join(each["covers"]),
-        },
-        as_json=as_json,
-    )
+schedule_list = list_command(
+    schedule,
+    ListSchedules,
+    "List schedules.",
+    {
+        "NAME": "name",
+        "PROJECT": "project",
+        "EVERY": lambda each: duration_text(each["every_s"]),
+        "NEXT": lambda each: "paused" if each["paused"] else when_text(each["next_s"]),
+        "KEEPS": lambda each: ", ".join(f"{each[f'keep_{rule}']} {rule}" for rule in _KEEP if each[f"keep_{rule}"]),
+        "LOCK": lambda each: duration_text(each["lock_s"]) if each["lock_s"] else "",
+        "TEST": lambda each: duration_text(each["test_every_s"]) if each["test_every_s"] else "never",
+        "TAGS": lambda each: ", ".join(each["tags"]),
+        "COVERS": lambda each: ", ".join(each["covers"]),
+    },
+)
 
 
-@schedule.command(name="delete")
-@click.argument("name")
-@owner_option
-@cloud_command
-def schedule_delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
-    """Delete a schedule. Its backups stay."""
-    from scheduler.requests.backups import DeleteSchedule
-
-    answer = Controller(data, config).send(DeleteSchedule(**which))
-    say(answer, f"backup schedule {which['name']} is deleted; its backups stay", as_json=as_json)
+schedule_delete = delete_command(
+    schedule, DeleteSchedule, "Delete a schedule. Its backups stay.", done="deleted; its backups stay"
+)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.client import show_pairs, table
+from ringstead.commands.cloud.printing import Columns, show_pairs, table
+from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.output import count_text
 from ringstead.settings.sizes import decimal_size_text
 
@@ -25,40 +26,40 @@ def _lower(word: str) -> str:
     return word.lower().replace("_", "-")
 
 
-def _state(details: BalancerDetails) -> str:
-    if details.problem:
-        return "error" if details.provisioning.value == "ERROR" else "pending"
-    state = details.states[details.record.id].value
-    return {"ONLINE": "active", "OFFLINE": "disabled", "ERROR": "no member up"}.get(state, state.lower())
+def _state(problem: str, provisioning: str, operating: str) -> str:
+    if problem:
+        return f"{'error' if provisioning == 'ERROR' else 'pending'} ({problem})"
+    return {"ONLINE": "active", "OFFLINE": "disabled", "ERROR": "no member up"}.get(operating, operating.lower())
 
 
-def _state_with_problem(details: BalancerDetails) -> str:
-    return f"{_state(details)} ({details.problem})" if details.problem else _state(details)
+def _state_of(found: Fields) -> str:
+    return _state(found["problem"], found["provisioning"], found["states"][found["id"]])
 
 
-def summary(details: BalancerDetails) -> str:
+def summary(found: Fields) -> str:
     """One line after a change."""
-    addresses = " and ".join(filter(None, (details.record.address, details.floating)))
-    return f"load balancer {details.record.name} at {addresses}: {_state_with_problem(details)}"
+    addresses = " and ".join(filter(None, (found["address"], found["floating"])))
+    return f"load balancer {found['name']} at {addresses}: {_state_of(found)}"
 
 
-def _ports(details: BalancerDetails) -> str:
-    ports = [f"{each.port}{'/udp' * (each.protocol == 'UDP')}" for each in details.configuration.listeners]
+def _ports(found: Fields) -> str:
+    ports = [f"{each['port']}{'/udp' * (each['protocol'] == 'UDP')}" for each in found["listeners"]]
     return ",".join(ports) if len(ports) <= PORTS_LISTED_MAX else f"{len(ports)} ports"
 
 
-def _members_up(details: BalancerDetails) -> str:
-    states = [details.states[each.id].value for each in details.configuration.members]
+def _members_up(found: Fields) -> str:
+    states = [found["states"][each["id"]] for each in found["members"]]
     return f"{states.count('ONLINE')} of {len(states)} up" if {"ONLINE", "ERROR"} & {*states} else str(len(states))
 
 
-def print_list(listed: Sequence[BalancerDetails]) -> None:
-    """ADDRESS is the floating one, if there is one."""
-    rows = [
-        (b.record.name, b.record.project, b.floating or b.record.address, _ports(b), _members_up(b), _state(b))
-        for b in listed
-    ]
-    table(("NAME", "PROJECT", "ADDRESS", "PORTS", "MEMBERS", "STATE"), rows)
+COLUMNS: Final[Columns] = {
+    "NAME": "name",
+    "PROJECT": "project",
+    "ADDRESS": lambda each: each["floating"] or each["address"],
+    "PORTS": _ports,
+    "MEMBERS": _members_up,
+    "STATE": lambda each: _state_of(each).partition(" (")[0],
+}
 
 
 def print_one(details: BalancerDetails) -> None:
@@ -70,7 +71,7 @@ def print_one(details: BalancerDetails) -> None:
             ("id", record.id),
             ("project", record.project),
             ("description", record.description),
-            ("state", _state_with_problem(details)),
+            ("state", _state(details.problem, details.provisioning.value, details.states[record.id].value)),
             ("address", f"{record.address} in subnet {details.subnet}"),
             ("floating", details.floating),
             ("filter", (details.group_ids and count_text(len(details.group_ids), "security group")) or ""),

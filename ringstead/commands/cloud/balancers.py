@@ -5,30 +5,37 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ringstead.commands.cloud import balancer_text
-from ringstead.commands.cloud.client import (
-    Controller,
-    F,
-    cloud_command,
-    given,
-    owner_option,
-    project_option,
-    say,
-    wait_option,
-)
+from ringstead.commands.cloud.options import combined, project_option, wait_option
+from ringstead.commands.cloud.resources import Fields, list_command, no_footer
+from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
+from scheduler.requests.balancers import (
+    AddListener,
+    AddMembers,
+    AddMonitor,
+    CreateBalancer,
+    DeleteBalancer,
+    ListBalancers,
+    RemoveListener,
+    RemoveMember,
+    RemoveMonitor,
+    ShowBalancer,
+    UpdateBalancer,
+    UpdateListener,
+    UpdateMember,
+    UpdateMemberPool,
+)
+from scheduler.requests.base import InProject
+from scheduler.requests.routers import UpdateFloatingIp
 
 if TYPE_CHECKING:
     from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMonitor, PoolSettings
-    from scheduler.requests.answers.networks import BalancerDetails
-    from scheduler.requests.base import InProject
 
 ACTIVE_S_MAX: Final = 60.0
 POLL_S: Final = 0.5
@@ -49,16 +56,7 @@ def _choice(*words: str) -> click.Choice[str]:
     return click.Choice(words, case_sensitive=False)
 
 
-def _options(*options: Callable[[Any], Any]) -> Callable[[F], F]:
-    def add(function: F) -> F:
-        for option in reversed(options):
-            function = option(function)
-        return function
-
-    return add
-
-
-_listener_options = _options(
+_listener_options = combined(
     click.option(
         "--certificate",
         "certificates",
@@ -76,7 +74,7 @@ _listener_options = _options(
         help="Close connections that are idle this long.  [50]",
     ),
 )
-_pool_options = _options(
+_pool_options = combined(
     click.option(
         "--algorithm",
         type=_choice("round-robin", "least-connections", "source-ip", "source-ip-port"),
@@ -91,7 +89,7 @@ _pool_options = _options(
     ),
     click.option("--cookie", metavar="NAME", help="The application's cookie, for app-cookie."),
 )
-_check_options = _options(
+_check_options = combined(
     click.option(
         "--check",
         metavar="KIND|PATH",
@@ -101,7 +99,7 @@ _check_options = _options(
     click.option("--check-codes", metavar="CODES", help="Healthy HTTP statuses, such as 200,204 or 200-399.  [200]"),
     click.option("--check-host", metavar="NAME", help="The Host header of HTTP checks.  [localhost]"),
 )
-_new_listener_options = _options(
+_new_listener_options = combined(
     click.option("--port", type=int, required=True, help="The port that it listens on."),
     click.option(
         "--protocol",
@@ -123,7 +121,7 @@ _new_listener_options = _options(
 _which_listener = click.option(
     "--listener", metavar="PORT", help="The listener, or the name of a pool.  [the only one]"
 )
-_member_options = _options(
+_member_options = combined(
     click.option("--weight", type=int, help="Its share, 1 to 256. With 0 it gets no new connections.  [1]"),
     click.option("--backup/--no-backup", default=None, help="Use it only while all other members are down."),
 )
@@ -138,7 +136,7 @@ _groups_option = click.option(
     metavar="NAME",
     help="Security group for the balancer's port; may be repeated, or `none`.",
 )
-_common = _options(click.argument("name"), owner_option, cloud_command)
+_common = combined(click.argument("name"), owner_command)
 
 
 def _listener_settings(options: dict[str, Any]) -> ListenerSettings:
@@ -191,40 +189,32 @@ def _new_listener(options: dict[str, Any]) -> NewListener:
     return NewListener(options["port"], protocol, pool, _listener_settings(options))
 
 
-def _show(controller: Controller, name: str, project: str) -> BalancerDetails:
-    from scheduler.requests.balancers import ShowBalancer
-
-    return controller.call(ShowBalancer(name, project))
+def _show(session: Session, name: str, project: str) -> Fields:
+    return _flat(session.send(ShowBalancer(name, project))["answer"])
 
 
-def _as_json(details: BalancerDetails) -> dict[str, Any]:
-    from ringstead.services.controller import wire
-    from scheduler.requests.balancers import ShowBalancer
-
-    encoded = wire.encode_answer(ShowBalancer(""), details)
-    parts = encoded.pop("configuration")
-    return {**parts.pop("record"), **encoded, **parts}
+def _flat(details: Fields) -> Fields:
+    """The record's fields, its state and its parts side by side, as `--json` prints them."""
+    parts = details.pop("configuration")
+    return {**parts.pop("record"), **details, **parts}
 
 
-def _change(request: InProject[Any], options: dict[str, Any]) -> None:
-    """Send a change, and print how the load balancer is afterwards."""
-    from scheduler.requests.routers import UpdateFloatingIp
-
-    controller = Controller(options["data"], options["config"])
-    name = getattr(controller.call(request), "id", request.name)
-    details, deadline_s = _show(controller, name, request.project), time.monotonic() + ACTIVE_S_MAX
-    if address := options.get("floating_ip"):
+def _change(session: Session, request: InProject[Any], address: str | None = None) -> None:
+    """Send a change, and print how the load balancer is afterwards. The floating `address` is pointed at it."""
+    name = getattr(session.send(request, typed=True), "id", request.name)
+    details, deadline_s = _show(session, name, request.project), time.monotonic() + ACTIVE_S_MAX
+    if address:
         try:
-            controller.call(UpdateFloatingIp(address, request.project, details.record.port_id))
+            session.send(UpdateFloatingIp(address, request.project, details["port_id"]))
         except RingsteadError as error:
-            raise type(error)(f"load balancer {details.record.name} is saved without {address}: {error}") from None
-        details = _show(controller, name, request.project)
-    while options.get("wait") and details.problem:
+            raise type(error)(f"load balancer {details['name']} is saved without {address}: {error}") from None
+        details = _show(session, name, request.project)
+    while session.wait and details["problem"]:
         if time.monotonic() > deadline_s:
-            raise RingsteadError(f"load balancer {details.record.name} is saved, but not active: {details.problem}")
+            raise RingsteadError(f"load balancer {details['name']} is saved, but not active: {details['problem']}")
         threading.Event().wait(POLL_S)
-        details = _show(controller, name, request.project)
-    say(_as_json(details), balancer_text.summary(details), as_json=options["as_json"])
+        details = _show(session, name, request.project)
+    session.say(details, balancer_text.summary(details))
 
 
 @click.group(
@@ -248,7 +238,9 @@ def load_balancer() -> None:
 @_groups_option
 @wait_option
 @_common
-def create(name: str, project: str, subnet: str, address: str | None, groups: tuple[str, ...], **options: Any) -> None:
+def create(
+    session: Session, name: str, project: str, subnet: str, address: str | None, groups: tuple[str, ...], **options: Any
+) -> None:
     """Create a load balancer. It gets a listener, members and a health check.
 
     \b
@@ -258,37 +250,35 @@ def create(name: str, project: str, subnet: str, address: str | None, groups: tu
     A member without a port gets the listener's, or 80 behind a certificate.
     """
     from scheduler.networks.balancers.wanted import Vip
-    from scheduler.requests.balancers import CreateBalancer
 
     vip, listeners = Vip(subnet, address=address or ""), (_new_listener(options),)
-    _change(CreateBalancer(name, project, vip, listeners, security_groups=_listed(groups) or ()), options)
+    _change(
+        session,
+        CreateBalancer(name, project, vip, listeners, security_groups=_listed(groups) or ()),
+        options["floating_ip"],
+    )
 
 
-@load_balancer.command(name="list")
-@project_option
-@cloud_command
-def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List load balancers and their health."""
-    from scheduler.requests.balancers import ListBalancers
-
-    listed = Controller(data, config).call(ListBalancers(**given(project=project)))
-    if as_json:
-        click.echo(json.dumps([_as_json(each) for each in listed]))
-    else:
-        balancer_text.print_list(listed)
+list_ = list_command(
+    load_balancer,
+    ListBalancers,
+    "List load balancers and their health.",
+    balancer_text.COLUMNS,
+    convert=lambda found: [_flat(each) for each in found],
+    footer=no_footer,
+)
 
 
 @load_balancer.command()
 @click.argument("name")
 @project_option
-@cloud_command
-def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def show(session: Session, name: str, project: str | None) -> None:
     """Show a load balancer's listeners and members."""
-    details = _show(Controller(data, config), name, project or "")
-    if as_json:
-        click.echo(json.dumps(_as_json(details)))
+    if session.as_json:
+        click.echo(json.dumps(_show(session, name, project or "")))
     else:
-        balancer_text.print_one(details)
+        balancer_text.print_one(session.send(ShowBalancer(name, project or ""), typed=True))
 
 
 @load_balancer.command(name="set")
@@ -298,33 +288,38 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 @_groups_option
 @_common
 def set_(
-    name: str, project: str, new_name: str | None, enabled: bool | None, groups: tuple[str, ...], **options: Any
+    session: Session,
+    name: str,
+    project: str,
+    new_name: str | None,
+    enabled: bool | None,
+    groups: tuple[str, ...],
+    **options: Any,
 ) -> None:
     """Change a load balancer. You can set its name, state, floating address and security groups."""
     from scheduler.networks.balancers.wanted import Settings
-    from scheduler.requests.balancers import UpdateBalancer
 
-    _change(UpdateBalancer(name, project, Settings(new_name=new_name, enabled=enabled), _listed(groups)), options)
+    _change(
+        session,
+        UpdateBalancer(name, project, Settings(new_name=new_name, enabled=enabled), _listed(groups)),
+        options["floating_ip"],
+    )
 
 
 @load_balancer.command()
 @_common
-def delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
+def delete(session: Session, name: str, project: str) -> None:
     """Delete a load balancer with its listeners. Its servers stay."""
-    from scheduler.requests.balancers import DeleteBalancer
-
-    record = Controller(data, config).call(DeleteBalancer(name, project))
-    say({"id": record.id, "name": record.name}, f"load balancer {record.name} is deleted", as_json=as_json)
+    record = session.send(DeleteBalancer(name, project), typed=True)
+    session.say({"id": record.id, "name": record.name}, f"load balancer {record.name} is deleted")
 
 
 @load_balancer.command(name="add-listener")
 @_new_listener_options
 @_common
-def add_listener(name: str, project: str, **options: Any) -> None:
+def add_listener(session: Session, name: str, project: str, **options: Any) -> None:
     """Listen on another port, with members of its own."""
-    from scheduler.requests.balancers import AddListener
-
-    _change(AddListener(name, project, _new_listener(options)), options)
+    _change(session, AddListener(name, project, _new_listener(options)))
 
 
 @load_balancer.command(name="set-listener")
@@ -332,48 +327,40 @@ def add_listener(name: str, project: str, **options: Any) -> None:
 @_enable_option
 @_common
 @click.argument("port")
-def set_listener(name: str, project: str, port: str, **options: Any) -> None:
+def set_listener(session: Session, name: str, project: str, port: str, **options: Any) -> None:
     """Change a listener's certificates, clients or limits. PORT may be 53/udp."""
-    from scheduler.requests.balancers import UpdateListener
-
-    _change(UpdateListener(name, project, port, _listener_settings(options)), options)
+    _change(session, UpdateListener(name, project, port, _listener_settings(options)))
 
 
 @load_balancer.command(name="remove-listener")
 @_common
 @click.argument("port")
-def remove_listener(name: str, project: str, port: str, **options: Any) -> None:
+def remove_listener(session: Session, name: str, project: str, port: str) -> None:
     """Remove a listener. Its members are removed too, unless another listener has them."""
-    from scheduler.requests.balancers import RemoveListener
-
-    _change(RemoveListener(name, project, port, with_pool=True), options)
+    _change(session, RemoveListener(name, project, port, with_pool=True))
 
 
 @load_balancer.command(name="set-pool")
 @_which_listener
 @_pool_options
 @_common
-def set_pool(name: str, project: str, listener: str | None, **options: Any) -> None:
+def set_pool(session: Session, name: str, project: str, listener: str | None, **options: Any) -> None:
     """Change how a listener chooses among its members."""
-    from scheduler.requests.balancers import UpdateMemberPool
-
-    _change(UpdateMemberPool(name, project, listener or "", _pool_settings(options)), options)
+    _change(session, UpdateMemberPool(name, project, listener or "", _pool_settings(options)))
 
 
 @load_balancer.command(name="set-check")
 @_which_listener
 @_check_options
 @_common
-def set_check(name: str, project: str, listener: str | None, **options: Any) -> None:
+def set_check(session: Session, name: str, project: str, listener: str | None, **options: Any) -> None:
     """Replace or remove the health check of a listener's members."""
-    from scheduler.requests.balancers import AddMonitor, RemoveMonitor
-
     if not options["check"]:
         raise UsageError("name the new health check with --check")
     monitor, pool = _monitor(options), listener or ""
     _change(
+        session,
         AddMonitor(name, project, pool, monitor, replaces=True) if monitor else RemoveMonitor(name, project, pool),
-        options,
     )
 
 
@@ -382,14 +369,15 @@ def set_check(name: str, project: str, listener: str | None, **options: Any) -> 
 @_member_options
 @_common
 @click.argument("members", nargs=-1, required=True, metavar="SERVER[:PORT]...")
-def add_member(name: str, project: str, members: tuple[str, ...], listener: str | None, **options: Any) -> None:
+def add_member(
+    session: Session, name: str, project: str, members: tuple[str, ...], listener: str | None, **options: Any
+) -> None:
     """Add servers or addresses as members. Without a port, they use the port of the other members."""
     from scheduler.networks.balancers.wanted import MemberSettings, NewMember
-    from scheduler.requests.balancers import AddMembers
 
     settings = MemberSettings(weight=options["weight"], backup=options["backup"])
     wanted = tuple(NewMember.parse(each, settings) for each in members)
-    _change(AddMembers(name, project, wanted, listener or ""), options)
+    _change(session, AddMembers(name, project, wanted, listener or ""))
 
 
 @load_balancer.command(name="set-member")
@@ -398,21 +386,18 @@ def add_member(name: str, project: str, members: tuple[str, ...], listener: str 
 @_enable_option
 @_common
 @click.argument("member")
-def set_member(name: str, project: str, member: str, listener: str | None, **options: Any) -> None:
+def set_member(session: Session, name: str, project: str, member: str, listener: str | None, **options: Any) -> None:
     """Change a member, which is named as `show` lists it."""
     from scheduler.networks.balancers.wanted import MemberSettings
-    from scheduler.requests.balancers import UpdateMember
 
     settings = MemberSettings(weight=options["weight"], backup=options["backup"], enabled=options["enabled"])
-    _change(UpdateMember(name, project, member, listener or "", settings), options)
+    _change(session, UpdateMember(name, project, member, listener or "", settings))
 
 
 @load_balancer.command(name="remove-member")
 @_which_listener
 @_common
 @click.argument("member")
-def remove_member(name: str, project: str, member: str, listener: str | None, **options: Any) -> None:
+def remove_member(session: Session, name: str, project: str, member: str, listener: str | None) -> None:
     """Remove a member, which is named as `show` lists it."""
-    from scheduler.requests.balancers import RemoveMember
-
-    _change(RemoveMember(name, project, member, listener or ""), options)
+    _change(session, RemoveMember(name, project, member, listener or ""))

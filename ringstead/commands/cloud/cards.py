@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, finish, owner_option, wait_option
+from ringstead.commands.cloud.session import Session, task_command
 from ringstead.commands.groups import Group
 from ringstead.settings.sizes import short_size_text
+from scheduler.requests.networks import AddCard, RemoveCard
+from scheduler.requests.servers import ShowServer
 
 if TYPE_CHECKING:
     from scheduler.networks.ports import NewCard
@@ -109,18 +110,12 @@ def nic() -> None:
 @click.argument("name", metavar="SERVER")
 @click.argument("network", metavar="NETWORK[=ADDRESS]")
 @security_group_option
-@owner_option
-@wait_option
-@cloud_command
-def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+@task_command
+def add(session: Session, network: str, **wanted: Any) -> None:
     """Add a NIC. Configure its address in the guest afterwards."""
-    from scheduler.requests.networks import AddCard
-    from scheduler.requests.servers import ShowServer
-
-    controller = Controller(data, config)
-    answer = controller.send(AddCard(card=new_card(parse_card(network)), **wanted))
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
-    for card in () if as_json else controller.send(ShowServer(answer["server"]["id"]))["server"]["cards"]:
+    answer = session.send(AddCard(card=new_card(parse_card(network)), **wanted))
+    session.finish(answer, "server")
+    for card in () if session.as_json else session.send(ShowServer(answer["server"]["id"]))["server"]["cards"]:
         if card["mac"] == answer["mac"]:
             click.echo(f"NIC {_card_text(card, runs=False)}; configure it in the guest")
 
@@ -128,12 +123,7 @@ def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool
 @nic.command()
 @click.argument("name", metavar="SERVER")
 @click.argument("card", metavar="NIC")
-@owner_option
-@wait_option
-@cloud_command
-def remove(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
+@task_command
+def remove(session: Session, **which: Any) -> None:
     """Remove a NIC and free its addresses. Name it by its network, address or MAC."""
-    from scheduler.requests.networks import RemoveCard
-
-    controller = Controller(data, config)
-    finish(controller, controller.send(RemoveCard(**which)), "server", wait=wait, as_json=as_json)
+    session.run(RemoveCard(**which), "server")

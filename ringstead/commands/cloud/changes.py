@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import (
-    SIZE,
-    Controller,
-    F,
-    cloud_command,
-    disk_size,
-    finish,
-    given,
-    owner_option,
-    wait_option,
-)
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
 from ringstead.commands.cloud.hardware import hardware_options, take_hardware
-from ringstead.commands.options import ImportedChoice
-
-if TYPE_CHECKING:
-    from scheduler.requests.base import Request
+from ringstead.commands.cloud.options import combined, disk_size, given
+from ringstead.commands.cloud.session import Session, task_command
+from ringstead.commands.options import F, ImportedChoice
+from ringstead.commands.sizes import SIZE
+from scheduler.requests.server_changes import (
+    ChangeCd,
+    ChangeHardware,
+    EjectIso,
+    RebuildServer,
+    RenameServer,
+    RescueServer,
+    ResizeServer,
+    UnrescueServer,
+)
 
 
 def firmware_option(function: F) -> F:
@@ -52,13 +50,7 @@ def _pairs(_context: click.Context, _option: click.Parameter, given: tuple[str, 
     return {key.strip(): value for key, _, value in (each.partition("=") for each in given)}
 
 
-def _of_server(function: F) -> F:
-    return click.argument("name")(owner_option(wait_option(cloud_command(function))))
-
-
-def _run(request: Request[Any], data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
-    controller = Controller(data, config)
-    finish(controller, controller.send(request), "server", wait=wait, as_json=as_json)
+_of_server = combined(click.argument("name"), task_command)
 
 
 @click.command()
@@ -67,21 +59,17 @@ def _run(request: Request[Any], data: Path, config: Path | None, as_json: bool, 
     "--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Size of its root disk.  [the flavor's, if larger]"
 )
 @_of_server
-def resize(name: str, project: str, flavor: str | None, disk_bytes: int | None, **options: Any) -> None:
+def resize(session: Session, name: str, project: str, flavor: str | None, disk_bytes: int | None) -> None:
     """Change a server's flavor, or grow its root disk. A running server is shut down and started again."""
-    from scheduler.requests.server_changes import ResizeServer
-
-    _run(ResizeServer(name, project, **given(flavor=flavor), disk_bytes=disk_size(disk_bytes)), **options)
+    session.run(ResizeServer(name, project, **given(flavor=flavor), disk_bytes=disk_size(disk_bytes)), "server")
 
 
 @click.command()
 @_of_server
 @click.argument("new_name")
-def rename(name: str, project: str, new_name: str, **options: Any) -> None:
+def rename(session: Session, name: str, project: str, new_name: str) -> None:
     """Rename a server. Its guest keeps its host name."""
-    from scheduler.requests.server_changes import RenameServer
-
-    _run(RenameServer(name, project, new_name), **options)
+    session.run(RenameServer(name, project, new_name), "server")
 
 
 @click.command()
@@ -89,34 +77,29 @@ def rename(name: str, project: str, new_name: str, **options: Any) -> None:
 @first_boot_options
 @firmware_option
 @_of_server
-def rebuild(name: str, project: str, image: str | None, firmware: str | None, **options: Any) -> None:
+def rebuild(session: Session, name: str, project: str, image: str | None, firmware: str | None, **options: Any) -> None:
     """Reinstall a server. Everything on its root disk is lost; addresses, volumes, keys and user data stay."""
     from scheduler.records.types import Firmware
-    from scheduler.requests.server_changes import RebuildServer
 
-    first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)
-    _run(RebuildServer(name, project, image or "", first_boot, Firmware(firmware or "")), **options)
+    first_boot = take_first_boot(session, project, options)
+    session.run(RebuildServer(name, project, image or "", first_boot, Firmware(firmware or "")), "server")
 
 
 @click.command()
 @click.option("--image", metavar="NAME", help="Image or ISO.  [the one it was made from]")
 @first_boot_options
 @_of_server
-def rescue(name: str, project: str, image: str | None, **options: Any) -> None:
+def rescue(session: Session, name: str, project: str, image: str | None, **options: Any) -> None:
     """Boot a server from a rescue system. Its own disks are attached for repair."""
-    from scheduler.requests.server_changes import RescueServer
-
-    first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)
-    _run(RescueServer(name, project, image or "", first_boot), **options)
+    first_boot = take_first_boot(session, project, options)
+    session.run(RescueServer(name, project, image or "", first_boot), "server")
 
 
 @click.command()
 @_of_server
-def unrescue(name: str, project: str, **options: Any) -> None:
+def unrescue(session: Session, name: str, project: str) -> None:
     """End a rescue: the server boots from its own disk again."""
-    from scheduler.requests.server_changes import UnrescueServer
-
-    _run(UnrescueServer(name, project), **options)
+    session.run(UnrescueServer(name, project), "server")
 
 
 _drivers_option = click.option("--drivers", is_flag=True, help="The second CD drive.")
@@ -125,38 +108,32 @@ _drivers_option = click.option("--drivers", is_flag=True, help="The second CD dr
 @click.command()
 @_drivers_option
 @_of_server
-def eject(name: str, project: str, drivers: bool = False, **options: Any) -> None:
+def eject(session: Session, name: str, project: str, drivers: bool = False) -> None:
     """Take an ISO out of a server's CD drive."""
-    from scheduler.requests.server_changes import ChangeCd, EjectIso
-
-    _run(ChangeCd(name, project, drivers=True) if drivers else EjectIso(name, project), **options)
+    session.run(ChangeCd(name, project, drivers=True) if drivers else EjectIso(name, project), "server")
 
 
 @click.command()
 @_drivers_option
 @_of_server
 @click.argument("image")
-def insert(name: str, project: str, image: str, drivers: bool, **options: Any) -> None:
+def insert(session: Session, name: str, project: str, image: str, drivers: bool) -> None:
     """Put an ISO into a server's CD drive, in place of what is in it."""
-    from scheduler.requests.server_changes import ChangeCd
-
     if not image:
         raise click.BadParameter("name an ISO", param_hint="IMAGE")
-    _run(ChangeCd(name, project, image, drivers), **options)
+    session.run(ChangeCd(name, project, image, drivers), "server")
 
 
 @click.command()
 @hardware_options
 @_of_server
-def hardware(name: str, project: str, **options: Any) -> None:
+def hardware(session: Session, name: str, project: str, **options: Any) -> None:
     """Change a stopped server's virtual hardware.
 
     `--machine-type latest` gives it the newest machine type that all hosts have, and the I/O settings of new servers.
     """
-    from scheduler.requests.server_changes import ChangeHardware
-
     wanted = take_hardware(options)
-    _run(ChangeHardware(name, project, wanted), **options)
+    session.run(ChangeHardware(name, project, wanted), "server")
 
 
 CHANGE_COMMANDS: Final = (resize, rename, rebuild, rescue, unrescue, eject, insert, hardware)

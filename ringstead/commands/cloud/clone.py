@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import uuid
-from pathlib import Path
 from typing import Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, filled, finish, owner_option, wait_option
+from ringstead.commands.cloud.options import filled
+from ringstead.commands.cloud.session import Session, task_command
+from scheduler.requests.servers import CloneServer
 
 
 @click.command()
@@ -19,14 +20,8 @@ from ringstead.commands.cloud.client import Controller, cloud_command, filled, f
 @click.option("--zone", metavar="ZONE", help="Availability zone of the clone.  [as the server]")
 @click.option("--storage", type=click.Choice(["local", "shared", "ring"]), help="For all its disks.  [as the server]")
 @click.option("--start", is_flag=True, help="Start the clone.")
-@owner_option
-@wait_option
-@cloud_command
-def clone(
-    server: str, new_name: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool, **options: Any
-) -> None:
+@task_command
+def clone(session: Session, server: str, new_name: str, project: str, **options: Any) -> None:
     """Copy a running or stopped server with its disks and volumes. The clone gets new MAC and IP addresses."""
-    controller = Controller(data, config)
-    wanted = {"name": new_name, "id": str(uuid.uuid4()), **filled(**options)}
-    answer = controller.send_fields("CloneServer", name=server, project=project, wanted=wanted)
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
+    wanted: Any = {"name": new_name, "id": str(uuid.uuid4()), **filled(**options)}
+    session.run(CloneServer(name=server, project=project, wanted=wanted), "server")

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import sys
 from functools import partial
-from pathlib import Path
 
 import click
 
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    owner_option,
-    say,
-)
+from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.errors import UsageError
+from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
+from scheduler.requests.servers import FindConsole
 
 
 @click.command()
@@ -24,43 +20,29 @@ from ringstead.errors import UsageError
     "--url", "only_url", is_flag=True, help="Print a WebSocket URL for noVNC; it works once, for two minutes."
 )
 @click.option("--serial", is_flag=True, help="Connect this terminal to the serial console instead, until Ctrl-].")
-@owner_option
-@cloud_command
-def console(
-    name: str,
-    port: int | None,
-    only_url: bool,
-    serial: bool,
-    project: str,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
-) -> None:
+@owner_command
+def console(session: Session, name: str, port: int | None, only_url: bool, serial: bool, project: str) -> None:
     """Open a server's VNC or serial console. It serves a local port for a VNC viewer, until Ctrl-C.
 
     The pool's password is not needed. With --json or in a pipe, and without --port and --url, it only prints the
     console's address in the pool.
     """
-    from scheduler.requests.guests import CreateConsoleToken
-    from scheduler.requests.servers import FindConsole
-
     if only_url and port is not None:
         raise UsageError("give --port or --url, not both")
-    if serial and not only_url and (port is not None or as_json):
+    if serial and not only_url and (port is not None or session.as_json):
         raise UsageError("--serial uses this terminal, so it takes no --port, and --json only with --url")
-    controller = Controller(data, config)
-    new_token = partial(controller.send, CreateConsoleToken(name, project, serial))
+    new_token = partial(session.send, CreateConsoleToken(name, project, serial))
     if only_url:
         answer = new_token()
-        say(answer, answer["url"], as_json=as_json)
+        session.say(answer, answer["url"])
         return
     if serial:
         _attach(name, new_token()["local_url"])
         return
-    answer = controller.send(FindConsole(name, project))
-    if port is None and (as_json or not sys.stdout.isatty()):  # scripts read this address
-        say(answer, answer["url"], as_json=as_json)
-        if not as_json:
+    answer = session.send(FindConsole(name, project))
+    if port is None and (session.as_json or not sys.stdout.isatty()):  # scripts read this address
+        session.say(answer, answer["url"])
+        if not session.as_json:
             click.echo("that address needs the pool's password; --port 0 and --url connect without it", err=True)
         return
 
@@ -72,7 +54,7 @@ def console(
 
     def ready(port: int) -> None:
         text = f"vncviewer 127.0.0.1::{port}\npassword: {server.password}\nCtrl-C closes the console of {name}"
-        say({"host": "127.0.0.1", "port": port, "password": server.password}, text, as_json=as_json)
+        session.say({"host": "127.0.0.1", "port": port, "password": server.password}, text)
 
     try:
         trio.run(server.run, port or 0, ready)
@@ -98,14 +80,11 @@ def _attach(name: str, url: str) -> None:
 @click.command()
 @click.argument("name")
 @click.option("--lines", "-n", type=click.IntRange(0), metavar="COUNT", help="Only the last lines.")
-@owner_option
-@cloud_command
-def log(name: str, lines: int | None, project: str, data: Path, config: Path | None, as_json: bool) -> None:
+@owner_command
+def log(session: Session, name: str, lines: int | None, project: str) -> None:
     """Print a server's serial console output. It shows the last 256 KiB, as plain text."""
-    from scheduler.requests.guests import ShowConsoleLog
-
-    text = Controller(data, config).call(ShowConsoleLog(name, project, lines))
-    if text or as_json:
-        say({"log": text}, text.removesuffix("\n"), as_json=as_json)
+    text = session.send(ShowConsoleLog(name, project, lines))["answer"]
+    if text or session.as_json:
+        session.say({"log": text}, text.removesuffix("\n"))
     elif lines != 0:
         click.echo(f"server {name} has written nothing to its serial port", err=True)

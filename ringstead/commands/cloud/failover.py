@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import threading
-from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 
@@ -22,33 +22,33 @@ def controller() -> None:
 
 
 @controller.command()
-@cloud_command
-def status(data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def status(session: Session) -> None:
     """Show which controller is active. On a node, it lists all controllers of the cluster."""
-    if config is not None or not (data / "node.json").exists():
-        _show(_ask(Controller(data, config), "controller.role"), as_json)
+    if session.config is not None or not (session.data / "node.json").exists():
+        _show(_ask(session, "controller.role"), session.as_json)
         return
     from ringstead.commands.cloud import standbys
 
-    standbys.show(data, as_json)
+    standbys.show(session.data, session.as_json)
 
 
 @controller.command()
 @click.argument("mode", type=click.Choice(["automatic", "manual"]))
-@cloud_command
-def failover(mode: str, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def failover(session: Session, mode: str) -> None:
     """Run three controllers, and set how one takes over. It applies to all nodes, and restarts only controllers.
 
     Choose manual if the storage nodes are servers of this cluster.
     """
-    if config is not None or not (data / "node.json").exists():
+    if session.config is not None or not (session.data / "node.json").exists():
         raise UsageError(
             "this is for a cluster of `ringstead node`; elsewhere, set `failover` in each controller's file"
         )
     from ringstead.commands.cloud import standbys
 
-    standbys.set_failover(data, mode)
-    standbys.show(data, as_json)
+    standbys.set_failover(session.data, mode)
+    standbys.show(session.data, session.as_json)
 
 
 @controller.command()
@@ -57,19 +57,18 @@ def failover(mode: str, data: Path, config: Path | None, as_json: bool) -> None:
     is_flag=True,
     help="Continue with this machine's database, and overwrite the stored one. If neither exists, start empty.",
 )
-@cloud_command
-def promote(keep_local: bool, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def promote(session: Session, keep_local: bool) -> None:
     """Make this machine's standby the active controller. Stop the old one first, or switch its machine off."""
-    asked = Controller(data, config)
-    first = role = _ask(asked, "controller.promote", keep_local=keep_local)
-    if not role["active"] and not as_json:
+    first = role = _ask(session, "controller.promote", keep_local=keep_local)
+    if not role["active"] and not session.as_json:
         click.echo(f"Waiting for the lease of {role['holder']} to expire.", err=True)
     while not role["active"]:
         if role["token"] != first["token"]:
             raise RingsteadError(f"{role['holder']} is still running; stop it first")
         threading.Event().wait(RETRY_S)
-        role = _ask(asked, "controller.promote", keep_local=keep_local)
-    _show(role, as_json)
+        role = _ask(session, "controller.promote", keep_local=keep_local)
+    _show(role, session.as_json)
 
 
 def _ask(asked: Controller, operation: str, **arguments: Any) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""`ringstead keypair`, and the options that say what a guest is told at its first boot.
+"""The options that say what a guest is told at its first boot.
 
 Files are read and checked here, so that a message names the file, and a private key given by mistake is never sent.
 """
@@ -6,32 +6,22 @@ Files are read and checked here, so that a message names the file, and a private
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
 from old_imports import renamed_in
 from ring.messages import short
-from ringstead.commands.cloud.client import (
-    Controller,
-    F,
-    cloud_command,
-    filled,
-    owner_option,
-    project_option,
-    say,
-    show_list,
-)
-from ringstead.commands.cloud.when import when_text
-from ringstead.commands.groups import Group
-from ringstead.errors import RingsteadError, UsageError
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.options import combined
+from ringstead.errors import UsageError
 from scheduler.errors import RequestError
+from scheduler.requests.guests import ListKeyPairs
 
 if TYPE_CHECKING:
     from scheduler.first_boot.servers import FirstBoot
 
-_OPTIONS = (
+first_boot_options = combined(
     click.option(
         "--ssh-key",
         "ssh_keys",
@@ -46,13 +36,6 @@ _OPTIONS = (
 )
 
 
-def first_boot_options(function: F) -> F:
-    """`--ssh-key`, `--user-data`, `--hostname`."""
-    for option in reversed(_OPTIONS):
-        function = option(function)
-    return function
-
-
 def take_first_boot(controller: Controller, project: str, options: dict[str, Any]) -> FirstBoot:
     """Remove `first_boot_options` from a command's options, and read the files that they name. UsageError."""
     from scheduler.first_boot.servers import FirstBoot
@@ -64,7 +47,7 @@ def take_first_boot_fields(controller: Controller, project: str, options: dict[s
     """As `take_first_boot`, but gives the fields, so that `FirstBoot` need not be imported."""
     ssh_keys, user_data = options.pop("ssh_keys"), options.pop("user_data")
     # A key pair comes before a file of its name. Only the service knows the pairs, and only this process the files.
-    pairs = controller.send_fields("ListKeyPairs", project=project)["keypairs"] if ssh_keys else ()
+    pairs = controller.send(ListKeyPairs(project=project))["keypairs"] if ssh_keys else ()
     names = {pair[field] for pair in pairs for field in ("name", "id")}
     return {
         "hostname": options.pop("hostname") or "",
@@ -78,7 +61,7 @@ def _keys_of(written: str) -> str:
     """The keys in a file of that name, or in the text itself."""
     try:
         with open(os.path.expanduser(written), "rb") as file:
-            return _keys_in(file)
+            return keys_in(file)
     except OSError as error:
         if "AAAA" in written or "\n" in written:  # the base64 of every SSH key begins so
             return _checked_keys(os.fsencode(written), "--ssh-key")
@@ -88,7 +71,8 @@ def _keys_of(written: str) -> str:
         ) from None
 
 
-def _keys_in(file: BinaryIO) -> str:
+def keys_in(file: BinaryIO) -> str:
+    """The public keys in a file, one on each line. Raises UsageError."""
     from scheduler.first_boot.keys import TEXT_BYTES_MAX
 
     data = file.read(TEXT_BYTES_MAX + 1)
@@ -126,101 +110,3 @@ def _user_data(file: BinaryIO) -> bytes:
 
 
 __getattr__ = renamed_in(__name__)
-
-
-@click.group(cls=Group)
-def keypair() -> None:
-    """SSH keys for logging in to servers."""
-
-
-@keypair.command()
-@click.argument("name")
-@click.option("--public-key", type=click.File("rb"), metavar="FILE", help="Store the public key in this file.")
-@click.option(
-    "--private-key",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="Generate an Ed25519 key, and write its private half to this new file.",
-)
-@owner_option
-@cloud_command
-def create(
-    name: str,
-    public_key: BinaryIO | None,
-    private_key: Path | None,
-    project: str,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
-) -> None:
-    """Store a public key as NAME, for `server create --ssh-key NAME`."""
-    from scheduler.requests.guests import CreateKeyPair
-
-    if public_key is not None and private_key is None:
-        line = _keys_in(public_key)
-    elif private_key is not None and public_key is None:
-        line = _generate(private_key)
-    else:
-        raise UsageError("give either --public-key FILE to store your key, or --private-key FILE to generate one")
-    try:
-        answer = Controller(data, config).send(CreateKeyPair(name, project, line))
-    except RingsteadError:
-        if private_key is not None:
-            private_key.unlink()
-        raise
-    say(answer, f"key pair {name}: {answer['keypair']['fingerprint']}", as_json=as_json)
-
-
-def _generate(path: Path) -> str:
-    """Write a new private key, readable by its owner only; the public key."""
-    from scheduler.first_boot.keys import generate
-
-    public, private = generate("ringstead")
-    try:
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            file.write(private)
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror}; --private-key names a new file") from None
-    return public.line
-
-
-@keypair.command(name="list")
-@project_option
-@cloud_command
-def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List key pairs."""
-
-    show_list(
-        Controller(data, config).send_fields("ListKeyPairs", **filled(project=project))["keypairs"],
-        {
-            "NAME": "name",
-            "PROJECT": "project",
-            "FINGERPRINT": "fingerprint",
-            "CREATED": lambda each: when_text(each["created_s"]),
-        },
-        as_json=as_json,
-    )
-
-
-@keypair.command()
-@click.argument("name")
-@owner_option
-@cloud_command
-def show(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Print a key pair's public key."""
-    from scheduler.requests.guests import ShowKeyPair
-
-    pair = Controller(data, config).send(ShowKeyPair(name, project))["keypair"]
-    say(pair, pair["public_key"], as_json=as_json)
-
-
-@keypair.command()
-@click.argument("name")
-@owner_option
-@cloud_command
-def delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Delete a key pair. Servers that were given the key keep it."""
-    from scheduler.requests.guests import DeleteKeyPair
-
-    answer = Controller(data, config).send(DeleteKeyPair(name, project))
-    say(answer, f"key pair {name} is deleted", as_json=as_json)

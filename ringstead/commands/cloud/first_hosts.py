@@ -38,9 +38,9 @@ def _await_hosts(controller: Controller, count: int) -> PoolDetails:
     """The pool, once all its hosts answer. Raises RingsteadError."""
     deadline = time.monotonic() + WAIT_S
     while time.monotonic() < deadline:
-        for pool in controller.call(ListPools()):
+        for pool in controller.send(ListPools(), typed=True):
             if is_own_nodes(pool.record.url) and pool.inventory is not None:
-                placed = {host.id for host in controller.call(ListHosts())}
+                placed = {host.id for host in controller.send(ListHosts(), typed=True)}
                 if sum(host.live and host.uuid in placed for host in pool.inventory.hosts) >= count:
                     return pool
         threading.Event().wait(POLL_S)
@@ -59,7 +59,7 @@ def _await_ring(controller: Controller, directory: DataDirectory, pool: PoolDeta
                 return []
     deadline = time.monotonic() + RING_WAIT_S
     while time.monotonic() < deadline:
-        srs = [sr for each in controller.call(ListPools()) if each.inventory for sr in each.inventory.srs]
+        srs = [sr for each in controller.send(ListPools(), typed=True) if each.inventory for sr in each.inventory.srs]
         if any(sr.uuid == RING_SR and len(sr.hosts) == len(hosts) for sr in srs):
             return []
         threading.Event().wait(POLL_S)
@@ -72,20 +72,20 @@ def _add_shared_storage(controller: Controller, folder: HostsFolder, pool: PoolD
     if folder.is_session or (added := folder.path / "shared.added").exists():
         return
     if not any(sr.name == "shared" for sr in pool.inventory.srs):
-        controller.call(AddStorage(StorageSpec("shared", StorageKind.SHARED, path=str(SHARED_INSIDE))))
+        controller.send(AddStorage(StorageSpec("shared", StorageKind.SHARED, path=str(SHARED_INSIDE))), typed=True)
     added.touch()
 
 
 def _remove_simulated(controller: Controller, shape: Shape) -> list[str]:
     """The names of the pools that stay, because they hold something. They take no new servers."""
     staying = []
-    for pool in controller.call(ListPools()):
+    for pool in controller.send(ListPools(), typed=True):
         if is_simulated(shape, pool.record.url):
             try:
-                controller.call(RemovePool(pool.name))
+                controller.send(RemovePool(pool.name), typed=True)
             except RingsteadError:
                 staying.append(pool.name)
-    for host in controller.call(ListHosts()):
+    for host in controller.send(ListHosts(), typed=True):
         if host.pool in staying and host.state != "disabled":
             controller.send(DisableHost(host.id))
     return staying

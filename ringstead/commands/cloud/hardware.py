@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 import click
 
-from ringstead.commands.cloud.client import F
+from ringstead.commands.cloud.options import combined
 from scheduler.records.hardware import CHOICES, PROPERTIES, VirtualHardware
 
 
@@ -15,7 +15,7 @@ def _choice(name: str, help_text: str) -> Any:
     return click.option(f"--{name.replace('_', '-')}", type=choice, help=help_text)
 
 
-_OPTIONS: Final = (
+hardware_options = combined(
     _choice("os_type", "Windows gets a TPM, two CD drives, Hyper-V enlightenments and local time."),
     _choice("disk_bus", "The bus of all its disks."),
     _choice("scsi_model", "The controller for --disk-bus scsi."),
@@ -24,13 +24,6 @@ _OPTIONS: Final = (
     click.option("--tpm/--no-tpm", default=None, help="Whether it has a TPM 2.0. Removing one deletes its keys."),
     click.option("--multiqueue/--no-multiqueue", default=None, help="Whether virtio NICs have a queue for each vCPU."),
 )
-
-
-def hardware_options(function: F) -> F:
-    """One for each field of `VirtualHardware`."""
-    for option in reversed(_OPTIONS):
-        function = option(function)
-    return function
 
 
 def take_hardware(options: dict[str, Any]) -> VirtualHardware:

@@ -9,39 +9,41 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    filled,
-    given,
-    say,
-    short,
-    show_list,
-    show_pairs,
-    table,
-    wait_option,
-)
+from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
+from ringstead.commands.cloud.options import filled, given, wait_option
+from ringstead.commands.cloud.printing import say, short, show_list, show_pairs, table
+from ringstead.commands.cloud.resources import list_command
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.cloud.stats import host_stats
 from ringstead.commands.cloud.when import Duration
 from ringstead.commands.groups import Group
 from ringstead.commands.output import count_text, zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
+from scheduler.requests.hosts import (
+    DisableHost,
+    EnableHost,
+    EvacuateHost,
+    FenceHost,
+    ListHosts,
+    ListZones,
+    Rebalance,
+    SetHost,
+    SetHostBmc,
+    ShowHostFencing,
+)
+from scheduler.requests.pools import ListPools
 
 if TYPE_CHECKING:
     from scheduler.records.bmcs import BmcRecord
-    from scheduler.requests.hosts import SetHostBmc
 
 BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
 
 
-@click.group(cls=Group)
+@click.group(cls=Group, commands=[host_stats])
 def host() -> None:
     """Hosts of the pools."""
-
-
-host.add_command(host_stats)
 
 
 @host.command(name="set")
@@ -61,22 +63,20 @@ host.add_command(host_stats)
 @click.option(
     "--fence-after", type=Duration(), help="Fence it when unreachable this long, such as 5m, or never.  [never]"
 )
-@cloud_command
-def host_set(name: str, vcpu_ratio: float | None, data: Path, config: Path | None, as_json: bool, **bmc: Any) -> None:
+@pass_session
+def host_set(session: Session, name: str, vcpu_ratio: float | None, **bmc: Any) -> None:
     """Set a host's vCPU ratio and fencing. A BMC's login is tested before it is stored."""
-    from scheduler.requests.hosts import SetHost
-
     request = _bmc_request(name, **bmc)
     if request is None and vcpu_ratio is None:
         raise UsageError("nothing to set: give --vcpu-ratio, --bmc or --fence-after; see --help")
-    controller, answer, text = Controller(data, config), dict[str, Any](), f"host {name} is set"
+    answer, text = dict[str, Any](), f"host {name} is set"
     if request is not None:
-        found = controller.call(request)
+        found = session.send(request, typed=True)
         answer = {"bmc": found.bmc and asdict(found.bmc)}
         text += f"; it is fenced {_fencing_text(found.bmc)}"
     if vcpu_ratio is not None:
-        answer |= controller.send(SetHost(name, vcpu_ratio))
-    say(answer, text, as_json=as_json)
+        answer |= session.send(SetHost(name, vcpu_ratio))
+    session.say(answer, text)
 
 
 def _bmc_request(
@@ -93,7 +93,6 @@ def _bmc_request(
     fence_after: int | None,
 ) -> SetHostBmc | None:
     from scheduler.bmc.login import BmcAddress
-    from scheduler.requests.hosts import SetHostBmc
 
     verify = verify_setting((fingerprint,) if fingerprint else (), ca_file, insecure, system_ca)
     new_login = bmc_password or (bmc, bmc_user, bmc_password_file, verify) != (None,) * 4
@@ -122,18 +121,15 @@ def _fencing_text(bmc: BmcRecord | None) -> str:
 
 @host.command(name="show")
 @click.argument("name")
-@cloud_command
-def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def host_show(session: Session, name: str) -> None:
     """Show a host and its fencing. For a dead host, it shows how to recover servers that have a disk there."""
-    from scheduler.requests.hosts import ShowHostFencing
-
-    controller = Controller(data, config)
-    fencing = controller.call(ShowHostFencing(name))
-    found = next((each for each in controller.send_fields("ListHosts")["hosts"] if each["id"] == fencing.host_id), None)
+    fencing = session.send(ShowHostFencing(name), typed=True)
+    found = next((each for each in session.send(ListHosts())["hosts"] if each["id"] == fencing.host_id), None)
     if found is None:
         raise RingsteadError(f"host {fencing.host} is in no pool that answers; see `ringstead pool list`")
     found["failover"] = [*(f"server {each.server} {each.text}" for each in fencing.failovers), *fencing.failover_notes]
-    if as_json:
+    if session.as_json:
         click.echo(json.dumps({**found, **{key: asdict(fencing)[key] for key in ("bmc", "obstacle", "stranded")}}))
         return
     advice = f"if it is dead, `ringstead host fence {found['name']}` restarts its servers"
@@ -160,31 +156,26 @@ def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
 @click.argument("name")
 @click.option("--is-off", is_flag=True, help="You have made sure that it is off; its BMC is not asked.")
 @wait_option
-@cloud_command
-def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+@pass_session
+def fence(session: Session, name: str, is_off: bool) -> None:
     """Power off a host that does not answer. Its servers restart elsewhere if their disks are shared.
 
     Never give --is-off for a host that may still run: two hosts would write to one disk.
     """
-    from scheduler.requests.hosts import FenceHost
-
-    controller = Controller(data, config)
-    if not is_off and not as_json:
+    if not is_off and not session.as_json:
         click.echo(f"fencing host {name} ...", err=True)
-    answer = controller.send(FenceHost(name, is_off))
-    if not as_json:
+    answer = session.send(FenceHost(name, is_off))
+    if not session.as_json:
         click.echo(f"host {name} is fenced; if it does not rejoin after its repair, `ringstead host enable {name}`")
-    report_drain(controller, answer, f"host {name}", wait=wait, as_json=as_json)
+    report_drain(session, answer, f"host {name}", wait=session.wait, as_json=session.as_json)
 
 
 @host.command(name="list")
 @click.option("--zone", metavar="ZONE", help="Only those in this zone, such as z2.")
-@cloud_command
-def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def host_list(session: Session, zone: str | None) -> None:
     """List hosts with their allocated resources."""
-
-    controller = Controller(data, config)
-    hosts = controller.send_fields("ListHosts", **filled(zone=zone))["hosts"]
+    hosts = session.send(ListHosts(**filled(zone=zone)))["hosts"]
     show_list(
         hosts,
         {
@@ -199,30 +190,27 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
             "VCPUS": lambda each: f"{each['vcpus']}/{each['vcpu_limit']}",
         },
         right=["SERVERS", "MEMORY", "VCPUS"],
-        as_json=as_json,
+        as_json=session.as_json,
     )
     for each in hosts:
-        if each.get("problem") and each["state"] != "pool down" and not as_json:
+        if each.get("problem") and each["state"] != "pool down" and not session.as_json:
             subject = f"host {each['name']}"
             prefix = "" if each["problem"].startswith(f"{subject} ") else f"{subject}: "
             click.echo(f"ringstead: {prefix}{each['problem']}", err=True)
-    for each in () if as_json or zone else controller.send_fields("ListPools")["pools"]:
+    for each in () if session.as_json or zone else session.send(ListPools())["pools"]:
         if each["problem"] and not each["hosts"]:
             click.echo(f"ringstead: the hosts of pool {each['name']} are not listed: {each['problem']}", err=True)
 
 
 def _host_switch(verb: str, help_text: str, done: str) -> None:
-    def run(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-        from scheduler.requests.hosts import DisableHost, EnableHost
-
-        answer = Controller(data, config).send(EnableHost(name) if verb == "enable" else DisableHost(name))
+    @host.command(name=verb, help=help_text)
+    @click.argument("name")
+    @pass_session
+    def run(session: Session, name: str) -> None:
+        answer = session.send(EnableHost(name) if verb == "enable" else DisableHost(name))
         if answer["warning"]:
             click.echo(f"ringstead: {answer['warning']}", err=True)
-        say(answer, f"host {answer['host']['name']} {done}", as_json=as_json)
-
-    run.__doc__ = help_text
-    command: Any = cloud_command(run)
-    host.command(name=verb)(click.argument("name")(command))
+        session.say(answer, f"host {answer['host']['name']} {done}")
 
 
 _host_switch("disable", "Stop placing new servers on a host.", "takes no new servers")
@@ -232,41 +220,35 @@ _host_switch("enable", "Allow new servers on a host.", "takes servers")
 @host.command()
 @click.argument("name")
 @wait_option
-@cloud_command
-def evacuate(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+@pass_session
+def evacuate(session: Session, name: str) -> None:
     """Move all servers off a host. If the host is up, they migrate live. If it is dead, they restart elsewhere.
 
     A server with all its disks on the ring also restarts elsewhere if the host only does not answer. Copies of disks on
     the ring move too, if another host can take them.
     """
-    from scheduler.requests.hosts import EvacuateHost
-
-    controller = Controller(data, config)
-    report_drain(controller, controller.send(EvacuateHost(name)), f"host {name}", wait=wait, as_json=as_json)
+    report_drain(session, session.send(EvacuateHost(name)), f"host {name}", wait=session.wait, as_json=session.as_json)
 
 
 @host.command()
 @click.option("--zone", metavar="ZONE", help="Only the hosts of this zone.  [all hosts]")
 @click.option("--dry-run", is_flag=True, help="Show the plan; move nothing.")
 @wait_option
-@cloud_command
-def rebalance(zone: str | None, dry_run: bool, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+@pass_session
+def rebalance(session: Session, zone: str | None, dry_run: bool) -> None:
     """Even out the load of hosts with few migrations. It stops when no host is more than a tenth above the mean.
 
     Servers that asked for a zone stay in it; those with snapshots or in an affinity group stay where they are.
     """
-    from scheduler.requests.hosts import Rebalance
-
-    controller = Controller(data, config)
-    answer = controller.send(Rebalance(**given(zone=zone), dry_run=dry_run))
+    answer = session.send(Rebalance(**given(zone=zone), dry_run=dry_run))
     task = answer["task"]
-    if not as_json:
+    if not session.as_json:
         _show_plan(answer)
-    if wait and task is not None:
-        answer = {**answer, "task": controller.follow(int(task), quiet=as_json)}
-    if as_json:
+    if session.wait and task is not None:
+        answer = {**answer, "task": session.wait_for(int(task))}
+    if session.as_json:
         click.echo(json.dumps(answer))
-    elif task is not None and wait:
+    elif task is not None and session.wait:
         click.echo(f"load is balanced: {count_text(answer['task']['moved'], 'server')} moved")
     elif task is not None:
         click.echo(f"task {task} is running; follow it with `ringstead task wait {task}`")
@@ -301,21 +283,18 @@ def az() -> None:
     """Availability zones."""
 
 
-@az.command(name="list")
-@cloud_command
-def az_list(data: Path, config: Path | None, as_json: bool) -> None:
-    """List availability zones with their capacity."""
-
-    show_list(
-        Controller(data, config).send_fields("ListZones")["zones"],
-        {
-            "ZONE": lambda each: zone_text(each["zone"]),
-            "POOLS": lambda each: ", ".join(each["pools"]),
-            "HOSTS UP": lambda each: f"{each['hosts_up']}/{each['hosts']}",
-            "SERVERS": "servers",
-            "MEMORY": lambda each: f"{each['memory_mib']}/{each['memory_limit_mib']}M",
-            "VCPUS": lambda each: f"{each['vcpus']}/{each['vcpu_limit']}",
-        },
-        right=["HOSTS UP", "SERVERS", "MEMORY", "VCPUS"],
-        as_json=as_json,
-    )
+az_list = list_command(
+    az,
+    ListZones,
+    "List availability zones with their capacity.",
+    {
+        "ZONE": lambda each: zone_text(each["zone"]),
+        "POOLS": lambda each: ", ".join(each["pools"]),
+        "HOSTS UP": lambda each: f"{each['hosts_up']}/{each['hosts']}",
+        "SERVERS": "servers",
+        "MEMORY": lambda each: f"{each['memory_mib']}/{each['memory_limit_mib']}M",
+        "VCPUS": lambda each: f"{each['vcpus']}/{each['vcpu_limit']}",
+    },
+    options=[],
+    right=["HOSTS UP", "SERVERS", "MEMORY", "VCPUS"],
+)

@@ -11,8 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, finish, say, show_list
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.printing import show_list
+from ringstead.commands.cloud.session import Session, finish, pass_session
 from ringstead.errors import RingsteadError, UsageError
+from scheduler.requests.images import ListImages, ShowImage
 
 if TYPE_CHECKING:
     from scheduler.records.types import ImageRecord
@@ -28,8 +31,8 @@ name_option = click.option("--name", metavar="NAME", help="Another name for the 
     envvar="RINGSTEAD_DEMO_IMAGE",
     help="Import this demo image, which was built before.  [$RINGSTEAD_DEMO_IMAGE]",
 )
-@cloud_command
-def image_demo(name: str | None, file: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def image_demo(session: Session, name: str | None, file: str | None) -> None:
     """Build a tiny Linux from Debian's packages, as the image `demo`.
 
     It boots in 128 MiB, and root logs in with the server's key.
@@ -39,22 +42,22 @@ def image_demo(name: str | None, file: str | None, data: Path, config: Path | No
     from scheduler.images.demo.packages import BuildError
     from scheduler.images.publishers import SOURCE
 
-    controller, name = Controller(data, config), name or "demo"
-    if (found := _imported(controller, name, "demo")) is not None:
-        _say_present(controller, found, as_json)
+    name = name or "demo"
+    if (found := _imported(session, name, "demo")) is not None:
+        _say_present(session, found)
         return
-    properties, progress = {"os_admin_user": build.USER, SOURCE: "demo"}, Steps(as_json)
+    properties, progress = {"os_admin_user": build.USER, SOURCE: "demo"}, Steps(session.as_json)
     try:
         with scratch_folder() as folder:
             if file is None:
                 build.build(Path(file := f"{folder}/demo.qcow2"), partial(progress, done=None))
             wanted = Upload(name, file, "qcow2", None, "", properties, build.MEMORY_MIB)
-            answer = upload(wanted, data, config, quiet=as_json)
+            answer = upload(wanted, session.data, session.config, quiet=session.as_json)
     except (BuildError, OSError) as error:
         raise RingsteadError(str(error)) from None
     finally:
         progress.clear()
-    finish(controller, answer, "image", wait=True, as_json=as_json)
+    finish(session, answer, "image", wait=True, as_json=session.as_json)
 
 
 @click.command(name="pull")
@@ -65,16 +68,9 @@ def image_demo(name: str | None, file: str | None, data: Path, config: Path | No
 @click.option(
     "--checksum", metavar="sha256:HEX", help="Expect this checksum, instead of reading the site's checksum file."
 )
-@cloud_command
+@pass_session
 def image_pull(
-    entry: str | None,
-    listing: bool,
-    name: str | None,
-    mirror: str,
-    checksum: str | None,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
+    session: Session, entry: str | None, listing: bool, name: str | None, mirror: str, checksum: str | None
 ) -> None:
     """Download an official cloud image, such as debian-13. Its checksum is verified."""
     from ringstead.commands.cloud.image_upload import Upload, scratch_folder, upload
@@ -87,13 +83,13 @@ def image_pull(
             {field: getattr(each, field) for field in ("name", "title", "user", "site", "url")}
             for each in CATALOGUE.values()
         ]
-        show_list(rows, {"IMAGE": "name", "USER": "user", "SITE": "site"}, as_json=as_json)
+        show_list(rows, {"IMAGE": "name", "USER": "user", "SITE": "site"}, as_json=session.as_json)
         return
     if entry is None:
         raise UsageError(f"name an image: {', '.join(CATALOGUE)}")
-    image, controller = cloud_image(entry).mirrored(mirror), Controller(data, config)
+    image = cloud_image(entry).mirrored(mirror)
     name, expected = name or image.name, Checksum.parse(checksum) if checksum else None
-    found = _imported(controller, name, image.name)
+    found = _imported(session, name, image.name)
     try:
         with scratch_folder() as folder:
             expected = expected or image.checksum(Path(folder))
@@ -104,11 +100,12 @@ def image_pull(
             click.echo(
                 "note: another build is published now; pull it with --name, or delete this image first", err=True
             )
-        _say_present(controller, found, as_json)
+        _say_present(session, found)
         return
     properties = image.properties | {SOURCE_CHECKSUM: str(expected)}
     wanted = Upload(name, image.url, "qcow2", str(expected), image.firmware.value, properties)
-    finish(controller, upload(wanted, data, config, quiet=as_json), "image", wait=True, as_json=as_json)
+    answer = upload(wanted, session.data, session.config, quiet=session.as_json)
+    finish(session, answer, "image", wait=True, as_json=session.as_json)
 
 
 def _imported(controller: Controller, name: str, source: str) -> ImageRecord | None:
@@ -116,10 +113,11 @@ def _imported(controller: Controller, name: str, source: str) -> ImageRecord | N
     from scheduler.images.publishers import SOURCE
     from scheduler.lifecycle.operations import check_name
     from scheduler.records.types import ImageState
-    from scheduler.requests.images import ListImages
 
     check_name("image", name)
-    found = next((each for each in controller.call(ListImages()) if each.name == name and not each.project), None)
+    found = next(
+        (each for each in controller.send(ListImages(), typed=True) if each.name == name and not each.project), None
+    )
     if found is not None and found.properties.get(SOURCE) != source:
         raise RingsteadError(f"another image is called {name!r} already; delete it, or use --name")
     if found is not None and found.state is not ImageState.READY:
@@ -127,7 +125,5 @@ def _imported(controller: Controller, name: str, source: str) -> ImageRecord | N
     return found
 
 
-def _say_present(controller: Controller, image: ImageRecord, as_json: bool) -> None:
-    from scheduler.requests.images import ShowImage
-
-    say(controller.send(ShowImage(image.id)), f"image {image.name} already exists", as_json=as_json)
+def _say_present(session: Session, image: ImageRecord) -> None:
+    session.say(session.send(ShowImage(image.id)), f"image {image.name} already exists")

@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from ringstead.commands.access import cluster_settings
-from ringstead.commands.cloud.client import Progress
+from ringstead.commands.cloud.following import Progress
 from ringstead.errors import RingsteadError
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.wire_tls import client_context

@@ -5,12 +5,12 @@ from __future__ import annotations
 import shutil
 import sys
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import click
 
-from ringstead.commands.cloud.client import table
+from ringstead.commands.cloud.printing import table
 
 _GAP: Final = 2
 
@@ -26,14 +26,16 @@ def wrapped(text: str) -> str:
     return textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False) if width else text
 
 
-def narrow_table(columns: Mapping[str, Sequence[str]], optional: Sequence[str], *, right: Sequence[str] = ()) -> None:
-    """`columns` has the cells under each heading; a list in a cell has commas. The first of `optional` goes first."""
-    if not (width := terminal_width()):  # scripts count on all columns, and on one line for each row
-        table(list(columns), list(zip(*columns.values(), strict=True)), right=right)
+def narrow_table(
+    headings: Sequence[str], rows: Sequence[Sequence[object]], optional: Sequence[str], *, right: Sequence[str] = ()
+) -> None:
+    """A list in a cell has commas. The first of the `optional` columns is left out first."""
+    if not (optional and (width := terminal_width())):  # scripts count on all columns, and on one line for each row
+        table(headings, rows, right=right)
         return
     from rich.cells import cell_len
 
-    columns = {name: [cell.replace(", ", "\n") for cell in cells] for name, cells in columns.items()}
+    columns = {name: [str(row[index]).replace(", ", "\n") for row in rows] for index, name in enumerate(headings)}
     widths = {
         name: max(cell_len(line) for cell in (name, *cells) for line in cell.split("\n")) + _GAP
         for name, cells in columns.items()

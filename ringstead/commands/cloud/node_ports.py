@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict
-from pathlib import Path
 from typing import Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, show_pairs, table
+from ringstead.commands.cloud.printing import show_pairs, table
+from ringstead.commands.cloud.session import Session, pass_session
+from scheduler.requests.ports import SetNodePorts, ShowNodePorts
 
 
 @click.command("node-ports")
@@ -23,14 +24,12 @@ from ringstead.commands.cloud.client import Controller, cloud_command, show_pair
     "--allow", "allow_ports", multiple=True, metavar="PORT", help="Also allow a port, such as 53/udp or 9000-9100/tcp."
 )
 @click.option("--revoke", "revoke_ports", multiple=True, metavar="PORT", help="Undo an earlier --allow.")
-@cloud_command
-def node_ports(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+@pass_session
+def node_ports(session: Session, **wanted: Any) -> None:
     """Show or set what guests reach on the nodes. This applies to routers and load balancers on libvirt hosts."""
-    from scheduler.requests.ports import SetNodePorts, ShowNodePorts
-
     request = SetNodePorts(**wanted)
-    found = Controller(data, config).call(ShowNodePorts() if request == SetNodePorts() else request)
-    if as_json:
+    found = session.send(ShowNodePorts() if request == SetNodePorts() else request, typed=True)
+    if session.as_json:
         click.echo(json.dumps(asdict(found)))
         return
     restricted = found.policy.restricted

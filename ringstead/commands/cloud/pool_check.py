@@ -21,9 +21,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.output import count_text, duration_text
 from ringstead.errors import UsageError
+from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 
 if TYPE_CHECKING:
     from scheduler.drivers.checks import Finding
@@ -52,55 +54,49 @@ _SLOW_S: Final = 2.0
     type=click.Path(path_type=Path, dir_okay=False),
     help="Write the findings to this file.  [with --exercise: pool-check-NAME-TIME.json]",
 )
-@cloud_command
-def pool_check(
-    name: str, exercise: bool, image: str, sr: str, report: Path | None, data: Path, config: Path | None, as_json: bool
-) -> None:
+@pass_session
+def pool_check(session: Session, name: str, exercise: bool, image: str, sr: str, report: Path | None) -> None:
     """Check that a pool is set up correctly.
 
     It covers versions, roles, certificates, plugins, storage and networks. Only --exercise changes anything.
 
     Exit codes: 0 nothing failed, 3 something failed, 1 the check could not run.
     """
-    from scheduler.requests.pools import CheckPool, ExercisePool
-
     if (image or sr) and not exercise:
         raise UsageError("--image and --sr need --exercise")
     if exercise and report is None:
         report = Path(f"pool-check-{re.sub(r'[^A-Za-z0-9_.-]', '_', name)[:60]}-{time.strftime('%Y%m%d-%H%M%S')}.json")
     if report is not None and not os.access(report if report.exists() else report.parent, os.W_OK):
         raise UsageError(f"cannot write {report.absolute()}; name another file with --report")
-    controller, screen = Controller(data, config), _Screen(quiet=as_json)
+    screen = _Screen(quiet=session.as_json)
     screen.status(f"checking pool {name}")
     try:
-        checked = controller.call(CheckPool(name))
-        started = controller.call(ExercisePool(name, image, sr)) if exercise and checked.usable else None
+        checked = session.send(CheckPool(name), typed=True)
+        started = session.send(ExercisePool(name, image, sr), typed=True) if exercise and checked.usable else None
     finally:
         screen.status("")
     complete = False
     try:
         screen.add(checked.findings)
         if started is not None:
-            _follow(controller, started, screen)
+            _follow(session, started, screen)
         complete = started is not None or not exercise
     finally:
         screen.status("")
         document = _document(checked.pool, screen.findings, exercised=started is not None, complete=complete)
         if report is not None:
             report.write_text(json.dumps(document, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
-        click.echo(json.dumps(document, indent=2) if as_json else _summary(document, report, exercise=exercise))
+        click.echo(json.dumps(document, indent=2) if session.as_json else _summary(document, report, exercise=exercise))
     if document["counts"]["failure"]:
         raise click.exceptions.Exit(EXIT_FAILURES)
 
 
 def _follow(controller: Controller, progress: ExerciseProgress, screen: _Screen) -> None:
     """Until it has ended. Ctrl-C stops its steps, and is raised after the removal; a second one does not wait for that."""
-    from scheduler.requests.pools import WatchExercise
-
     before, stop, step, since = len(screen.findings), False, "", time.monotonic()
     while not progress.ended:
         try:
-            progress = controller.call(WatchExercise(progress.task_id, stop))
+            progress = controller.send(WatchExercise(progress.task_id, stop), typed=True)
             screen.add(progress.findings[len(screen.findings) - before :])
             if progress.step != step:
                 step, since = progress.step, time.monotonic()

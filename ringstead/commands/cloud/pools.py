@@ -4,61 +4,47 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import click
 
 from old_imports import renamed_in
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    say,
-    short,
-    show_list,
-)
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
+from ringstead.commands.cloud.options import combined
 from ringstead.commands.cloud.pool_check import pool_check
+from ringstead.commands.cloud.printing import short
+from ringstead.commands.cloud.resources import delete_command, list_command
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
+from scheduler.requests.pools import AddPool, ListPools, Reconcile, RemovePool, SetPool
 
-F = TypeVar("F", bound=Callable[..., Any])
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
 
 __getattr__ = renamed_in(__name__)
 
 
-@click.group(cls=Group)
+@click.group(cls=Group, commands=[pool_check])
 def pool() -> None:
     """Pools of hosts."""
 
 
-pool.add_command(pool_check)
-
-
-def _login_options(function: F) -> F:
-    """Where the password comes from, and which certificates to trust."""
-    options = [
-        click.option(
-            "--password-file", type=FILE, help=f"File with its password.  [${PASSWORD_VARIABLE}, or asked for]"
-        ),
-        click.option(
-            "--fingerprint",
-            "pins",
-            multiple=True,
-            metavar="SHA256",
-            help="Trust this certificate, as openssl prints it. The master's is enough.",
-        ),
-        click.option("--ca-file", type=FILE, help="Trust these authorities, instead of the system's."),
-        click.option(
-            "--insecure", is_flag=True, help="Do not verify its certificate. An eavesdropper can read the password."
-        ),
-    ]
-    for option in reversed(options):
-        function = option(function)
-    return function
+_login_options = combined(
+    click.option("--password-file", type=FILE, help=f"File with its password.  [${PASSWORD_VARIABLE}, or asked for]"),
+    click.option(
+        "--fingerprint",
+        "pins",
+        multiple=True,
+        metavar="SHA256",
+        help="Trust this certificate, as openssl prints it. The master's is enough.",
+    ),
+    click.option("--ca-file", type=FILE, help="Trust these authorities, instead of the system's."),
+    click.option(
+        "--insecure", is_flag=True, help="Do not verify its certificate. An eavesdropper can read the password."
+    ),
+)
 
 
 @pool.command(name="add")
@@ -67,8 +53,9 @@ def _login_options(function: F) -> F:
 @click.option("--zone", metavar="ZONE", help="The zone of a XenAPI pool: z2, or r3z2 in region 3.")
 @click.option("--user", help="The user of a XenAPI pool.  [default: root]")
 @_login_options
-@cloud_command
+@pass_session
 def pool_add(
+    session: Session,
     name: str,
     url: str,
     zone: str | None,
@@ -77,9 +64,6 @@ def pool_add(
     pins: tuple[str, ...],
     ca_file: Path | None,
     insecure: bool,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
 ) -> None:
     """Add the pool at URL. Its hosts and SRs enter the topology.
 
@@ -87,7 +71,6 @@ def pool_add(
     of this cluster's compute nodes, and takes neither.
     """
     from scheduler.drivers.table import is_own_nodes
-    from scheduler.requests.pools import AddPool
 
     verify = verify_setting(pins, ca_file, insecure) or "system"
     if is_own_nodes(url):
@@ -96,38 +79,35 @@ def pool_add(
         raise UsageError("a XenAPI pool is in an availability zone: give --zone z2")
     else:
         user, password = "root" if user is None else user, _password(name, password_file)
-    answer = Controller(data, config).send(AddPool(name, url, user or "", password, zone or "", verify))
+    answer = session.send(AddPool(name, url, user or "", password, zone or "", verify))
     found = answer["pool"]
     where = f" in {zone_text(found['zone'])}" if found["zone"] else ""
-    say(answer, f"pool {name}: {found['hosts']} hosts{where}, {found['vms']} VMs", as_json=as_json)
+    session.say(answer, f"pool {name}: {found['hosts']} hosts{where}, {found['vms']} VMs")
 
 
 def _password(name: str, file: Path | None) -> str:
     return read_password(f"password of pool {name}", file, PASSWORD_VARIABLE, "--password-file")
 
 
-@pool.command(name="list")
-@cloud_command
-def pool_list(data: Path, config: Path | None, as_json: bool) -> None:
-    """List pools."""
-
-    show_list(
-        Controller(data, config).send_fields("ListPools")["pools"],
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "ZONE": lambda each: zone_text(each["zone"]),
-            "URL": "url",
-            "VERIFY": lambda each: each["verify"].partition(":")[0],
-            "STATE": "state",
-            "HOSTS": "hosts",
-            "VMS": "vms",
-            "VERSION": "version",
-            "PROBLEM": "problem",
-        },
-        right=["HOSTS", "VMS"],
-        as_json=as_json,
-    )
+pool_list = list_command(
+    pool,
+    ListPools,
+    "List pools.",
+    {
+        "ID": lambda each: short(each["id"]),
+        "NAME": "name",
+        "ZONE": lambda each: zone_text(each["zone"]),
+        "URL": "url",
+        "VERIFY": lambda each: each["verify"].partition(":")[0],
+        "STATE": "state",
+        "HOSTS": "hosts",
+        "VMS": "vms",
+        "VERSION": "version",
+        "PROBLEM": "problem",
+    },
+    options=[],
+    right=["HOSTS", "VMS"],
+)
 
 
 @pool.command(name="set")
@@ -144,8 +124,9 @@ def pool_list(data: Path, config: Path | None, as_json: bool) -> None:
     metavar="NAME=THERE",
     help="The network that other pools call NAME is called THERE in this one; NAME= removes the mapping. May be repeated.",
 )
-@cloud_command
+@pass_session
 def pool_set(
+    session: Session,
     name: str,
     url: str | None,
     user: str | None,
@@ -156,16 +137,11 @@ def pool_set(
     insecure: bool,
     system_ca: bool,
     pairs: tuple[str, ...],
-    data: Path,
-    config: Path | None,
-    as_json: bool,
 ) -> None:
     """Change a pool's address, login, certificates or network names.
 
     A new login is tried first, and stored only if the same pool accepts it. What is not given stays as it is.
     """
-    from scheduler.requests.pools import SetPool
-
     networks = {}
     for pair in pairs:
         known, sign, there = pair.partition("=")
@@ -181,36 +157,33 @@ def pool_set(
     request = SetPool(name, networks, url, user, password, verify)
     if request == SetPool(name):
         raise UsageError("nothing to set: give --url, --user, --password, --fingerprint or --network; see --help")
-    answer = Controller(data, config).send(request)
-    say(answer, f"pool {name} is set", as_json=as_json)
+    answer = session.send(request)
+    session.say(answer, f"pool {name} is set")
 
 
-@pool.command(name="remove")
-@click.argument("name")
-@cloud_command
-def pool_remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Remove a pool that holds nothing of this cluster. Its other VMs are not touched."""
-    from scheduler.requests.pools import RemovePool
-
-    answer = Controller(data, config).send(RemovePool(name))
-    say(answer, f"pool {name} is removed", as_json=as_json)
+pool_remove = delete_command(
+    pool,
+    RemovePool,
+    "Remove a pool that holds nothing of this cluster. Its other VMs are not touched.",
+    options=[],
+    verb="remove",
+    done="removed",
+)
 
 
 @click.command()
 @click.option("--fix", is_flag=True, help="Repair the differences where possible.")
-@cloud_command
-def reconcile(fix: bool, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def reconcile(session: Session, fix: bool) -> None:
     """Compare the database with the pools.
 
     Each difference is seen twice, a moment apart, before it is reported. What is not this cluster's is listed as
     foreign and never touched, copies of its servers included. Exit code 1 if differences are left.
     """
-    from scheduler.requests.pools import Reconcile
-
-    answer = Controller(data, config).send(Reconcile(fix))
+    answer = session.send(Reconcile(fix))
     found = answer["differences"]
     left = [each for each in found if not each["mended"]]
-    if as_json:
+    if session.as_json:
         click.echo(json.dumps(answer))
     else:
         for name in answer["silent_pools"]:

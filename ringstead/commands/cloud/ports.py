@@ -3,26 +3,18 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import click
 
 from ring import messages
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    filled,
-    given,
-    owner_option,
-    project_option,
-    say,
-    short,
-    show_list,
-    show_pairs,
-)
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.options import filled, given, project_option
+from ringstead.commands.cloud.printing import short, show_list, show_pairs
+from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
+from scheduler.requests.ports import ListPorts, UpdatePort
 
 
 def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
@@ -35,7 +27,7 @@ def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
             "addresses": [address["address"] for address in each["addresses"]],
             "protection": each["protection"],
         }
-        for each in controller.send_fields("ListPorts", **filled(project=project))["answer"]
+        for each in controller.send(ListPorts(**filled(project=project)))["answer"]
     ]
 
 
@@ -47,10 +39,10 @@ def port() -> None:
 @port.command(name="list")
 @click.option("--server", metavar="NAME", help="Only this server's.")
 @project_option
-@cloud_command
-def list_(server: str | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def list_(session: Session, server: str | None, project: str | None) -> None:
     """List ports."""
-    found = _ports(Controller(data, config), project)
+    found = _ports(session, project)
     show_list(
         [each for each in found if server in (None, each["owner"], each["server_id"])],
         {
@@ -61,24 +53,24 @@ def list_(server: str | None, project: str | None, data: Path, config: Path | No
             "ADDRESSES": lambda each: ", ".join(each["addresses"]),
             "PROTECTION": "protection",
         },
-        as_json=as_json,
+        as_json=session.as_json,
     )
 
 
 @port.command()
 @click.argument("name", metavar="PORT")
 @project_option
-@cloud_command
-def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def show(session: Session, name: str, project: str | None) -> None:
     """Show a port, by its name or the id that `list` prints."""
-    known = _ports(Controller(data, config), project)
+    known = _ports(session, project)
     found = [each for each in known if name and name in (each["name"], each["id"], short(each["id"]))]
     if len(found) != 1:
         raise UsageError(
             f"{len(found) or 'no'} ports are called {messages.short(name)!r}; `ringstead port list` shows their ids"
         )
     [one] = found
-    if as_json:
+    if session.as_json:
         click.echo(json.dumps(one))
         return
     show_pairs(
@@ -118,12 +110,10 @@ def _replacement(values: tuple[str, ...], none: bool, option: str) -> tuple[str,
     default=None,
     help="Without port security, the port has no filter and no groups.",
 )
-@owner_option
-@cloud_command
-def set_(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+@owner_command
+def set_(session: Session, name: str, project: str, **wanted: Any) -> None:
     """Change a port's protection. PORT is its name or the id that `list` prints."""
     from scheduler.lifecycle.networking.port_security import WantedPair
-    from scheduler.requests.ports import UpdatePort
 
     addresses = _replacement(wanted["allowed_address"], wanted["no_allowed_address"], "allowed-address")
     changes = given(
@@ -133,5 +123,5 @@ def set_(name: str, project: str, data: Path, config: Path | None, as_json: bool
     )
     if not changes:
         raise UsageError("name what to change; `ringstead port set --help` lists the options")
-    changed = Controller(data, config).send(UpdatePort(name, project, **changes))["answer"]
-    say({"port": changed}, f"port {name} is changed", as_json=as_json)
+    changed = session.send(UpdatePort(name, project, **changes))["answer"]
+    session.say({"port": changed}, f"port {name} is changed")

@@ -16,6 +16,7 @@ from ringstead.commands.identities import with_identity
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import UsageError
+from scheduler.requests.projects import ClearProject
 
 
 @click.group(cls=Group)
@@ -91,8 +92,6 @@ def remove(name: str, data: Path, config: Path | None) -> None:
     has_cloud |= bool(Assignment.read(config.absolute().parent.parent if config else data).peers)
     clear_cloud = None
     if has_cloud:
-        from scheduler.requests.projects import ClearProject
-
         clear = partial(Controller(data, beside).send, ClearProject(name))
         clear()  # refuses a project that has resources, before its deletion begins
         clear_cloud = partial(trio.to_thread.run_sync, clear)

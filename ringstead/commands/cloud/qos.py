@@ -4,29 +4,22 @@ from __future__ import annotations
 
 import re
 from decimal import Decimal
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    filled,
-    given,
-    owner_option,
-    project_option,
-    say,
-    short,
-    show_list,
-)
+from ringstead.commands.cloud.options import combined, given
+from ringstead.commands.cloud.printing import short
+from ringstead.commands.cloud.resources import list_command
+from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
-
-if TYPE_CHECKING:
-    from scheduler.requests.qos_policies import Limit
+from scheduler.requests.networks import UpdateNetwork
+from scheduler.requests.ports import UpdatePort
+from scheduler.requests.qos_policies import CreateQosPolicy, DeleteQosPolicy, Limit, ListQosPolicies, UpdateQosPolicy
 
 _KILOBITS: Final = {"G": 1_000_000, "M": 1_000, "k": 1}
+_SCOPES: Final = {"shared": "shared", "is_default": "default"}
 _DIRECTIONS: Final = ("egress", "ingress")
 
 
@@ -45,25 +38,19 @@ def _limit(context: click.Context, parameter: click.Parameter, value: str | None
     return _kilobits(rate), _kilobits(burst) if burst else 0
 
 
-def _policy_options(function: Any) -> Any:
-    for option in (
-        click.option(
-            "--default/--no-default", "is_default", default=None, help="Apply it to the project's new networks."
-        ),
-        click.option("--shared/--no-shared", default=None, help="All projects may use it."),
-        click.option("--ingress", callback=_limit, metavar="RATE[:BURST]", help="Incoming limit of each port."),
-        click.option(
-            "--egress", callback=_limit, metavar="RATE[:BURST]", help="Outgoing limit of each port: 100Mbit, or none."
-        ),
-    ):
-        function = option(function)
-    return function
+_policy_options = combined(
+    click.option(
+        "--egress", callback=_limit, metavar="RATE[:BURST]", help="Outgoing limit of each port: 100Mbit, or none."
+    ),
+    click.option("--ingress", callback=_limit, metavar="RATE[:BURST]", help="Incoming limit of each port."),
+    click.option("--shared/--no-shared", default=None, help="All projects may use it."),
+    click.option("--default/--no-default", "is_default", default=None, help="Apply it to the project's new networks."),
+)
 
 
 def _limits(options: dict[str, Any]) -> tuple[Limit, ...]:
     """Removes them from the options."""
     from scheduler.records.networks import Direction
-    from scheduler.requests.qos_policies import Limit
 
     return tuple(Limit(Direction(each), *limit) for each in _DIRECTIONS if (limit := options.pop(each)))
 
@@ -77,10 +64,10 @@ def _rate_text(policy: dict[str, Any], direction: str) -> str:
     return next((f"{rate / size:.10g} {unit}bit/s" for unit, size in _KILOBITS.items() if rate >= size), "no limit")
 
 
-def _say_policy(answer: dict[str, Any], *, as_json: bool) -> None:
+def _say_policy(session: Session, answer: dict[str, Any]) -> None:
     policy = _flat(answer["answer"])
     limits = ", ".join(f"{each} {_rate_text(policy, each)}" for each in _DIRECTIONS)
-    say({"qos_policy": policy}, f"QoS policy {policy['name']}: {limits}", as_json=as_json)
+    session.say({"qos_policy": policy}, f"QoS policy {policy['name']}: {limits}")
 
 
 @click.group(cls=Group)
@@ -91,55 +78,39 @@ def qos() -> None:
 @qos.command()
 @click.argument("name")
 @_policy_options
-@owner_option
-@cloud_command
-def create(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+@owner_command
+def create(session: Session, name: str, project: str, **wanted: Any) -> None:
     """Create a QoS policy."""
-    from scheduler.requests.qos_policies import CreateQosPolicy
-
     limits = tuple(each for each in _limits(wanted) if each.rate_kbps)
-    _say_policy(
-        Controller(data, config).send(CreateQosPolicy(name, project, limits, **given(**wanted))), as_json=as_json
-    )
+    _say_policy(session, session.send(CreateQosPolicy(name, project, limits, **given(**wanted))))
 
 
 @qos.command(name="set")
 @click.argument("name")
 @_policy_options
-@owner_option
-@cloud_command
-def set_(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+@owner_command
+def set_(session: Session, name: str, project: str, **wanted: Any) -> None:
     """Change a QoS policy, for all ports that have it."""
-    from scheduler.requests.qos_policies import UpdateQosPolicy
-
     limits = _limits(wanted)
     request = UpdateQosPolicy(name, project, limits=limits, **given(**wanted))
-    _say_policy(Controller(data, config).send(request), as_json=as_json)
+    _say_policy(session, session.send(request))
 
 
-@qos.command(name="list")
-@project_option
-@cloud_command
-def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List QoS policies."""
-
-    words = {"shared": "shared", "is_default": "default"}
-    show_list(
-        [
-            _flat(each)
-            for each in Controller(data, config).send_fields("ListQosPolicies", **filled(project=project))["answer"]
-        ],
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "PROJECT": "project",
-            "EGRESS": lambda each: _rate_text(each, "egress"),
-            "INGRESS": lambda each: _rate_text(each, "ingress"),
-            "SCOPE": lambda each: ", ".join(word for key, word in words.items() if each[key]) or "private",
-        },
-        right=["EGRESS", "INGRESS"],
-        as_json=as_json,
-    )
+list_ = list_command(
+    qos,
+    ListQosPolicies,
+    "List QoS policies.",
+    {
+        "ID": lambda each: short(each["id"]),
+        "NAME": "name",
+        "PROJECT": "project",
+        "EGRESS": lambda each: _rate_text(each, "egress"),
+        "INGRESS": lambda each: _rate_text(each, "ingress"),
+        "SCOPE": lambda each: ", ".join(word for key, word in _SCOPES.items() if each[key]) or "private",
+    },
+    right=["EGRESS", "INGRESS"],
+    convert=lambda policies: [_flat(each) for each in policies],
+)
 
 
 def _target_options(function: Any) -> Any:
@@ -147,46 +118,38 @@ def _target_options(function: Any) -> Any:
     return click.option("--network", metavar="NAME", help="Each server's port on this network.")(function)
 
 
-def _put(controller: Controller, policy: str, as_json: bool, project: str, network: str, port: str) -> None:
-    from scheduler.requests.networks import UpdateNetwork
-    from scheduler.requests.ports import UpdatePort
-
+def _put(session: Session, policy: str, project: str, network: str, port: str) -> None:
     if bool(network) == bool(port):
         raise UsageError("give either --network or --port")
     noun, update = ("network", UpdateNetwork) if network else ("port", UpdatePort)
-    changed = controller.send(update(network or port, project, qos_policy=policy))["answer"]
+    changed = session.send(update(network or port, project, qos_policy=policy))["answer"]
     text = f"{noun} {network or port} has {f'QoS policy {policy}' if policy else 'no QoS policy'}"
-    say({noun: changed}, text, as_json=as_json)
+    session.say({noun: changed}, text)
 
 
 @qos.command()
 @click.argument("name")
 @_target_options
-@owner_option
-@cloud_command
-def attach(name: str, data: Path, config: Path | None, as_json: bool, **target: Any) -> None:
+@owner_command
+def attach(session: Session, name: str, **target: Any) -> None:
     """Give a network or a port a QoS policy."""
     if not name:
         raise UsageError("the policy's name is empty; `ringstead qos detach` removes a policy")
-    _put(Controller(data, config), name, as_json, **target)
+    _put(session, name, **target)
 
 
 @qos.command()
 @_target_options
-@owner_option
-@cloud_command
-def detach(data: Path, config: Path | None, as_json: bool, **target: Any) -> None:
+@owner_command
+def detach(session: Session, **target: Any) -> None:
     """Detach the QoS policy from a network or a port."""
-    _put(Controller(data, config), "", as_json, **target)
+    _put(session, "", **target)
 
 
 @qos.command()
 @click.argument("name")
-@owner_option
-@cloud_command
-def delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+@owner_command
+def delete(session: Session, **which: Any) -> None:
     """Delete an unused QoS policy."""
-    from scheduler.requests.qos_policies import DeleteQosPolicy
-
-    deleted = Controller(data, config).send(DeleteQosPolicy(**which))["answer"]
-    say({"qos_policy": deleted}, f"QoS policy {which['name']} is deleted", as_json=as_json)
+    deleted = session.send(DeleteQosPolicy(**which))["answer"]
+    session.say({"qos_policy": deleted}, f"QoS policy {which['name']} is deleted")

@@ -8,19 +8,15 @@ from pathlib import Path
 
 import click
 
-from ringstead.commands.cloud.client import (
-    LIMIT,
-    Controller,
-    OldController,
-    cloud_command,
-    given,
-    owner_option,
-    table,
-)
+from ringstead.commands.cloud.client import Controller, OldController
+from ringstead.commands.cloud.options import cloud_command, given, owner_option
+from ringstead.commands.cloud.printing import table
+from ringstead.commands.sizes import LIMIT
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.records.declaration import Quota
 from scheduler.records.quota_table import CLAIMED, QUOTAS
+from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota, ShowQuota
 
 
 def _options(command: Callable[..., None]) -> Callable[..., None]:
@@ -41,8 +37,6 @@ def _options(command: Callable[..., None]) -> Callable[..., None]:
 @cloud_command
 def quota(project: str, data: Path, config: Path | None, as_json: bool, **options: int | None) -> None:
     """Show a project's quotas and usage. With options, set the quotas."""
-    from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota, ShowQuota
-
     limits = given(**options)
     wanted = {each.name: limits.pop(each.name) // (each.unit_bytes or 1) for each in CLAIMED if each.name in limits}
     for kind, limit in limits.items():

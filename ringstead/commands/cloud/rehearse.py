@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.client import Progress, cloud_command, table
+from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.options import cloud_command
+from ringstead.commands.cloud.printing import table
 from ringstead.commands.cloud.when import Duration
 from ringstead.errors import RingsteadError, UsageError
 

@@ -5,17 +5,18 @@ from __future__ import annotations
 import json
 import sys
 from dataclasses import asdict, replace
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, owner_option, say, show_pairs
+from ringstead.commands.cloud.printing import show_pairs
+from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.cloud.when import Duration, duration_text
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
+from scheduler.requests.storage import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
 
 if TYPE_CHECKING:
     from scheduler.requests.answers.storage import Replacement, RingUpkeep
@@ -29,12 +30,10 @@ def ring() -> None:
 
 
 @ring.command()
-@cloud_command
-def show(data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def show(session: Session) -> None:
     """Show the ring's settings, and the copies that are moving."""
-    from scheduler.requests.storage import ShowRingUpkeep
-
-    _show(Controller(data, config).call(ShowRingUpkeep()), as_json)
+    _show(session.send(ShowRingUpkeep(), typed=True), session.as_json)
 
 
 @ring.command(name="set")
@@ -48,24 +47,20 @@ def show(data: Path, config: Path | None, as_json: bool) -> None:
     type=Duration(),
     help="How long a host may be silent before its servers restart elsewhere, or never.  [15s]",
 )
-@cloud_command
+@pass_session
 def set_(
+    session: Session,
     repair_rate: str | None,
     scrub_every: int | None,
     replace_after: int | None,
     failover_after: int | None,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
 ) -> None:
     """Set the pace of repairs, scrubs and replacements."""
-    from scheduler.requests.storage import SetRingUpkeep
-
     rate = None if repair_rate is None else 0 if repair_rate == "unlimited" else max(1, round(parse_rate(repair_rate)))
     request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after)
     if request == SetRingUpkeep():
         raise UsageError("nothing to set: give --repair-rate, --scrub-every, --replace-after or --failover-after")
-    _show(Controller(data, config).call(request), as_json)
+    _show(session.send(request, typed=True), session.as_json)
 
 
 def _show(found: RingUpkeep, as_json: bool) -> None:
@@ -99,34 +94,26 @@ def _line(each: Replacement) -> tuple[str, str]:
 @ring.command()
 @click.argument("name")
 @_server_option
-@owner_option
-@cloud_command
-def scrub(name: str, is_server: bool, project: str, data: Path, config: Path | None, as_json: bool) -> None:
+@owner_command
+def scrub(session: Session, name: str, is_server: bool, project: str) -> None:
     """Compare the copies of a volume or a server now."""
-    from scheduler.requests.storage import ScrubRingDisks
-
-    disks = Controller(data, config).call(ScrubRingDisks(name, project, is_server))
+    disks = session.send(ScrubRingDisks(name, project, is_server))["answer"]
     text = f"scrubbing {', '.join(disks)}; `ringstead status` reports any damage that cannot be repaired"
-    say({"disks": disks}, text, as_json=as_json)
+    session.say({"disks": disks}, text)
 
 
 @ring.command()
 @click.argument("name")
 @_server_option
 @click.option("--yes", is_flag=True, help="Accept the loss without being asked.")
-@owner_option
-@cloud_command
-def recover(
-    name: str, is_server: bool, yes: bool, project: str, data: Path, config: Path | None, as_json: bool
-) -> None:
+@owner_command
+def recover(session: Session, name: str, is_server: bool, yes: bool, project: str) -> None:
     """Go on from the last copy, after two are lost for good.
 
     That copy may lack recent writes. If one of the other hosts can come back, wait for it instead.
     """
-    from scheduler.requests.storage import RecoverRingDisks
-
-    controller, request = Controller(data, config), RecoverRingDisks(name, project, is_server)
-    plans = controller.call(request)
+    request = RecoverRingDisks(name, project, is_server)
+    plans = session.send(request, typed=True)
     for plan in plans:
         kept, *new = plan.names
         click.echo(f"{plan.disk} goes on from its copy in {kept}, and gets new ones in {' and '.join(new)}.", err=True)
@@ -137,6 +124,6 @@ def recover(
     )
     if not yes and not (sys.stdin.isatty() and click.confirm("Accept the loss?", err=True)):
         raise RingsteadError("nothing was changed; --yes accepts the loss")
-    done = controller.call(replace(request, accepted=plans))
+    done = session.send(replace(request, accepted=plans), typed=True)
     text = f"{name} is recovered; restart its guest, and check its file systems"
-    say({"disks": [asdict(plan) for plan in done]}, text, as_json=as_json)
+    session.say({"disks": [asdict(plan) for plan in done]}, text)

@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import re
-from pathlib import Path
 from typing import Any
 
 import click
 
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    filled,
-    given,
-    owner_option,
-    project_option,
-    say,
-    short,
-    show_list,
-    show_pairs,
-)
+from ringstead.commands.cloud.options import given
+from ringstead.commands.cloud.printing import short
+from ringstead.commands.cloud.resources import Fields, Pairs, delete_command, list_command, show_command
+from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
+from scheduler.errors import RequestError
+from scheduler.requests.security_groups import (
+    AddRule,
+    ChangeServerGroups,
+    CreateSecurityGroup,
+    DeleteSecurityGroup,
+    ListSecurityGroups,
+    RemoveRule,
+    ShowSecurityGroup,
+)
 
 
 def _ports(context: click.Context, parameter: click.Parameter, value: str | None) -> tuple[int, int] | None:
@@ -41,7 +41,6 @@ def _not_empty(context: click.Context, parameter: click.Parameter, value: str | 
 
 
 def _protocol(context: click.Context, parameter: click.Parameter, value: str) -> str:
-    from scheduler.errors import RequestError
     from scheduler.networks.rules import parse_protocol
 
     try:
@@ -70,54 +69,35 @@ def security_group() -> None:
 
 @security_group.command()
 @click.argument("name")
-@owner_option
-@cloud_command
-def create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+@owner_command
+def create(session: Session, **wanted: Any) -> None:
     """Create a security group."""
-    from scheduler.requests.security_groups import CreateSecurityGroup, ShowSecurityGroup
-
-    controller = Controller(data, config)
-    answer = controller.send(CreateSecurityGroup(**wanted))
-    has_rules = controller.send(ShowSecurityGroup(**wanted))["security_group"]["rules"]
+    answer = session.send(CreateSecurityGroup(**wanted))
+    has_rules = session.send(ShowSecurityGroup(**wanted))["security_group"]["rules"]
     allows = "all outgoing connections" if has_rules else "nothing yet"
-    say(answer, f"security group {wanted['name']} is created; it allows {allows}", as_json=as_json)
+    session.say(answer, f"security group {wanted['name']} is created; it allows {allows}")
 
 
-@security_group.command(name="list")
-@project_option
-@cloud_command
-def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """List security groups."""
-
-    show_list(
-        Controller(data, config).send_fields("ListSecurityGroups", **filled(project=project))["security_groups"],
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "PROJECT": "project",
-            "RULES": lambda each: len(each["rules"]),
-            "SERVERS": lambda each: ", ".join(each["servers"]),
-        },
-        right=["RULES"],
-        as_json=as_json,
-    )
+list_ = list_command(
+    security_group,
+    ListSecurityGroups,
+    "List security groups.",
+    {
+        "ID": lambda each: short(each["id"]),
+        "NAME": "name",
+        "PROJECT": "project",
+        "RULES": lambda each: len(each["rules"]),
+        "SERVERS": lambda each: ", ".join(each["servers"]),
+    },
+    right=["RULES"],
+)
 
 
-@security_group.command()
-@click.argument("name")
-@project_option
-@cloud_command
-def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+@show_command(security_group, ShowSecurityGroup)
+def show(found: Fields) -> Pairs:
     """Show a security group with its rules."""
-
-    found = Controller(data, config).send_fields("ShowSecurityGroup", **given(**which))["security_group"]
-    if as_json:
-        click.echo(json.dumps(found))
-        return
     rules = [(f"rule {short(each['id'])}", _rule_text(each)) for each in found["rules"]]
-    show_pairs(
-        [*((key, found[key]) for key in ("id", "name", "project")), ("servers", ", ".join(found["servers"])), *rules]
-    )
+    return [*((key, found[key]) for key in ("id", "name", "project")), ("servers", ", ".join(found["servers"])), *rules]
 
 
 @security_group.command()
@@ -132,17 +112,15 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 @click.option("--icmp-type", type=click.IntRange(0, 255), metavar="NUMBER", help="Only this ICMP type.  [all]")
 @click.option("--icmp-code", type=click.IntRange(0, 255), metavar="NUMBER", help="Only this code of the type.  [all]")
 @click.option("--egress", is_flag=True, help="For connections that the server opens; PORTS are the remote end's.")
-@owner_option
-@cloud_command
-def allow(name: str, project: str, egress: bool, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+@owner_command
+def allow(session: Session, name: str, project: str, egress: bool, **wanted: Any) -> None:
     """Add a rule. PROTOCOL is any, a name such as tcp, or a number. PORTS is 22 or 8000-8010; without it, all."""
     from scheduler.networks.rules import NewRule
     from scheduler.records.networks import Direction
-    from scheduler.requests.security_groups import AddRule
 
     rule = NewRule(Direction.EGRESS if egress else Direction.INGRESS, **given(**wanted))
-    answer = Controller(data, config).send(AddRule(name, project, rule))
-    say(answer, f"rule {short(answer['rule']['id'])}: {_rule_text(answer['rule'])}", as_json=as_json)
+    answer = session.send(AddRule(name, project, rule))
+    session.say(answer, f"rule {short(answer['rule']['id'])}: {_rule_text(answer['rule'])}")
     if egress and rule.ports and not answer["rule"].get("stateful"):
         click.echo(
             "note: XCP-ng's filter is stateless, so there those addresses can reach every port of the server by sending"
@@ -154,49 +132,31 @@ def allow(name: str, project: str, egress: bool, data: Path, config: Path | None
 @security_group.command()
 @click.argument("name")
 @click.argument("rule")
-@owner_option
-@cloud_command
-def revoke(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+@owner_command
+def revoke(session: Session, **which: Any) -> None:
     """Remove a rule, by the id that `show` prints."""
-    from scheduler.requests.security_groups import RemoveRule
-
-    answer = Controller(data, config).send(RemoveRule(**which))
-    say(answer, f"revoked: {_rule_text(answer['rule'])}", as_json=as_json)
+    answer = session.send(RemoveRule(**which))
+    session.say(answer, f"revoked: {_rule_text(answer['rule'])}")
 
 
 @security_group.command()
 @click.argument("name")
 @click.argument("server")
-@owner_option
-@cloud_command
-def attach(name: str, server: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
+@owner_command
+def attach(session: Session, name: str, server: str, project: str) -> None:
     """Put a server into a security group."""
-    from scheduler.requests.security_groups import ChangeServerGroups
-
-    answer = Controller(data, config).send(ChangeServerGroups(server, project, add=(name,)))
-    say(answer, f"server {server} is in security group {name}", as_json=as_json)
+    answer = session.send(ChangeServerGroups(server, project, add=(name,)))
+    session.say(answer, f"server {server} is in security group {name}")
 
 
 @security_group.command()
 @click.argument("name")
 @click.argument("server")
-@owner_option
-@cloud_command
-def detach(name: str, server: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
+@owner_command
+def detach(session: Session, name: str, server: str, project: str) -> None:
     """Take a server out of a security group."""
-    from scheduler.requests.security_groups import ChangeServerGroups
-
-    answer = Controller(data, config).send(ChangeServerGroups(server, project, remove=(name,)))
-    say(answer, f"server {server} has left security group {name}", as_json=as_json)
+    answer = session.send(ChangeServerGroups(server, project, remove=(name,)))
+    session.say(answer, f"server {server} has left security group {name}")
 
 
-@security_group.command()
-@click.argument("name")
-@owner_option
-@cloud_command
-def delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
-    """Delete an unused security group."""
-    from scheduler.requests.security_groups import DeleteSecurityGroup
-
-    answer = Controller(data, config).send(DeleteSecurityGroup(**which))
-    say(answer, f"security group {which['name']} is deleted", as_json=as_json)
+delete = delete_command(security_group, DeleteSecurityGroup, "Delete an unused security group.")

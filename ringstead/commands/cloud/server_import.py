@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import click
 
 from ringstead.commands.cloud.cards import security_group_option
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    filled,
-    finish,
-    owner_option,
-    show_pairs,
-    storage_option,
-)
+from ringstead.commands.cloud.options import filled, storage_option
+from ringstead.commands.cloud.printing import show_pairs
+from ringstead.commands.cloud.session import Session, finish, owner_command
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.records.hardware import CHOICES
+from scheduler.requests.server_imports import BeginImport, EndImport, FindImportHost, PlanImport
 
 
 def _networks(_context: click.Context, _option: click.Parameter, written: tuple[str, ...]) -> dict[str, str]:
@@ -50,11 +44,8 @@ def _networks(_context: click.Context, _option: click.Parameter, written: tuple[
 @storage_option
 @click.option("--start", is_flag=True, help="Start it afterwards.")
 @click.option("--dry-run", is_flag=True, help="Only show the plan, and what can't be carried over.")
-@owner_option
-@cloud_command
-def import_(
-    file: Path, start: bool, dry_run: bool, data: Path, config: Path | None, as_json: bool, **options: Any
-) -> None:
+@owner_command
+def import_(session: Session, file: Path, start: bool, dry_run: bool, **options: Any) -> None:
     """Import a VM from VMware, VirtualBox or Proxmox.
 
     FILE is an .ova, an .ovf beside its disks, or a .vma, .vma.zst or .vma.gz. After an interruption, repeat the command.
@@ -71,34 +62,34 @@ def import_(
         raise RingsteadError(f"{file}: {error}") from None
     except OSError as error:
         raise RingsteadError(f"{error.filename or file}: {error.strerror}") from None
-    controller, wanted = Controller(data, config), {"name": machine.server_name} | filled(**options)
+    wanted: Any = {"name": machine.server_name} | filled(**options)
     if dry_run:
-        _show_plan(controller.send_fields("PlanImport", wanted=wanted, machine=asdict(machine))["answer"], as_json)
+        _show_plan(session.send(PlanImport(wanted=wanted, machine=machine))["answer"], session.as_json)
         return
-    begun = controller.send_fields("BeginImport", wanted=wanted, machine=asdict(machine))["answer"]
+    begun = session.send(BeginImport(wanted=wanted, machine=machine))["answer"]
     for note in begun["notes"]:
         click.echo(f"not carried over: {note}", err=True)
     server, advice = {"name": begun["server_id"], "project": wanted["project"]}, _advice(wanted["name"])
     try:
         from ringstead.commands.cloud.import_upload import Upload  # slow, so it runs while the server is built
 
-        upload = Upload(parts, data, config, quiet=as_json)
+        upload = Upload(parts, session.data, session.config, quiet=session.as_json)
         if begun["task_id"]:
-            controller.follow(begun["task_id"], quiet=True)
-        host, address = controller.send_fields("FindImportHost", **server)["answer"]
+            session.follow(begun["task_id"], quiet=True)
+        host, address = session.send(FindImportHost(**server))["answer"]
         damage = upload.send(host, address, begun["server_id"], machine.fingerprint)
-        answer = controller.send_fields("EndImport", **server, start=start)
+        answer = session.send(EndImport(**server, start=start))
     except RingsteadError as error:
         raise RingsteadError(f"{error}; {advice}") from None
     except KeyboardInterrupt:
         click.echo(advice, err=True)
         raise
     if damage:
-        controller.follow(answer["task"], quiet=True)
+        session.follow(answer["task"], quiet=True)
         raise RingsteadError(f"{file}: {damage}")
     if answer["server"]["fault"]:
         click.echo(f"warning: {answer['server']['fault']}", err=True)
-    finish(controller, answer | {"task": answer["task"] or None}, "server", wait=True, as_json=as_json)
+    finish(session, answer | {"task": answer["task"] or None}, "server", wait=True, as_json=session.as_json)
 
 
 def _advice(name: str) -> str:

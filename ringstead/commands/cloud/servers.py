@@ -1,14 +1,14 @@
-"""`ringstead server`: create, list, show, delete, power, migrate, snapshot, revert, console, log, place, group."""
+"""`ringstead server`: create, list, show, delete, power, migrate, snapshot, revert, place."""
 
 from __future__ import annotations
 
 import json
 import uuid
-from pathlib import Path
 from typing import Any
 
 import click
 
+from old_imports import renamed_in
 from ringstead.commands.cloud.adoption import adopt, disown
 from ringstead.commands.cloud.cards import (
     addresses_text,
@@ -19,33 +19,26 @@ from ringstead.commands.cloud.cards import (
     with_cards,
 )
 from ringstead.commands.cloud.changes import CHANGE_COMMANDS, firmware_option, label_options
-from ringstead.commands.cloud.client import (
-    SIZE,
-    Controller,
-    action_text,
-    cloud_command,
-    disk_size,
-    filled,
-    finish,
-    given,
-    owner_option,
-    project_option,
-    say,
-    short,
-    show_list,
-    show_pairs,
-    stage_text,
-    state_text,
-    storage_option,
-    table,
-    wait_option,
-)
 from ringstead.commands.cloud.clone import clone
 from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
 from ringstead.commands.cloud.hardware import hardware_options, take_hardware
+from ringstead.commands.cloud.options import (
+    combined,
+    disk_size,
+    filled,
+    given,
+    owner_option,
+    project_option,
+    storage_option,
+    wait_option,
+)
+from ringstead.commands.cloud.printing import action_text, short, show_list, stage_text, state_text, table
+from ringstead.commands.cloud.resources import Fields, Pairs, show_command
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
+from ringstead.commands.cloud.server_groups import group
 from ringstead.commands.cloud.server_import import import_
+from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
@@ -53,10 +46,26 @@ from ringstead.commands.groups import Group
 from ringstead.commands.identities import project_id
 from ringstead.commands.options import ImportedChoice
 from ringstead.commands.output import zone_text
+from ringstead.commands.sizes import SIZE
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
+from scheduler.requests.servers import (
+    CreateServer,
+    DeleteServer,
+    DeleteServerSnapshot,
+    ExplainPlacement,
+    ListServers,
+    MigrateServer,
+    RevertServer,
+    SetServer,
+    ShowServer,
+    SnapshotServer,
+    SwitchServer,
+)
 
-_SPEC_OPTIONS = (
+__getattr__ = renamed_in(__name__)
+
+spec_options = combined(
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
     click.option("--image", metavar="NAME", help="The image to boot from; `ringstead image list`."),
     click.option("--template", metavar="NAME", help="An imported template or one of the pool, instead of an image."),
@@ -99,14 +108,7 @@ def _leave_zone_metadata(allowed: bool | None) -> dict[str, str]:
     return {} if allowed is None else {_LEAVE_ZONE: str(allowed).lower()}
 
 
-def spec_options(function: Any) -> Any:
-    """What a server is asked with."""
-    for option in reversed(_SPEC_OPTIONS):
-        function = option(function)
-    return function
-
-
-def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
+def _new_server(options: dict[str, Any], **more: Any) -> Any:
     """The fields of the `NewServer` that `spec_options` describe. RequestError."""
     fields = {**with_cards(options), "disk_bytes": disk_size(options["disk_bytes"]), **more}
     return {**filled(**fields), "name": options["name"], "flavor": options["flavor"]}
@@ -114,6 +116,7 @@ def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
 
 @click.group(
     cls=Group,
+    commands=[*CHANGE_COMMANDS, clone, adopt, disown, import_, console, log, nic, ssh, server_stats, group],
     sections={
         "Create and inspect": "create clone list show stats delete",
         "Log in": "ssh console log",
@@ -126,20 +129,6 @@ def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
 )
 def server() -> None:
     """Virtual machines."""
-
-
-for _command in (*CHANGE_COMMANDS, clone):
-    server.add_command(_command)
-
-
-server.add_command(adopt)
-server.add_command(disown)
-server.add_command(import_)
-server.add_command(console)
-server.add_command(log)
-server.add_command(nic)
-server.add_command(ssh)
-server.add_command(server_stats)
 
 
 @server.command()
@@ -158,21 +147,17 @@ server.add_command(server_stats)
 @owner_option
 @click.option("--stopped", is_flag=True, help="Do not start it.")
 @wait_option
-@cloud_command
+@pass_session
 def create(
+    session: Session,
     tags: tuple[str, ...],
     metadata: dict[str, str],
     firmware: str | None,
     leave_zone: bool | None,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
-    wait: bool,
     **options: Any,
 ) -> None:
     """Create a server."""
-    controller = Controller(data, config)
-    first_boot = take_first_boot_fields(controller, options["project"], options)
+    first_boot = take_first_boot_fields(session, options["project"], options)
     hardware = take_hardware(options).chosen()
     wanted = _new_server(
         options,
@@ -182,8 +167,7 @@ def create(
         firmware=firmware,
         labels=filled(tags=tags, metadata=metadata | _leave_zone_metadata(leave_zone)),
     )
-    answer = controller.send_fields("CreateServer", wanted=wanted)
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
+    session.run(CreateServer(wanted=wanted), "server")
 
 
 @server.command(name="list")
@@ -191,15 +175,14 @@ def create(
 @click.option("--zone", metavar="ZONE", help="Only those in this zone, such as z2.")
 @click.option("--state", metavar="STATE", help="Only those in this state.")
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Only those with this tag; may be repeated.")
-@cloud_command
-def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
+@pass_session
+def list_(session: Session, **where: Any) -> None:
     """List servers."""
-
-    controller, name = Controller(data, config), where.get("project")
-    servers = controller.send_fields("ListServers", **filled(**where))["servers"]
-    if name and not servers and (project := project_id(data, config, name)) != name:
+    name = where.get("project")
+    servers = session.send(ListServers(**filled(**where)))["servers"]
+    if name and not servers and (project := project_id(session.data, session.config, name)) != name:
         click.echo(f"note: project {name} has the ID {project}, which other commands need", err=True)
-        servers = controller.send_fields("ListServers", **filled(**where) | {"project": project})["servers"]
+        servers = session.send(ListServers(**filled(**where) | {"project": project}))["servers"]
     show_list(
         servers,
         {
@@ -217,8 +200,8 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             COLUMN: safety_cell,
         },
         right=["VCPUS", "MEMORY", "DISK", "CPU"],
-        as_json=as_json,
-        everywhere=lambda: controller.send_fields("ListServers", **filled(**where | {"project": ""}))["servers"],
+        as_json=session.as_json,
+        everywhere=lambda: session.send(ListServers(**filled(**where | {"project": ""})))["servers"],
     )
 
 
@@ -254,105 +237,80 @@ def _host_text(server: dict[str, Any]) -> str:
     return f"{server['host']} ({silence})" if silence else str(server["host"])
 
 
-@server.command()
-@click.argument("name")
-@project_option
-@cloud_command
-def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@show_command(server, ShowServer)
+def show(found: Fields) -> Pairs:
     """Show a server."""
-
-    found = Controller(data, config).send_fields("ShowServer", name=name, **filled(project=project))["server"]
-    if as_json:
-        click.echo(json.dumps(found))
-        return
     task = found["task"]
-    show_pairs(
-        [
-            ("id", found["id"]),
-            ("name", found["name"]),
-            ("project", found["project"]),
-            ("state", _shown_state(found)),
-            ("reason", found.get("stall", {}).get("text")),
-            ("import", "if it was interrupted, repeat it or delete the server" * (_shown_state(found) == "importing")),
-            ("fault", found["fault"]),
-            (
-                "held" if task and task.get("held") else "at work",
-                f"task {task['id']}: {action_text(task)}, {stage_text(task)}" if task else "",
-            ),
-            ("zone", zone_text(found["zone"])),
-            ("own zone", _own_zone_text(found)),
-            ("host", _host_text(found)),
-            ("returns", "to its former host, after maintenance" if found.get("home_host") else ""),
-            ("failover", found.get("failover")),
-            ("not restarted", found.get("not_restarted")),
-            ("recovery", found.get("recovery", {}).get("text")),
-            ("pool", found["pool"]),
-            ("flavor", found["flavor"]),
-            ("vCPUs", found["vcpus"]),
-            ("memory", f"{found['memory_mib']}M"),
-            ("disk", short_size_text(found["disk_bytes"])),
-            ("image", found["image"]),
-            ("template", found["template"]),
-            ("firmware", found.get("firmware")),
-            ("hardware", found.get("hardware")),
-            ("machine type", found.get("machine_type")),
-            ("ISO", found.get("iso")),
-            ("drivers ISO", found.get("options", {}).get("drivers_iso")),
-            ("in rescue", found.get("rescue_image")),
-            ("tags", ", ".join(found.get("tags", ()))),
-            *(("metadata", f"{key}={value}") for key, value in found.get("metadata", {}).items()),
-            ("host name", found.get("hostname")),
-            ("key pairs", ", ".join(found.get("key_pairs", ()))),
-            ("group", found["group"]),
-            ("volumes", ", ".join(f"{each['name']} ({each['device']})" for each in found["volumes"])),
-            ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
-            *status_pairs(found),
-            *safety_pairs(found),
-            ("restart", f"{found['restart']}, start order {found['start_order']}"),
-            ("created", when_text(found["created_s"])),
-        ]
-    )
+    return [
+        ("id", found["id"]),
+        ("name", found["name"]),
+        ("project", found["project"]),
+        ("state", _shown_state(found)),
+        ("reason", found.get("stall", {}).get("text")),
+        ("import", "if it was interrupted, repeat it or delete the server" * (_shown_state(found) == "importing")),
+        ("fault", found["fault"]),
+        (
+            "held" if task and task.get("held") else "at work",
+            f"task {task['id']}: {action_text(task)}, {stage_text(task)}" if task else "",
+        ),
+        ("zone", zone_text(found["zone"])),
+        ("own zone", _own_zone_text(found)),
+        ("host", _host_text(found)),
+        ("returns", "to its former host, after maintenance" if found.get("home_host") else ""),
+        ("failover", found.get("failover")),
+        ("not restarted", found.get("not_restarted")),
+        ("recovery", found.get("recovery", {}).get("text")),
+        ("pool", found["pool"]),
+        ("flavor", found["flavor"]),
+        ("vCPUs", found["vcpus"]),
+        ("memory", f"{found['memory_mib']}M"),
+        ("disk", short_size_text(found["disk_bytes"])),
+        ("image", found["image"]),
+        ("template", found["template"]),
+        ("firmware", found.get("firmware")),
+        ("hardware", found.get("hardware")),
+        ("machine type", found.get("machine_type")),
+        ("ISO", found.get("iso")),
+        ("drivers ISO", found.get("options", {}).get("drivers_iso")),
+        ("in rescue", found.get("rescue_image")),
+        ("tags", ", ".join(found.get("tags", ()))),
+        *(("metadata", f"{key}={value}") for key, value in found.get("metadata", {}).items()),
+        ("host name", found.get("hostname")),
+        ("key pairs", ", ".join(found.get("key_pairs", ()))),
+        ("group", found["group"]),
+        ("volumes", ", ".join(f"{each['name']} ({each['device']})" for each in found["volumes"])),
+        ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
+        *status_pairs(found),
+        *safety_pairs(found),
+        ("restart", f"{found['restart']}, start order {found['start_order']}"),
+        ("created", when_text(found["created_s"])),
+    ]
 
 
 @server.command()
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@owner_option
-@wait_option
-@cloud_command
-def delete(names: tuple[str, ...], project: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+@task_command
+def delete(session: Session, names: tuple[str, ...], project: str) -> None:
     """Delete servers with their own disks. Volumes stay."""
-    from scheduler.requests.servers import DeleteServer
-
-    controller = Controller(data, config)
-    answers = [controller.send(DeleteServer(name, project)) for name in names]
+    answers = [session.send(DeleteServer(name, project)) for name in names]
     for answer in answers:
-        if wait:
-            controller.follow(answer["task"], quiet=as_json)
+        if session.wait:
+            session.wait_for(answer["task"])
             answer["server"]["state"] = "deleted"
-        finish(controller, answer if not wait else {"server": answer["server"]}, "server", wait=False, as_json=as_json)
+        session.finish({"server": answer["server"]} if session.wait else answer, "server")
 
 
 def _power_command(verb: str, action: str, help_text: str, hard: str = "") -> None:
     """A command that changes the power state; with `hard` it has `--hard`."""
+    hard_option = click.option("--hard", "force", is_flag=True, help="Force it, without a clean shutdown of the guest.")
 
-    def run(
-        name: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool, force: bool = False
-    ) -> None:
+    @server.command(name=verb, help=help_text)
+    @combined(click.argument("name"), *([hard_option] if hard else []), pass_session, wait_option, owner_option)
+    def run(session: Session, name: str, project: str, force: bool = False) -> None:
         from scheduler.drivers.hypervisor import PowerAction
-        from scheduler.requests.servers import SwitchServer
 
-        controller = Controller(data, config)
         chosen = hard if force else action
-        answer = controller.send(SwitchServer(name, project, PowerAction[chosen]))
-        finish(controller, answer, "server", wait=wait, as_json=as_json)
-
-    run.__doc__ = help_text
-    command: Any = cloud_command(wait_option(owner_option(run)))
-    if hard:
-        command = click.option(
-            "--hard", "force", is_flag=True, help="Force it, without a clean shutdown of the guest."
-        )(command)
-    server.command(name=verb)(click.argument("name")(command))
+        session.run(SwitchServer(name, project, PowerAction[chosen]), "server")
 
 
 _power_command("start", "START", "Start a server.")
@@ -377,28 +335,24 @@ _power_command("resume", "RESUME", "Resume a paused or suspended server.")
 @click.option(
     "--remove-property", "remove_keys", multiple=True, metavar="KEY", help="Remove this metadata; may be repeated."
 )
-@owner_option
-@cloud_command
+@owner_command
 def set_(
+    session: Session,
     name: str,
     project: str,
     restart: str | None,
     start_order: int | None,
     leave_zone: bool | None,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
     **labels: Any,
 ) -> None:
     """Set a server's tags, metadata and restart policy."""
     from scheduler.lifecycle.labels import Labels
-    from scheduler.requests.servers import SetServer
 
     labels["metadata"] |= _leave_zone_metadata(leave_zone)
     if restart is None and start_order is None and not any(labels.values()):
         raise UsageError("give --restart or --start-order, --leave-zone, or a tag or property to set or remove")
-    answer = Controller(data, config).send(SetServer(name, project, restart or "", start_order, Labels(**labels)))
-    say(answer, f"server {name} is set", as_json=as_json)
+    answer = session.send(SetServer(name, project, restart or "", start_order, Labels(**labels)))
+    session.say(answer, f"server {name} is set")
 
 
 @server.command()
@@ -406,67 +360,30 @@ def set_(
 @click.option("--host", metavar="HOST", help="To this host.")
 @click.option("--zone", metavar="ZONE", help="To this zone.")
 @click.option("--storage", type=click.Choice(["ring", "local"]), help="Convert its disks on the way.")
-@owner_option
-@wait_option
-@cloud_command
-def migrate(
-    name: str,
-    host: str | None,
-    zone: str | None,
-    storage: str | None,
-    project: str,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
-    wait: bool,
-) -> None:
+@task_command
+def migrate(session: Session, name: str, host: str | None, zone: str | None, storage: str | None, project: str) -> None:
     """Move a running server to another host. Disks that the new host cannot reach move too."""
-    from scheduler.requests.servers import MigrateServer
-
-    controller = Controller(data, config)
-    answer = controller.send(MigrateServer(name, project, **given(host=host, zone=zone, storage=storage)))
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
+    session.run(MigrateServer(name, project, **given(host=host, zone=zone, storage=storage)), "server")
 
 
 @server.command()
 @click.argument("name")
 @click.argument("snapshot")
 @click.option("--delete", "remove", is_flag=True, help="Delete that snapshot instead.")
-@owner_option
-@wait_option
-@cloud_command
-def snapshot(
-    name: str,
-    snapshot: str,
-    remove: bool,
-    project: str,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
-    wait: bool,
-) -> None:
+@task_command
+def snapshot(session: Session, name: str, snapshot: str, remove: bool, project: str) -> None:
     """Create or delete a snapshot of a server's disks."""
-    from scheduler.requests.servers import DeleteServerSnapshot, SnapshotServer
-
-    controller = Controller(data, config)
     request = DeleteServerSnapshot if remove else SnapshotServer
-    answer = controller.send(request(name, project, snapshot))
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
+    session.run(request(name, project, snapshot), "server")
 
 
 @server.command()
 @click.argument("name")
 @click.argument("snapshot")
-@owner_option
-@wait_option
-@cloud_command
-def revert(name: str, snapshot: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+@task_command
+def revert(session: Session, name: str, snapshot: str, project: str) -> None:
     """Revert a server's disks to SNAPSHOT. Everything written since is lost."""
-    from scheduler.requests.servers import RevertServer
-
-    controller = Controller(data, config)
-    answer = controller.send(RevertServer(name, project, snapshot))
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
+    session.run(RevertServer(name, project, snapshot), "server")
 
 
 @server.command()
@@ -474,18 +391,18 @@ def revert(name: str, snapshot: str, project: str, data: Path, config: Path | No
 @spec_options
 @owner_option
 @click.option("--explain", is_flag=True, help="Show why each other host was not chosen.")
-@cloud_command
-def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wanted: Any) -> None:
+@pass_session
+def place(session: Session, explain: bool, **wanted: Any) -> None:
     """Show which host a new server would get. Nothing is created or reserved."""
-    answer = Controller(data, config).send_fields("ExplainPlacement", wanted=_new_server(wanted))
-    if as_json:
+    answer = session.send(ExplainPlacement(wanted=_new_server(wanted)))
+    if session.as_json:
         click.echo(json.dumps(answer))
     elif answer["chosen"] is None:
         click.echo("no host can take it")
     else:
         alternates = f" (then {', '.join(answer['alternates'])})" if answer["alternates"] else ""
         click.echo(f"{answer['chosen']}{alternates}")
-    if explain and not as_json:
+    if explain and not session.as_json:
         click.echo()
         rows = [
             [
@@ -500,60 +417,3 @@ def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wante
         table(["ZONE", "HOST", "VERDICT", "SCORE", "WHY"], rows, right=["SCORE"])
     if answer["chosen"] is None:
         click.get_current_context().exit(1)
-
-
-# ---------------------------------------------------------------------------------------------------------------- groups
-
-
-@server.group()
-def group() -> None:
-    """Server groups, for affinity and anti-affinity."""
-
-
-@group.command(name="create")
-@click.argument("name")
-@click.option(
-    "--policy",
-    type=ImportedChoice("scheduler.placement.request", "Policy"),
-    help="Place servers on one host or on different hosts; `soft` is best effort.  [default: anti-affinity]",
-)
-@owner_option
-@cloud_command
-def group_create(name: str, policy: str | None, project: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Create a server group; servers join it when they are created."""
-    from scheduler.requests.servers import CreateGroup
-
-    answer = Controller(data, config).send(CreateGroup(name, project, **given(policy=policy)))
-    say(answer, f"server group {name}: {answer['group']['policy']}", as_json=as_json)
-
-
-@group.command(name="list")
-@cloud_command
-def group_list(data: Path, config: Path | None, as_json: bool) -> None:
-    """List server groups with their servers."""
-
-    show_list(
-        Controller(data, config).send_fields("ListGroups")["groups"],
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "PROJECT": "project",
-            "POLICY": "policy",
-            "SERVERS": lambda each: ", ".join(
-                f"{member['name']}@{member['host'] or '-'}" for member in each["servers"]
-            ),
-        },
-        as_json=as_json,
-    )
-
-
-@group.command(name="delete")
-@click.argument("name")
-@owner_option
-@cloud_command
-def group_delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Delete an empty server group."""
-    from scheduler.requests.servers import DeleteGroup
-
-    answer = Controller(data, config).send(DeleteGroup(name, project))
-    say(answer, f"server group {name} is deleted", as_json=as_json)

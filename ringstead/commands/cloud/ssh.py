@@ -27,9 +27,14 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ring.messages import short
-from ringstead.commands.cloud.client import Controller, Progress, given, project_option
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.options import given, project_option
 from ringstead.commands.options import config_option, data_option
 from ringstead.errors import RingsteadError, UsageError
+from scheduler.requests.images import ShowImage
+from scheduler.requests.pools import ListPools
+from scheduler.requests.servers import ShowServer
 
 if TYPE_CHECKING:
     from ringstead.one_machine.hosts.folder import HostsFolder
@@ -109,8 +114,6 @@ def _await_guest(
     controller: Controller, server: ServerDetails, switch: Path | None, timeout_s: float
 ) -> tuple[ServerDetails, Way]:
     """Without a timeout, the first address is taken untried. Raises RingsteadError."""
-    from scheduler.requests.servers import ShowServer
-
     name, progress = server.record.name, Progress()
     try:
         while True:
@@ -129,19 +132,19 @@ def _await_guest(
                 )
             progress.show(f"{name}: waiting for {awaited}")
             threading.Event().wait(POLL_S)
-            server, _ = controller.call(ShowServer(server.record.id))
+            server, _ = controller.send(ShowServer(server.record.id), typed=True)
     finally:
         progress.clear()
 
 
 def _login_user(controller: Controller, server: ServerDetails) -> str:
     """The user that the server's image names; empty if the image names none, or is gone."""
-    from scheduler.requests.images import ShowImage
-
     record = server.record
     with suppress(RingsteadError):
         if image := record.rescue_image or record.image_id:
-            user = controller.call(ShowImage(image, record.project)).record.properties.get("os_admin_user", "")
+            user = controller.send(ShowImage(image, record.project), typed=True).record.properties.get(
+                "os_admin_user", ""
+            )
             return user if _USER.fullmatch(user) else ""
     return ""
 
@@ -186,10 +189,12 @@ def _hosts_of_up(data: Path, config: Path | None, server: ServerDetails) -> Host
 
 def _refuse_simulated(controller: Controller, data: Path, server: ServerDetails) -> None:
     from ringstead.one_machine.layout import DataDirectory, is_simulated, load_shape
-    from scheduler.requests.pools import ListPools
 
     shape = load_shape(DataDirectory(data))
-    if any(pool.name == server.pool and is_simulated(shape, pool.record.url) for pool in controller.call(ListPools())):
+    if any(
+        pool.name == server.pool and is_simulated(shape, pool.record.url)
+        for pool in controller.send(ListPools(), typed=True)
+    ):
         raise RingsteadError(
             f"server {server.record.name} is simulated and has no guest; `ringstead up --hypervisor libvirt` runs real ones"
         )
@@ -227,14 +232,12 @@ def ssh(
     config: Path | None,
 ) -> None:
     """Wait for a server's guest, and log in or run COMMAND. The exit code is that of ssh."""
-    from scheduler.requests.servers import ShowServer
-
     if user is not None and not _USER.fullmatch(user):
         raise UsageError(f"{short(user)!r} is not a user name")
     if (program := shutil.which("ssh")) is None:
         raise RingsteadError("ssh is missing: apt-get install openssh-client")
     controller, data = Controller(data, config), data.absolute()
-    server, _ = controller.call(ShowServer(name, **given(project=project)))
+    server, _ = controller.send(ShowServer(name, **given(project=project)), typed=True)
     folder = _hosts_of_up(data, config, server)
     if folder is None and config is None:
         _refuse_simulated(controller, data, server)

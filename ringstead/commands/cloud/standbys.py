@@ -15,7 +15,7 @@ from proxy.store.data_format import has_format_4
 from proxy.store.model import StoreError
 from ring.ring import Ring
 from ringstead.commands.access import cluster_settings, open_store, run_command
-from ringstead.commands.cloud.client import table
+from ringstead.commands.cloud.printing import table
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.controllers.choice import AUTOMATIC, MANUAL, Controllers, survives_a_node
 from ringstead.node.controllers.roles import ControllerState, list_controllers, local_role, settle

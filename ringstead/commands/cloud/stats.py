@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import asdict
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, given, project_option, table
+from ringstead.commands.cloud.options import given, project_option
+from ringstead.commands.cloud.printing import table
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.settings.sizes import short_size_text
+from scheduler.requests.stats import ListHostStats, ListServerStats, ShowHostStats, ShowServerStats
 
 if TYPE_CHECKING:
     from scheduler.drivers.metrics import Load
@@ -22,15 +24,17 @@ _FIGURES: Final = ("CPU", "MEMORY", "READ/S", "WRITE/S", "IN/S", "OUT/S")
 @click.command(name="stats")
 @click.argument("name", required=False)
 @project_option
-@cloud_command
-def server_stats(name: str | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def server_stats(session: Session, name: str | None, project: str | None) -> None:
     """Show the CPU, memory, disk and network load of servers."""
-    from scheduler.requests.stats import ListServerStats, ShowServerStats
-
-    controller, where = Controller(data, config), given(project=project)
-    found = [controller.call(ShowServerStats(name, **where))[0]] if name else controller.call(ListServerStats(**where))
+    where = given(project=project)
+    found = (
+        [session.send(ShowServerStats(name, **where), typed=True)[0]]
+        if name
+        else session.send(ListServerStats(**where), typed=True)
+    )
     servers = sorted(found, key=lambda each: (each.project, each.name))
-    if as_json:
+    if session.as_json:
         click.echo(json.dumps([asdict(each) for each in servers]))
         return
     rows = [[each.name, each.project, *_cells(each.load, each.vcpus)] for each in servers]
@@ -43,14 +47,11 @@ def server_stats(name: str | None, project: str | None, data: Path, config: Path
 
 @click.command(name="stats")
 @click.argument("name", required=False)
-@cloud_command
-def host_stats(name: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def host_stats(session: Session, name: str | None) -> None:
     """Show the CPU, memory, disk and network load of hosts."""
-    from scheduler.requests.stats import ListHostStats, ShowHostStats
-
-    controller = Controller(data, config)
-    hosts = [controller.call(ShowHostStats(name))[0]] if name else controller.call(ListHostStats())
-    if as_json:
+    hosts = [session.send(ShowHostStats(name), typed=True)[0]] if name else session.send(ListHostStats(), typed=True)
+    if session.as_json:
         listed = [
             {
                 **{field: getattr(each.host, field) for field in ("id", "name", "pool", "state", "processors")},

@@ -3,30 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 import click
 from click.core import ParameterSource
 
 from ringstead.commands.cloud import ring_upkeep, storage_changes
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    finish,
-    given,
-    owner_option,
-    say,
-    short,
-    show_list,
-    wait_option,
-)
+from ringstead.commands.cloud.options import given
+from ringstead.commands.cloud.printing import short, show_list
+from ringstead.commands.cloud.resources import Fields, delete_command, list_command
 from ringstead.commands.cloud.safety import COLUMN, storage_cell
+from ringstead.commands.cloud.session import Session, pass_session, task_command
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text, size_text
+from scheduler.requests.storage import DeleteVolumeType, ListStorage, ListVolumeTypes, SetVolumeType
+from scheduler.requests.volumes import MoveVolume
 
 
 @click.command()
@@ -41,36 +35,24 @@ from ringstead.settings.sizes import short_size_text, size_text
     type=click.Choice(["ring", "local"]),
     help="Convert it. If it is attached, its server migrates to another host for that.",
 )
-@owner_option
-@wait_option
-@cloud_command
-def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+@task_command
+def move(session: Session, **wanted: Any) -> None:
     """Move a volume to other storage, also in another pool.
 
     An attached volume can only be converted, with --storage.
     """
-    from scheduler.requests.volumes import MoveVolume
-
-    controller = Controller(data, config)
-    finish(controller, controller.send(MoveVolume(**given(**wanted))), "volume", wait=wait, as_json=as_json)
+    session.run(MoveVolume(**given(**wanted)), "volume")
 
 
 @click.group(invoke_without_command=True, commands=storage_changes.COMMANDS, cls=Group)
-@cloud_command
-def storage(data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def storage(session: Session) -> None:
     """List storage repositories (SRs), or add storage to libvirt hosts."""
     context = click.get_current_context()
     if context.invoked_subcommand is None:
-        _list_storage(data, config, as_json)
+        context.forward(storage_list)
     elif any(context.get_parameter_source(name) is ParameterSource.COMMANDLINE for name in context.params):
         raise UsageError(f"put the options after `{context.invoked_subcommand}` and its arguments")
-
-
-@storage.command(name="list")
-@cloud_command
-def storage_list(data: Path, config: Path | None, as_json: bool) -> None:
-    """List the storage repositories (SRs) of all pools."""
-    _list_storage(data, config, as_json)
 
 
 def _used_text(sr: Mapping[str, Any]) -> str:
@@ -78,28 +60,32 @@ def _used_text(sr: Mapping[str, Any]) -> str:
     return f"{sr['used_bytes'] / sr['size_bytes']:.0%}" if "used_bytes" in sr and sr["size_bytes"] else ""
 
 
-def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
-    srs = Controller(data, config).send_fields("ListStorage")["srs"]
-    show_list(
-        srs,
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "POOL": "pool",
-            "ZONE": lambda each: zone_text(each["zone"]),
-            "KIND": lambda each: "shared" if each["shared"] else "local",
-            "SIZE": lambda each: short_size_text(each["size_bytes"]),
-            "FREE": lambda each: short_size_text(each["free_bytes"]),
-            "USED": _used_text,
-            "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
-            COLUMN: storage_cell,
-        },
-        right=["SIZE", "FREE", "USED"],
-        as_json=as_json,
-    )
-    for sr in () if as_json else srs:
+def _print_problems(srs: list[Fields]) -> None:
+    for sr in srs:
         for problem in sr.get("problems", ()):
             click.echo(f"storage {sr['name']} cannot be used by {problem}", err=True)
+
+
+storage_list = list_command(
+    storage,
+    ListStorage,
+    "List the storage repositories (SRs) of all pools.",
+    {
+        "ID": lambda each: short(each["id"]),
+        "NAME": "name",
+        "POOL": "pool",
+        "ZONE": lambda each: zone_text(each["zone"]),
+        "KIND": lambda each: "shared" if each["shared"] else "local",
+        "SIZE": lambda each: short_size_text(each["size_bytes"]),
+        "FREE": lambda each: short_size_text(each["free_bytes"]),
+        "USED": _used_text,
+        "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
+        COLUMN: storage_cell,
+    },
+    right=["SIZE", "FREE", "USED"],
+    options=[],
+    footer=_print_problems,
+)
 
 
 @click.group(name="type", cls=Group)
@@ -114,16 +100,13 @@ def _defining_command(verb: str, help_text: str) -> None:
     @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Every SR with this tag; may be repeated.")
     @click.option("--iops", type=int, metavar="N", help="Reads and writes a second for each volume; 0: no limit.")
     @click.option("--bandwidth", metavar="RATE", help="Bytes a second for each volume, such as 100MiB; 0: no limit.")
-    @cloud_command
-    def run(data: Path, config: Path | None, as_json: bool, bandwidth: str | None, **wanted: Any) -> None:
-        from scheduler.requests.storage import SetVolumeType
-
+    @pass_session
+    def run(session: Session, bandwidth: str | None, **wanted: Any) -> None:
         rate = None if bandwidth is None else 0 if bandwidth == "0" else max(1, round(parse_rate(bandwidth)))
-        controller = Controller(data, config)
-        answer = controller.send(SetVolumeType(existing=verb == "set", bytes_per_s=rate, **wanted))
-        where = _where(answer["type"], controller.send_fields("ListStorage")["srs"])
+        answer = session.send(SetVolumeType(existing=verb == "set", bytes_per_s=rate, **wanted))
+        where = _where(answer["type"], session.send(ListStorage())["srs"])
         limits = f"; at most {text}" if (text := _limits(answer["type"])) else ""
-        say(answer, f"volume type {wanted['name']}: {where}{limits}", as_json=as_json)
+        session.say(answer, f"volume type {wanted['name']}: {where}{limits}")
 
 
 _defining_command("create", "Create a volume type.")
@@ -144,33 +127,23 @@ def _where(volume_type: dict[str, Any], srs: list[dict[str, Any]]) -> str:
 
 
 @type_.command(name="list")
-@cloud_command
-def type_list(data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def type_list(session: Session) -> None:
     """List volume types."""
-
-    controller = Controller(data, config)
-    srs = controller.send_fields("ListStorage")["srs"]
+    srs = session.send(ListStorage())["srs"]
     show_list(
-        controller.send_fields("ListVolumeTypes")["types"],
+        session.send(ListVolumeTypes())["types"],
         {
             "NAME": "name",
             "TAGS": lambda each: ", ".join(each["tags"]),
             "LIMITS": _limits,
             "STORAGE": lambda each: _where(each, srs),
         },
-        as_json=as_json,
+        as_json=session.as_json,
     )
 
 
-@type_.command(name="delete")
-@click.argument("name")
-@cloud_command
-def type_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-    """Delete a volume type that no volume has."""
-    from scheduler.requests.storage import DeleteVolumeType
-
-    answer = Controller(data, config).send(DeleteVolumeType(name))
-    say(answer, f"volume type {name} is deleted", as_json=as_json)
+type_delete = delete_command(type_, DeleteVolumeType, "Delete a volume type that no volume has.", options=[])
 
 
 COMMANDS = (move, ring_upkeep.ring, storage, type_)

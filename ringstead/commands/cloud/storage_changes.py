@@ -5,19 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, say
 from ringstead.commands.cloud.logins import read_password
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
+from ringstead.commands.options import F
 from ringstead.errors import UsageError
+from scheduler.requests.base import Request
+from scheduler.requests.storage import AddStorage, RemoveStorage, SetDefaultStorage, SetStorage, ShowDefaultStorage
 
 if TYPE_CHECKING:
     from scheduler.drivers.storage import StorageOutcome
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 SECRET_VARIABLE: Final = "RINGSTEAD_STORAGE_SECRET"
 
@@ -49,10 +51,10 @@ def add() -> None:
 @click.argument("path")
 @click.option("--host", required=True, metavar="HOST", help="The host that has the folder.")
 @_tags
-@cloud_command
-def directory(host: str, **wanted: Any) -> None:
+@pass_session
+def directory(session: Session, host: str, **wanted: Any) -> None:
     """A folder on one host, such as the mount point of another disk."""
-    _add("directory", hosts=(host,), **wanted)
+    _add(session, "directory", hosts=(host,), **wanted)
 
 
 @add.command()
@@ -60,10 +62,10 @@ def directory(host: str, **wanted: Any) -> None:
 @click.argument("path")
 @_hosts
 @_tags
-@cloud_command
-def shared(**wanted: Any) -> None:
+@pass_session
+def shared(session: Session, **wanted: Any) -> None:
     """A shared folder, such as an NFS export. Mount it at PATH on the hosts first."""
-    _add("shared", **wanted)
+    _add(session, "shared", **wanted)
 
 
 @add.command()
@@ -76,11 +78,11 @@ def shared(**wanted: Any) -> None:
 @_secret_file("the CHAP password")
 @_hosts
 @_tags
-@cloud_command
-def iscsi(portal: str, secret_file: Path | None, **wanted: Any) -> None:
+@pass_session
+def iscsi(session: Session, portal: str, secret_file: Path | None, **wanted: Any) -> None:
     """An empty iSCSI LUN, which is divided into volumes."""
     secret = _secret(wanted["name"], secret_file) if wanted["user"] or secret_file else ""
-    _add("iscsi", addresses=(portal,), secret=secret, **wanted)
+    _add(session, "iscsi", addresses=(portal,), secret=secret, **wanted)
 
 
 @add.command()
@@ -91,17 +93,16 @@ def iscsi(portal: str, secret_file: Path | None, **wanted: Any) -> None:
 @_secret_file("the user's key")
 @_hosts
 @_tags
-@cloud_command
-def ceph(user: str, secret_file: Path | None, **wanted: Any) -> None:
+@pass_session
+def ceph(session: Session, user: str, secret_file: Path | None, **wanted: Any) -> None:
     """A Ceph pool, in which each volume is an RBD image."""
-    _add("ceph", user=user.removeprefix("client."), secret=_secret(wanted["name"], secret_file), **wanted)
+    _add(session, "ceph", user=user.removeprefix("client."), secret=_secret(wanted["name"], secret_file), **wanted)
 
 
-def _add(kind: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def _add(session: Session, kind: str, **wanted: Any) -> None:
     from scheduler.drivers.storage import StorageKind, StorageSpec
-    from scheduler.requests.storage import AddStorage
 
-    _say(Controller(data, config).call(AddStorage(StorageSpec(kind=StorageKind(kind), **wanted))), "added on", as_json)
+    _change(session, AddStorage(StorageSpec(kind=StorageKind(kind), **wanted)), "added on")
 
 
 @click.command(name="set")
@@ -113,59 +114,53 @@ def _add(kind: str, data: Path, config: Path | None, as_json: bool, **wanted: An
 @click.option("--user", help="Log in as this user. Needs the secret too.")
 @_secret_file("a new CHAP password or cephx key")
 @click.option("--repair", is_flag=True, help="Restore the damaged label of an iSCSI LUN from its second copy.")
-@cloud_command
+@pass_session
 def set_(
+    session: Session,
     name: str,
     tags: tuple[str, ...],
     addresses: tuple[str, ...],
     user: str | None,
     secret_file: Path | None,
     repair: bool,
-    data: Path,
-    config: Path | None,
-    as_json: bool,
 ) -> None:
     """Change a storage's tags, or how hosts reach it."""
     from scheduler.drivers.storage import StorageChange
-    from scheduler.requests.storage import SetStorage
 
     secret = _secret(name, secret_file) if user or secret_file else "" if user == "" else None
     change = StorageChange(tuple(filter(None, tags)) if tags else None, addresses or None, user, secret, repair)
     if change == StorageChange():
         raise UsageError("nothing to set: give --tag, --address, --user, --secret-file or --repair")
-    _say(Controller(data, config).call(SetStorage(name, change)), "changed on", as_json)
+    _change(session, SetStorage(name, change), "changed on")
 
 
 @click.command()
 @click.argument("name")
-@cloud_command
-def remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def remove(session: Session, name: str) -> None:
     """Remove unused storage from its hosts. Nothing on it is deleted."""
-    from scheduler.requests.storage import RemoveStorage
-
-    _say(Controller(data, config).call(RemoveStorage(name)), "removed from", as_json)
+    _change(session, RemoveStorage(name), "removed from")
 
 
 @click.command()
 @click.argument("storage", required=False, type=click.Choice(["ring", "shared-or-local", "automatic"]))
-@cloud_command
-def default(storage: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def default(session: Session, storage: str | None) -> None:
     """Show or set where new disks go that name no storage.
 
     `automatic` means the ring unless the cluster has shared storage. Existing disks stay where they are.
     """
-    from scheduler.requests.storage import SetDefaultStorage, ShowDefaultStorage
-
-    found = Controller(data, config).call(SetDefaultStorage(storage) if storage else ShowDefaultStorage())
+    found = session.send(SetDefaultStorage(storage) if storage else ShowDefaultStorage(), typed=True)
     where = "on the ring" if found.is_ring else "on shared storage if there is room, and otherwise on local storage"
-    say(asdict(found), f"default storage: {found.choice}; new disks go {where}", as_json=as_json)
+    session.say(asdict(found), f"default storage: {found.choice}; new disks go {where}")
 
 
-def _say(outcome: StorageOutcome, done: str, as_json: bool) -> None:
+def _change(session: Session, request: Request[StorageOutcome], done: str) -> None:
+    outcome = session.send(request, typed=True)
     text = f"storage {outcome.name}: {done} {', '.join(outcome.hosts) or 'no host yet'}"
     if outcome.absent_hosts:
         text += f"\nthese hosts do not answer, and get the change when they return: {', '.join(outcome.absent_hosts)}"
-    say(asdict(outcome), text, as_json=as_json)
+    session.say(asdict(outcome), text)
 
 
 COMMANDS: Final = (add, set_, remove, default)

@@ -6,12 +6,13 @@ import json
 import shutil
 import textwrap
 from dataclasses import asdict
-from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, given, project_option
+from ringstead.commands.cloud.options import given, project_option
+from ringstead.commands.cloud.session import Session, pass_session
+from scheduler.requests.ports import TraceConnection
 
 _MARKS: Final = {"passes": ("ok", "green"), "blocked": ("STOP", "red"), "unknown": ("?", "yellow")}
 _VERDICTS: Final = {
@@ -30,17 +31,15 @@ _VERDICTS: Final = {
     help="The connection's protocol.  [tcp]",
 )
 @project_option
-@cloud_command
-def trace(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+@pass_session
+def trace(session: Session, **wanted: Any) -> None:
     """Check whether a connection from a server would pass. If not, it shows what blocks it.
 
     Without a port it follows a ping. Write IPv6 as [fd00::5]:22. No packet is sent. The exit code is 1 if the connection
     is blocked.
     """
-    from scheduler.requests.ports import TraceConnection
-
-    found = Controller(data, config).call(TraceConnection(**given(**wanted)))
-    if as_json:
+    found = session.send(TraceConnection(**given(**wanted)), typed=True)
+    if session.as_json:
         click.echo(json.dumps({"outcome": found.outcome, **asdict(found)}))
     else:
         width = shutil.get_terminal_size().columns

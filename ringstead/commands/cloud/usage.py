@@ -19,6 +19,7 @@ from ringstead.commands.figures import size_text
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import UsageError
+from scheduler.requests.projects import ShowUsage
 
 if TYPE_CHECKING:
     from ringstead.api.usage.report import ProjectUsage
@@ -49,8 +50,6 @@ def usage(
     settings = cluster_settings(data, config)
     cloud = {}
     if not objects_only and (config or (data / "config" / "controller.toml").exists()):
-        from scheduler.requests.projects import ShowUsage
-
         cloud = Controller(data, config).send(ShowUsage(period.start_s, period.end_s, project))["projects"]
     elif not objects_only:
         click.echo("ringstead: no controller runs on this machine, so servers and volumes are left out", err=True)

@@ -16,38 +16,37 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, say, table, wait_option
 from ringstead.commands.cloud.hosts import az_list, report_drain
+from ringstead.commands.cloud.options import wait_option
+from ringstead.commands.cloud.printing import table
 from ringstead.commands.cloud.rehearse import rehearse
 from ringstead.commands.cloud.servers import state_cell
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.commands.now import Now, cluster_now
 from ringstead.commands.output import count_text, zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.settings.sizes import short_size_text
+from scheduler.requests.hosts import DrainZone, EnableZone, ShowZone
 
 if TYPE_CHECKING:
     from ring.builder.what_if import Loss
     from ring.ring import Ring
 
 
-@click.group(cls=Group)
+@click.group(cls=Group, commands=[az_list, rehearse])
 def zone() -> None:
     """Inspect and drain a zone, or preview and rehearse its loss."""
 
 
-zone.add_command(az_list)
-zone.add_command(rehearse)
-
-
 @zone.command(name="show")
 @click.argument("name", metavar="ZONE")
-@cloud_command
-def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def zone_show(session: Session, name: str) -> None:
     """Show a zone's data, servers and volumes."""
-    answer = _gather(name, data, config)
-    if as_json:
+    answer = _gather(session, name)
+    if session.as_json:
         click.echo(json.dumps(answer))
         return
     data_part, compute = answer["data"], answer["compute"]
@@ -83,16 +82,16 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
 
 @zone.command(name="lose")
 @click.argument("name", metavar="ZONE")
-@cloud_command
-def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def zone_lose(session: Session, name: str) -> None:
     """Show the effect of losing a zone.
 
     It covers objects, servers, disks, routers and controllers, and says which servers would restart where. Nothing is
     changed.
     """
-    answer = _gather(name, data, config)
-    answer["controllers"] = _controllers_without(answer["zone"], data, config)
-    if as_json:
+    answer = _gather(session, name)
+    answer["controllers"] = _controllers_without(answer["zone"], session.data, session.config)
+    if session.as_json:
         click.echo(json.dumps(answer))
         return
     lost = answer["data"]["loss"]
@@ -165,46 +164,38 @@ def _print_compute(compute: dict[str, Any]) -> None:
 @zone.command()
 @click.argument("name", metavar="ZONE")
 @wait_option
-@cloud_command
-def drain(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+@pass_session
+def drain(session: Session, name: str) -> None:
     """Move all servers out of a zone, with their disks. Its hosts take none until `zone enable`."""
-    from scheduler.requests.hosts import DrainZone
-
-    controller = Controller(data, config)
-    report_drain(controller, controller.send(DrainZone(name)), f"zone {zone_text(name)}", wait=wait, as_json=as_json)
+    report_drain(
+        session, session.send(DrainZone(name)), f"zone {zone_text(name)}", wait=session.wait, as_json=session.as_json
+    )
 
 
 @zone.command()
 @click.argument("name", metavar="ZONE")
-@cloud_command
-def enable(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+@pass_session
+def enable(session: Session, name: str) -> None:
     """Allow new servers in a zone again."""
-    from scheduler.requests.hosts import EnableZone
-
-    answer = Controller(data, config).send(EnableZone(name))
-    say(answer, f"{len(answer['hosts'])} hosts in zone {zone_text(name)} take servers", as_json=as_json)
+    answer = session.send(EnableZone(name))
+    session.say(answer, f"{len(answer['hosts'])} hosts in zone {zone_text(name)} take servers")
 
 
 # ------------------------------------------------------------------------------------------------------------- gathering
 
 
-def _gather(name: str, data: Path, config: Path | None) -> dict[str, Any]:
+def _gather(session: Session, name: str) -> dict[str, Any]:
     """Both halves of the answer. A controller that is away leaves its half unknown, and the other is still told."""
-    from scheduler.errors import RequestError
     from scheduler.lifecycle.requests import parse_zone
     from scheduler.placement.resources import zone_name
-    from scheduler.requests.hosts import ShowZone
 
-    try:
-        wanted = parse_zone(name)
-    except RequestError as error:
-        raise UsageError(str(error)) from None
+    wanted = parse_zone(name)
     if wanted is None:
         raise UsageError("name a zone: z2")
-    stored = _data_of(wanted, data, config)
+    stored = _data_of(wanted, session.data, session.config)
     compute, problem = None, ""
     try:
-        compute = Controller(data, config).send(ShowZone(name))
+        compute = session.send(ShowZone(name))
     except UsageError as error:
         problem = str(error)
         if not stored["devices"]:

@@ -26,7 +26,8 @@ import click
 from proxy.monitoring.health.names import listed
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import run_command
-from ringstead.commands.cloud.client import Controller, Progress
+from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.following import Progress
 from ringstead.commands.groups import Group
 from ringstead.commands.node.session import connected, survey, this_node
 from ringstead.commands.options import json_option
@@ -34,6 +35,9 @@ from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.health.loss import may_stop
 from ringstead.node.controllers.roles import ControllerState, ask_controller, list_controllers
 from ringstead.node.maintenance import CONFIRM_S, LOOK_S, Permission
+from scheduler.requests.base import Request
+from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
+from scheduler.requests.tasks import WaitForTask
 
 DOUBT_S: Final = 15.0
 """How long the check waits for a yes. The node that was in maintenance before may have only just returned."""
@@ -157,7 +161,7 @@ class _Maintenance:
         self._refuse(self._others_in(found.maintenance))
         down = [one for one in found.record.members if one.number not in found.reports and one != self.member]
         self._refuse([f"{one.name} is down; start it, or add --force" for one in down if not self._force])
-        self._refuse(self._ask("CheckMaintenance") if self._is_host else [])
+        self._refuse(self._ask(CheckMaintenance) if self._is_host else [])
         until_s = time.monotonic() + DOUBT_S
 
         def why_not() -> str:
@@ -199,10 +203,10 @@ class _Maintenance:
         def why_not() -> str:
             nonlocal task_id
             self._listed()
-            task_id = task_id or self._ask("BeginMaintenance")
-            task, host = self._task(task_id), self._ask("ShowMaintenance")
+            task_id = task_id or self._ask(BeginMaintenance)
+            task, host = self._task(task_id), self._ask(ShowMaintenance)
             if task["state"] == "failed":
-                raise RingsteadError("; ".join(self._ask("CheckMaintenance")) or task["error"])
+                raise RingsteadError("; ".join(self._ask(CheckMaintenance)) or task["error"])
             if task["state"] == "open":
                 return f"servers are moving away{_names(host['running'])}"
             return f"routers and load balancers are moving away ({host['router_count']})" * bool(host["router_count"])
@@ -238,7 +242,7 @@ class _Maintenance:
         own, _ = self._controllers()
         if own and own.state == "down":
             return f"the controller of {self.member.name} does not answer"
-        return str(self._ask("ShowMaintenance")["problem"]) if self._is_host else ""
+        return str(self._ask(ShowMaintenance)["problem"]) if self._is_host else ""
 
     def reopen(self) -> None:
         """Let the controller take over as early as any other, and the host take servers."""
@@ -246,17 +250,17 @@ class _Maintenance:
         if own and own.failover:
             self._step_down(undo=True)
         if self._is_host:
-            self.wait(lambda: "" if self._ask("EndMaintenance")["is_settled"] else "a server is still moving away")
+            self.wait(lambda: "" if self._ask(EndMaintenance)["is_settled"] else "a server is still moving away")
 
     def refill(self) -> None:
         """Wait for the servers that return. Those that cannot are noted, and the controller tries again later."""
         returns: dict[str, Any] = {}
 
         def why_not() -> str:
-            returns.update(returns or self._ask("EndMaintenance"))
+            returns.update(returns or self._ask(EndMaintenance))
             task = self._task(returns["task_id"]) if returns["task_id"] else {}
             if task.get("state") == "open":
-                return f"servers are moving back{_names(self._ask('ShowMaintenance')['away'])}"
+                return f"servers are moving back{_names(self._ask(ShowMaintenance)['away'])}"
             self._notes += returns["obstacles"] or filter(None, [task.get("error")])
             return ""
 
@@ -276,11 +280,11 @@ class _Maintenance:
         key_file = self._node.directory.key_file
         run_command(lambda: ask_controller(self.member, key_file, "controller.step_down", **arguments))
 
-    def _ask(self, request_class: str) -> Any:
-        return self._controller.send_fields(request_class, name=self.member.name)["answer"]
+    def _ask(self, request: Callable[[str], Request[Any]]) -> Any:
+        return self._controller.send(request(self.member.name))["answer"]
 
     def _task(self, task_id: int) -> Any:
-        return self._controller.send_fields("WaitForTask", task_id=task_id, within_s=0.5)["task"]
+        return self._controller.send(WaitForTask(task_id=task_id, within_s=0.5))["task"]
 
 
 def _names(servers: list[str]) -> str:

@@ -13,17 +13,11 @@ import trio
 from click.testing import CliRunner
 
 from ringstead.cli import cli
-from ringstead.commands.cloud.client import (
-    LIMIT,
-    REFUSALS_MAX,
-    SIZE,
-    Controller,
-    OldController,
-    say,
-    show_list,
-    state_text,
-)
+from ringstead.commands.cloud.client import Controller, OldController
+from ringstead.commands.cloud.following import REFUSALS_MAX
+from ringstead.commands.cloud.printing import say, show_list, state_text
 from ringstead.commands.cloud.quotas import quota
+from ringstead.commands.sizes import LIMIT, SIZE
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import OPERATOR, control_operations
