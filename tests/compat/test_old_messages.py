@@ -64,7 +64,7 @@ def test_a_command_asks_for_what_it_asked_for_before(
     """Its request equals the one that the controller makes of the old message."""
     wanted, sent = meant(recorded["message"]), []
 
-    def receive(_: Controller, operation: str, arguments: dict[str, Any], _request: object = None) -> dict[str, Any]:
+    def receive(_: Controller, operation: str, arguments: dict[str, Any], _request: object) -> dict[str, Any]:
         assert operation == wire.OPERATION
         sent.append(wire.decode_request(json.loads(json.dumps(arguments))))
         return {"error": "enough"} if isinstance(sent[-1], type(wanted)) else FIRST_ANSWER

@@ -69,7 +69,7 @@ class Controller:
         """
         message = encode_request(request) | ({"typed": True} if typed else {})
         try:
-            answer = self._checked(self._ask(OPERATION, message, request))
+            answer = self.ask(OPERATION, sent=request, **message)
         except OldController:
             if typed or (old := _old_message(request)) is None:
                 raise
@@ -80,12 +80,12 @@ class Controller:
 
         return wire.decode_answer(request, answer["answer"])
 
-    def ask(self, operation: str, **arguments: Any) -> dict[str, Any]:
-        """The answer to an operation of the socket. Raises RingsteadError with what the controller refuses."""
-        return self._checked(self._ask(operation, arguments))
+    def ask(self, operation: str, *, sent: Request[Any] | None = None, **arguments: Any) -> dict[str, Any]:
+        """The answer to an operation of the socket. Raises RingsteadError with what the controller refuses.
 
-    @staticmethod
-    def _checked(answer: dict[str, Any]) -> dict[str, Any]:
+        `sent` is the request that the arguments describe. It says whether they may be sent again.
+        """
+        answer = self._ask(operation, arguments, sent)
         if str(answer.get("error")).startswith("no such operation"):
             raise OldController("the controller runs an earlier release that can't do this; restart it")
         if answer.get("unknown"):
@@ -95,7 +95,7 @@ class Controller:
             raise error(str(answer["error"]))
         return answer
 
-    def _ask(self, operation: str, arguments: dict[str, Any], request: Request[Any] | None = None) -> dict[str, Any]:
+    def _ask(self, operation: str, arguments: dict[str, Any], request: Request[Any] | None) -> dict[str, Any]:
         if not operation.startswith("controller.") and self._gateway is not None:
             return _ask_active(self._gateway, operation, arguments, request)
         path = self._path or self._find()
