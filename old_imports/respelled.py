@@ -98,8 +98,8 @@ def _is_attribute(owner: object, name: str) -> bool:
 
 def _with_old_keywords(function: FunctionType, words: dict[str, str]) -> Callable[..., Any]:
     code = function.__code__
-    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-    renamed = {old: new for old, new in words.items() if new in parameters and old not in parameters}
+    taken = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    renamed = {old: new for old, new in words.items() if new in taken and old not in taken}
     if not renamed:
         return function
     import inspect  # takes 10 ms, and commands don't get here
