@@ -95,7 +95,8 @@ class Request(Generic[A]):
         """Whether it may be sent again after its answer was lost: it reads, or creates something under a chosen id."""
         wanted = getattr(self, "wanted", None)
         wanted_id = wanted.get("id") if isinstance(wanted, dict) else getattr(wanted, "id", "")
-        return self.is_read or bool(wanted_id or getattr(self, "id", ""))
+        has_id = bool(wanted_id or getattr(self, "id", "")) or any(getattr(self, "ids", ()))
+        return self.is_read or (has_id and getattr(self, "exist_ok", True))
 
     async def perform(self, context: _Context) -> A:
         """Run the request's handler. This is for `CloudService.ask`, which has asked `may`, and for other handlers."""

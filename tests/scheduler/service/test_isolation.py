@@ -284,7 +284,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
                 continue
             usual = (
                 None
-                if kind == "id" and request is not ExplainPlacement
+                if kind == "id" and request not in (ExplainPlacement, images.RegisterImage)
                 else await outcome(site, own, request, path, NOTHING)
             )
             for name in foreign[kind]:

@@ -6,6 +6,8 @@ import inspect
 import re
 import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import fields, replace
 from types import SimpleNamespace
 from typing import Any
@@ -14,8 +16,10 @@ import pytest
 import trio
 from sqlalchemy import select
 
+from scheduler import references
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.keys import generate
+from scheduler.lifecycle import hardware_choice, import_operations
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.import_operations import NewImport
@@ -28,12 +32,14 @@ from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool,
 from scheduler.networks.ports import NewCard
 from scheduler.networks.rules import NewRule
 from scheduler.records import store
-from scheduler.records.networks import Direction
+from scheduler.records.networks import Direction, SecurityGroupRecord
 from scheduler.records.quota_table import COUNTED
+from scheduler.records.types import GroupRecord, HostRecord
 from scheduler.requests.qos_policies import Limit
 from scheduler.server_import.machine import Disk, Machine
 from scheduler.service import routers
 from scheduler.service.service import handlers
+from tests.scheduler.records.conftest import engine as engine
 from tests.scheduler.service.test_service import REQUESTS, sample
 from tests.scheduler.site import MIB, running_site
 from tests.support.balancers import certificate_pem
@@ -198,9 +204,12 @@ async def test_requests_for_hosts_repeat(cloud):
 
 
 @pytest.mark.slow
-async def test_requests_for_pools_repeat(tmp_path):
+async def test_requests_for_pools_repeat(tmp_path, monkeypatch):
     """A repeat gets the task of the first request, while that runs and afterwards."""
     async with running_site(tmp_path) as site:
+        hosts = frozenset(each.id for each in site.records(HostRecord))
+        monkeypatch.setattr(import_operations, "importing_hosts", lambda _: hosts)  # simulated hosts have no QEMU
+        monkeypatch.setattr(hardware_choice, "why_unfit", lambda *_, **__: "")
         for request in on_pools():
             await check_repeats(site, request, site.settle)
         old = R.CreateSchedule("old", "demo", ScheduleSettings(volumes=("data",)), id=str(uuid.uuid4()))
@@ -222,3 +231,19 @@ async def test_a_chosen_id_captures_nothing(cloud):
     rule = (await cloud.ask(R.AddRule("default", "ann", NewRule()))).record.id
     await cloud.ask(R.AddRule("mine", "bob", NewRule(), id=rule[:8] + name[8:]))
     await cloud.ask(R.RemoveRule("default", "ann", rule[:8]))
+
+
+def test_one_of_concurrent_transactions_gets_an_id(engine):
+    """They write to different tables, so only the lock on the id can decide."""
+    chosen = str(uuid.uuid4())
+
+    def add(record: Any) -> bool:
+        with suppress(references.IdInUse), engine.begin() as connection:
+            references.check_free(connection, type(record), chosen, record.project, ())
+            store.add(connection, record)
+            return True
+        return False
+
+    records = [GroupRecord(chosen, "a", "ann", "affinity"), SecurityGroupRecord(chosen, "b", "bob")]
+    with ThreadPoolExecutor(8) as threads:
+        assert sum(threads.map(add, records * 4)) == 1

@@ -95,11 +95,13 @@ async def test_quotas_and_hosts(tmp_path):
     """One form sets the quotas of store and cloud, all or nothing; a host can be disabled; no action trips over junk."""
     async with served_api(tmp_path) as api:
         admin = await new_visitor(api, admin=True)
-        await admin.do("/projects/quota", project="demo", size="1.5 gb", memory_mib="2G")
+        await admin.do("/projects/quota", project="demo", size="1.5 gb", memory_mib="2G", certificates="7")
         refused = await admin.post("/projects/quota", project="demo", size="1 TiB", memory_mib="20")
         assert refused.json()["field"] == "memory_mib"
         assert quota_of(await api.backend.store.account_metadata("AUTH_demo"), ACCOUNT_QUOTA) == Quota(3 << 29)
-        assert "0 B of 2.0 GiB" in (await admin.get("/projects/show", project="demo")).text
+        page = (await admin.get("/projects/show", project="demo")).text
+        assert "0 B of 2.0 GiB" in page
+        assert "0 of 7" in page
 
         await admin.do(
             html.unescape(re.search(r'"/console(/hosts/disable\?[^"]*)', (await admin.get("/hosts")).text)[1])
