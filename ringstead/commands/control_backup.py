@@ -13,7 +13,6 @@ import click
 from ringstead.commands.options import config_option, data_option
 from ringstead.commands.output import count_text
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
-from ringstead.settings.config import ControllerConfig, ProxyConfig
 
 if TYPE_CHECKING:
     from ringstead.control_data.archive import Backup, SavedRecord
@@ -133,6 +132,7 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
     from ringstead.control_data.store_records import read_records
     from ringstead.one_machine.copies import holds_copy
     from ringstead.one_machine.layout import DataDirectory
+    from ringstead.settings.config import ControllerConfig, ProxyConfig
     from ringstead.settings.master_keys import MasterKeyFile
 
     proxy = plans.settings_after(backup, ProxyConfig, normal(proxy_file))
@@ -174,6 +174,7 @@ def _apply(steps: Sequence[Step], proxy_file: Path) -> None:
     from proxy.store.store import ObjectStore
     from ringstead.commands.access import open_cluster, run_command
     from ringstead.control_data.store_records import write_record
+    from ringstead.settings.config import ProxyConfig
     from ringstead.settings.config_file import load
     from ringstead.settings.master_keys import MasterKeyFile
 

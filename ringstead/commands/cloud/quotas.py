@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from pathlib import Path
 
 import click
 
-from ringstead.commands.cloud.client import Controller, OldController
-from ringstead.commands.cloud.options import cloud_command, given, owner_option
+from ringstead.commands.cloud.client import OldController
+from ringstead.commands.cloud.options import given, owner_option
 from ringstead.commands.cloud.printing import table
+from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.sizes import LIMIT
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
@@ -34,29 +34,28 @@ def _options(command: Callable[..., None]) -> Callable[..., None]:
 @click.command()
 @owner_option
 @_options
-@cloud_command
-def quota(project: str, data: Path, config: Path | None, as_json: bool, **options: int | None) -> None:
+@pass_session
+def quota(session: Session, project: str, **options: int | None) -> None:
     """Show a project's quotas and usage. With options, set the quotas."""
     limits = given(**options)
     wanted = {each.name: limits.pop(each.name) // (each.unit_bytes or 1) for each in CLAIMED if each.name in limits}
     for kind, limit in limits.items():
         if limit < -1:  # before the other limits are set
             raise UsageError(f"{kind} {limit}: a quota is a number, or -1 for none")
-    controller = Controller(data, config)
     try:
-        network = controller.send(ShowNetworkQuota(project))
+        network = session.send(ShowNetworkQuota(project))
     except OldController:
         if limits:
             raise
         network = {"used": {}}
     if unknown := limits.keys() - network["used"].keys():
         raise UsageError(f"the controller has no quota of {min(unknown)}; upgrade it first")
-    answer = controller.send(SetQuota(project, **wanted) if wanted else ShowQuota(project))
+    answer = session.send(SetQuota(project, **wanted) if wanted else ShowQuota(project))
     if limits:
-        network = controller.send(SetNetworkQuota(project, limits))
+        network = session.send(SetNetworkQuota(project, limits))
     answer["usage"] |= network["used"]
     answer["quota"] |= {kind: network["limits"].get(kind) for kind in network["used"]}
-    if as_json:
+    if session.as_json:
         click.echo(json.dumps(answer))
         return
     rows = [

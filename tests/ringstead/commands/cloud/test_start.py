@@ -14,7 +14,7 @@ from ringstead.cli import cli
 from ringstead.commands.cloud import client
 from ringstead.services.controller import wire
 from scheduler.service.service import DEFAULT_PROJECT
-from tests.support.command_line import call
+from tests.support.command_line import call, every_command
 
 pytestmark = pytest.mark.cluster
 
@@ -84,3 +84,32 @@ def test_a_request_sent_by_name_is_what_its_class_would_send(
         assert operation == wire.OPERATION
         assert message == json.loads(json.dumps(wire.encode_request(wire.decode_request(message))))
     assert sent[-1][1]["fields"]["wanted"]["project"] == ("demo" if "--project" in options else DEFAULT_PROJECT)
+
+
+LISTS = """
+import collections, sys
+from ringstead.cli import cli
+from ringstead.commands.cloud import client
+client.ask = lambda *_, **given: collections.defaultdict(list, answer=[])
+for line in sys.argv[1:]:
+    cli.main(line.split(), standalone_mode=False)
+    print(f"loaded by {line}:", *sys.modules)
+"""
+HEAVY = {"cattrs", "cryptography", "numpy", "rich", "sqlalchemy", "structlog", "trio"}
+HEAVY |= {"ringstead.settings.config", "scheduler.records.types", "scheduler.requests.answers", "scheduler.service"}
+
+
+def test_no_list_of_the_controller_loads_a_heavy_module(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So each starts as fast as `server list`, also that of a new kind."""
+    monkeypatch.delenv("RINGSTEAD_PROJECT", raising=False)
+    lines = [
+        line
+        for line, command in every_command(cli)
+        if command.name == "list" and command.callback.__module__.startswith("ringstead.commands.cloud.")
+    ]
+    lines.remove("project list")  # it reads the object store
+    assert {"server list", "certificate list", "backup schedule list"} <= set(lines)
+    output = subprocess.run([sys.executable, "-c", LISTS, *lines], capture_output=True, text=True, check=True).stdout
+    loaded = dict(line.split(":") for line in output.splitlines() if line.startswith("loaded by "))
+    for line in lines:
+        assert not HEAVY & set(loaded[f"loaded by {line}"].split()), line
