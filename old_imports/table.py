@@ -391,18 +391,11 @@ RENAMED = {
     "ringstead.commands.cloud.first_boot": {"with_first_boot": "old_imports.members.commands.with_first_boot"},
     "ringstead.commands.cloud.pools": {
         "PASSWORD_BYTES_MAX": "ringstead.commands.cloud.logins.PASSWORD_BYTES_MAX",
-        "az": "ringstead.commands.cloud.hosts.az",
-        "az_list": "ringstead.commands.cloud.hosts.az_list",
-        "evacuate": "ringstead.commands.cloud.hosts.evacuate",
-        "host": "ringstead.commands.cloud.hosts.host",
-        "host_list": "ringstead.commands.cloud.hosts.host_list",
-        "host_set": "ringstead.commands.cloud.hosts.host_set",
-        "rebalance": "ringstead.commands.cloud.hosts.rebalance",
-        "report_drain": "ringstead.commands.cloud.hosts.report_drain",
+        **_now_in(
+            "ringstead.commands.cloud.hosts", "az az_list evacuate host host_list host_set rebalance report_drain"
+        ),
         "quota": "ringstead.commands.cloud.quotas.quota",
-        "task": "ringstead.commands.cloud.tasks.task",
-        "task_list": "ringstead.commands.cloud.tasks.task_list",
-        "task_wait": "ringstead.commands.cloud.tasks.task_wait",
+        **_now_in("ringstead.commands.cloud.tasks", "task task_list task_wait"),
     },
     "ringstead.commands.output": {"TABLE_WIDTH": "old_imports.members.constants.TABLE_WIDTH"},
     "ringstead.processes.control": {"log": "old_imports.members.constants.control_log"},

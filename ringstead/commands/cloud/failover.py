@@ -8,7 +8,6 @@ from typing import Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
@@ -26,7 +25,7 @@ def controller() -> None:
 def status(session: Session) -> None:
     """Show which controller is active. On a node, it lists all controllers of the cluster."""
     if session.config is not None or not (session.data / "node.json").exists():
-        _show(_ask(session, "controller.role"), session.as_json)
+        _show(session.ask("controller.role"), session.as_json)
         return
     from ringstead.commands.cloud import standbys
 
@@ -60,24 +59,15 @@ def failover(session: Session, mode: str) -> None:
 @pass_session
 def promote(session: Session, keep_local: bool) -> None:
     """Make this machine's standby the active controller. Stop the old one first, or switch its machine off."""
-    first = role = _ask(session, "controller.promote", keep_local=keep_local)
+    first = role = session.ask("controller.promote", keep_local=keep_local)
     if not role["active"] and not session.as_json:
         click.echo(f"Waiting for the lease of {role['holder']} to expire.", err=True)
     while not role["active"]:
         if role["token"] != first["token"]:
             raise RingsteadError(f"{role['holder']} is still running; stop it first")
         threading.Event().wait(RETRY_S)
-        role = _ask(session, "controller.promote", keep_local=keep_local)
+        role = session.ask("controller.promote", keep_local=keep_local)
     _show(role, session.as_json)
-
-
-def _ask(asked: Controller, operation: str, **arguments: Any) -> dict[str, Any]:
-    try:
-        return asked.ask(operation, **arguments)
-    except RingsteadError as error:
-        if str(error).startswith("no such operation"):
-            raise RingsteadError('this controller has no standbys: it uses PostgreSQL, or failover = "off"') from None
-        raise
 
 
 def _show(role: dict[str, Any], as_json: bool) -> None:

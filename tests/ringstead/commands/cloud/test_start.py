@@ -26,7 +26,7 @@ for name in ("server", "volume", "pool", "network", "router", "security-group", 
     cli.main([name, "list", "--help"], standalone_mode=False)
 cli.main(["server", "create", "--help"], standalone_mode=False)
 loaded()
-from scheduler.service import backups, changes, hosts, images, key_pairs, networks, pools, routers, servers, volumes
+from scheduler.requests import backups, guests, hosts, images, networks, pools, routers, server_changes, servers, volumes
 loaded()
 """
 
