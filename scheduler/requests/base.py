@@ -22,6 +22,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, is_dataclass
 from functools import cache, partial
+from types import GenericAlias
 from typing import Any, ClassVar, Final, Generic, Protocol, Self, TypeVar, cast, dataclass_transform
 
 from scheduler.errors import ErrorKind, ServiceError
@@ -63,9 +64,12 @@ class Request(Generic[A]):
     is_read: ClassVar[bool] = False
     """Whether it changes nothing: its verb ends in `list` or `show`, or its class has the keyword `reads`."""
 
+    def __class_getitem__(cls, answer: object) -> GenericAlias:
+        return GenericAlias(cls, answer)  # that of Generic compiles each quoted type, which slows every command
+
     def __init_subclass__(cls, action: str = "", reads: bool = False) -> None:
         super().__init_subclass__()
-        for base in cls.__bases__:
+        for base in _UNFINISHED.intersection(cls.__bases__):
             _finish(base)
         if action:
             cls.action = action

@@ -1,19 +1,18 @@
-"""Requests about storage repositories, volume types and disks on the ring."""
+"""Requests about storage repositories, their health, and volume types."""
 
 from __future__ import annotations
 
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
     from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec
-    from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery
     from scheduler.lifecycle.safety.ring import RingHealth
     from scheduler.records.volume_limits import QosSpecRecord
     from scheduler.records.volume_types import VolumeTypeRecord
-    from scheduler.requests.answers.storage import DefaultStorage, RingUpkeep, StorageDetails, VolumeTypeDetails
+    from scheduler.requests.answers.storage import DefaultStorage, StorageDetails, VolumeTypeDetails
 
 
 class ShowDefaultStorage(Request["DefaultStorage"], action="storage.default-show"):
@@ -113,35 +112,6 @@ class DeleteQosSpec(Request[None], action="qos-spec.delete"):
 
     name: str
     force: bool = False
-
-
-class ShowRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-show"):
-    """The ring's settings and stores, and the copies that are being replaced or should be."""
-
-
-class SetRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-set"):
-    """See `RingSettings`. None leaves a setting as it is. Hosts learn of a change within seconds."""
-
-    repair_bytes_per_s: int | None = None
-    scrub_every_s: float | None = None
-    replace_after_s: float | None = None
-    failover_after_s: float | None = None
-
-
-class ScrubRingDisks(InProject[tuple[str, ...]], action="storage.scrub"):
-    """Begin a scrub of a volume, or of a server's disks on the ring. The answer has their names."""
-
-    is_server: bool = False
-
-
-class RecoverRingDisks(InProject["tuple[DiskRecovery, ...]"], action="storage.recover"):
-    """Go on from the last copy of a volume, or of each of a server's disks that has lost two.
-
-    Without `accepted` the answer is only the plan. Otherwise that is the plan that the operator has seen.
-    """
-
-    is_server: bool = False
-    accepted: tuple[DiskRecovery, ...] = ()
 
 
 class ShowRingHealth(Request["RingHealth | None"], action="storage.health-show"):

@@ -16,7 +16,7 @@ from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery, plan_recovery
 from scheduler.lifecycle.ring_upkeep.replacements import Group, groups_of
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.requests.answers.storage import Replacement, RingUpkeep
-from scheduler.requests.storage import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
+from scheduler.requests.ring_upkeep import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
 from scheduler.service.service import Context, handles
 
 REPAIR_BYTES_PER_S: Final = range(1 << 20, (1 << 40) + 1)

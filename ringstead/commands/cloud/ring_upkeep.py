@@ -16,7 +16,7 @@ from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
-from scheduler.requests.storage import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
+from scheduler.requests.ring_upkeep import RecoverRingDisks, ScrubRingDisks, SetRingUpkeep, ShowRingUpkeep
 
 if TYPE_CHECKING:
     from scheduler.requests.answers.storage import Replacement, RingUpkeep

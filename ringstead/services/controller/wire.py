@@ -119,8 +119,7 @@ def answer_type(request_class: type[Request[Any]]) -> Any:
 @cache
 def _resolved(answer: object, module: str) -> Any:
     annotated = SimpleNamespace(__annotations__={"answer": answer})
-    # Without a local namespace, `typing` reuses what the same name meant in another module.
-    return get_type_hints(annotated, vars(sys.modules[module]), {})["answer"]
+    return get_type_hints(annotated, vars(sys.modules[module]))["answer"]
 
 
 def encode_answer(request: Request[A], answer: A) -> Any:

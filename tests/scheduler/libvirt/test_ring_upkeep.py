@@ -23,7 +23,7 @@ from scheduler.libvirt.hosts import Member
 from scheduler.records.types import TaskState
 from scheduler.requests import hosts, images, servers, storage, volumes
 from scheduler.requests.hosts import ForceHostDown
-from scheduler.requests.storage import RecoverRingDisks, ScrubRingDisks
+from scheduler.requests.ring_upkeep import RecoverRingDisks, ScrubRingDisks
 from tests.scheduler.libvirt.idle import MIB, booted, domains_of, until, write_through_qemu
 from tests.scheduler.served import ServedCloud
 from tests.support.guest import idle_disk

@@ -22,7 +22,8 @@ from scheduler.lifecycle.ring_upkeep import replacements
 from scheduler.records.types import TaskState
 from scheduler.requests import hosts
 from scheduler.requests.hosts import EvacuateServer, ShowHostFencing
-from scheduler.requests.storage import RecoverRingDisks, ShowRingHealth, ShowRingUpkeep
+from scheduler.requests.ring_upkeep import RecoverRingDisks, ShowRingUpkeep
+from scheduler.requests.storage import ShowRingHealth
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.ring_copies import set_copies
 from tests.scheduler.spanning import SpanningCloud, ring_world

@@ -1,0 +1,40 @@
+"""Requests about the upkeep and recovery of disks on the ring."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from scheduler.requests.base import InProject, Request
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery
+    from scheduler.requests.answers.storage import RingUpkeep
+
+
+class ShowRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-show"):
+    """The ring's settings and stores, and the copies that are being replaced or should be."""
+
+
+class SetRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-set"):
+    """See `RingSettings`. None leaves a setting as it is. Hosts learn of a change within seconds."""
+
+    repair_bytes_per_s: int | None = None
+    scrub_every_s: float | None = None
+    replace_after_s: float | None = None
+    failover_after_s: float | None = None
+
+
+class ScrubRingDisks(InProject[tuple[str, ...]], action="storage.scrub"):
+    """Begin a scrub of a volume, or of a server's disks on the ring. The answer has their names."""
+
+    is_server: bool = False
+
+
+class RecoverRingDisks(InProject["tuple[DiskRecovery, ...]"], action="storage.recover"):
+    """Go on from the last copy of a volume, or of each of a server's disks that has lost two.
+
+    Without `accepted` the answer is only the plan. Otherwise that is the plan that the operator has seen.
+    """
+
+    is_server: bool = False
+    accepted: tuple[DiskRecovery, ...] = ()
