@@ -382,7 +382,7 @@ RENAMED = {
         **_now_in("ringstead.commands.sizes", "LIMIT SIZE BinarySize"),
     },
     "ringstead.commands.cloud.servers": _now_in(
-        "ringstead.commands.cloud.server_groups", "group_create group_delete group_list"
+        "ringstead.commands.cloud.server_groups", "group group_create group_delete group_list"
     ),
     "ringstead.commands.cloud.volumes": {
         **_now_in("ringstead.commands.cloud.flavors", "flavor flavor_create flavor_delete flavor_list"),

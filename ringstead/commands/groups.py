@@ -7,7 +7,7 @@ Synonyms go one way only. `floating-ip remove` could be read as `detach`, so it 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 import click
@@ -31,22 +31,40 @@ def first_sentence(text: str) -> str:
 
 
 class Group(click.Group):
-    """`sections` maps each heading of the help to the names of its commands, separated by spaces."""
+    """`sections` maps each heading of the help to the names of its commands, separated by spaces.
+
+    `more` imports further commands. It is called only for an unknown name or a list of all, so the others start sooner.
+    """
 
     group_class: type[click.Group] | type[type] | None = type
 
-    def __init__(self, *args: Any, sections: Mapping[str, str] | None = None, **kwargs: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        sections: Mapping[str, str] | None = None,
+        more: Callable[[], list[click.Command]] = list,
+        **kwargs: Any,
+    ) -> None:
         super().__init__(*args, **kwargs)
         self._sections = sections or {}
+        self._more = more
+
+    def _all_commands(self) -> Mapping[str, click.Command]:
+        for command in self._more():
+            self.add_command(command)
+        return self.commands
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return sorted(self._all_commands())
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        return super().get_command(ctx, canonical_name(cmd_name, self.commands))
+        return self.commands.get(cmd_name) or self.commands.get(canonical_name(cmd_name, self._all_commands()))
 
     def summaries(self) -> dict[str, str]:
         """The summary of each command that is not hidden."""
         return {
             name: command.short_help or first_sentence(command.help or "")
-            for name, command in self.commands.items()
+            for name, command in self._all_commands().items()
             if not command.hidden
         }
 

@@ -9,7 +9,6 @@ from typing import Any
 import click
 
 from old_imports import renamed_in
-from ringstead.commands.cloud.adoption import adopt, disown
 from ringstead.commands.cloud.cards import (
     addresses_text,
     network_option,
@@ -19,8 +18,6 @@ from ringstead.commands.cloud.cards import (
     with_cards,
 )
 from ringstead.commands.cloud.changes import CHANGE_COMMANDS, firmware_option, label_options
-from ringstead.commands.cloud.clone import clone
-from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
 from ringstead.commands.cloud.hardware import hardware_options, take_hardware
 from ringstead.commands.cloud.options import (
@@ -36,11 +33,7 @@ from ringstead.commands.cloud.options import (
 from ringstead.commands.cloud.printing import action_text, short, show_list, stage_text, state_text, table
 from ringstead.commands.cloud.resources import Fields, Pairs, show_command
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
-from ringstead.commands.cloud.server_groups import group
-from ringstead.commands.cloud.server_import import import_
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
-from ringstead.commands.cloud.ssh import ssh
-from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.commands.identities import project_id
@@ -114,9 +107,22 @@ def _new_server(options: dict[str, Any], **more: Any) -> Any:
     return {**filled(**fields), "name": options["name"], "flavor": options["flavor"]}
 
 
+def _more_commands() -> list[click.Command]:
+    from ringstead.commands.cloud.adoption import adopt, disown
+    from ringstead.commands.cloud.clone import clone
+    from ringstead.commands.cloud.console import console, log
+    from ringstead.commands.cloud.server_groups import group
+    from ringstead.commands.cloud.server_import import import_
+    from ringstead.commands.cloud.ssh import ssh
+    from ringstead.commands.cloud.stats import server_stats
+
+    return [clone, adopt, disown, import_, console, log, ssh, server_stats, group]
+
+
 @click.group(
     cls=Group,
-    commands=[*CHANGE_COMMANDS, clone, adopt, disown, import_, console, log, nic, ssh, server_stats, group],
+    commands=[*CHANGE_COMMANDS, nic],
+    more=_more_commands,
     sections={
         "Create and inspect": "create clone list show stats delete",
         "Log in": "ssh console log",
