@@ -19,7 +19,7 @@ templates are checked beforehand, because the pools' inventories are not part of
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cache
 from typing import Final, TypeVar
 
@@ -68,6 +68,12 @@ def owned(connection: Connection, kind: type[R], name: str, project: str, *, loc
     return store.named(connection, kind, name, project, lock=lock)
 
 
+def _candidates(connection: Connection, kind: type[R], name: str, is_usable: Callable[[R], bool]) -> list[R]:
+    """`store.matching`, which reads the whole table. A usable record of that id wins anyway, and saves that."""
+    record = store.find(connection, kind, name) if name.isprintable() else None
+    return [record] if record is not None and is_usable(record) else store.matching(connection, kind, name)
+
+
 def other_owners(connection: Connection, missing: store.NoSuchName) -> list[str]:
     """The other projects that have a record of exactly this name or id. Only administrators may be told."""
     found = {
@@ -81,7 +87,7 @@ def other_owners(connection: Connection, missing: store.NoSuchName) -> list[str]
 
 def find_flavor(connection: Connection, name: str, project: str | None) -> FlavorRecord:
     """The flavor of that name or id that is offered to a project; with None, any. NoSuchRecord, AmbiguousName."""
-    found = store.matching(connection, FlavorRecord, name)
+    found = _candidates(connection, FlavorRecord, name, lambda each: project is None or each.is_offered_to(project))
     found = [each for each in found if project is None or each.is_offered_to(project)]
     found = [each for each in found if each.id == name] or [each for each in found if each.name == name] or found
     if not found:
@@ -127,7 +133,7 @@ def find_image(connection: Connection, name: str, project: str | None, *, lock: 
 
     A name means the project's own image before the cloud's, then another project's public one, then a shared one.
     """
-    matches = store.matching(connection, ImageRecord, name)
+    matches = _candidates(connection, ImageRecord, name, lambda each: project is None or usable(each, project))
     found = [each for each in matches if project is None or _answers_to(each, name, project)]
     if not found:
         raise store.NoSuchName(ImageRecord, name, project or "")
@@ -187,7 +193,9 @@ def check_pool_template(connection: Connection, name: str, project: str, pools: 
 
 def find_network(connection: Connection, name: str, project: str) -> NetworkRecord:
     """The project's own network of that name or id, or else a shared or external one. NoSuchRecord, AmbiguousName."""
-    matches = store.matching(connection, NetworkRecord, name)
+    matches = _candidates(
+        connection, NetworkRecord, name, lambda n: n.shared or n.external or project in ("", n.project)
+    )
     public = [each for each in matches if (each.shared or each.external) and name in (each.name, each.id)]
     if by_id := [each for each in public if each.id == name]:
         return by_id[0]
@@ -214,7 +222,7 @@ def named_network(connection: Connection, name: str, project: str, *, pools_too:
 
 def find_subnet(connection: Connection, name: str, project: str) -> SubnetRecord:
     """The project's own subnet of that name or id, or else one that all projects see. NoSuchRecord, AmbiguousName."""
-    matches = store.matching(connection, SubnetRecord, name)
+    matches = _candidates(connection, SubnetRecord, name, lambda each: each.project == project)
     named = [each for each in matches if name in (each.name, each.id)]
     networks = (store.get(connection, NetworkRecord, each.network_id) for each in named)
     shared = [each for each, network in zip(named, networks, strict=True) if network.shared or network.external]

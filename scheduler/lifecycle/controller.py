@@ -292,9 +292,9 @@ class Controller:
         """Look something up."""
         return await self.tools.database.transact(work)
 
-    async def records(self, kind: type[T], project: str = "") -> Sequence[T]:
+    async def records(self, kind: type[T], project: str = "", record_id: str = "") -> Sequence[T]:
         """All of a kind, or those of a project. For lists that clients poll: see `Database.read_cached`."""
-        return await self.tools.database.read_cached(store.of_project, cast("Hashable", kind), project)
+        return await self.tools.database.read_cached(store.of_project, cast("Hashable", kind), project, record_id)
 
     async def await_task(self, task_id: int, within_s: float) -> TaskRecord:
         """The task, once it has ended or the time is over. NoSuchRecord."""

@@ -178,6 +178,10 @@ def _member(port: Port) -> Member:
 def read_ports(connection: Connection, server_id: str) -> list[Port]:
     """The ports of one server, at a cost that does not grow with the cloud."""
     lock(connection)
+    return _joined(connection, ports_of(connection, server_id))
+
+
+def _joined(connection: Connection, records: Iterable[PortRecord]) -> list[Port]:
     return [
         Port(
             record,
@@ -191,7 +195,7 @@ def read_ports(connection: Connection, server_id: str) -> list[Port]:
             tuple(store.get(connection, SecurityGroupRecord, each) for each in record.group_ids),
             tuple(store.all_of(connection, FloatingIpRecord, port_id=record.id)),
         )
-        for record in ports_of(connection, server_id)
+        for record in records
     ]
 
 
@@ -199,6 +203,23 @@ def read_own_layout(connection: Connection, server_id: str) -> Layout:
     """Enough of the layout to show one server: its ports, and whether it is a router."""
     router = store.find(connection, RouterRecord, server_id)
     return Layout({server_id: read_ports(connection, server_id)}, {}, {server_id: router} if router else {})
+
+
+def read_router_layout(connection: Connection, router_id: str, floating: Sequence[FloatingIpRecord] = ()) -> Layout:
+    """Enough of the layout to show one router, and these floating addresses of it."""
+    lock(connection)
+    if (router := store.find(connection, RouterRecord, router_id)) is None:
+        return Layout({}, {}, {})
+    forwardings = [
+        (each, one) for each in floating for one in store.all_of(connection, PortForwardingRecord, floating_id=each.id)
+    ]
+    if not router.on_hosts:  # its VM confirms a digest of all its translations
+        floating = store.all_of(connection, FloatingIpRecord, router_id=router_id)
+    targets = {each.port_id for each in floating} | {one.port_id for _, one in forwardings}
+    found = [*ports_of(connection, router_id), *store.find_all(connection, PortRecord, targets)]
+    records = {each.id: each for each in found}
+    ports = grouped(_joined(connection, records.values()), lambda port: port.record.server_id)
+    return Layout(ports, {}, {router_id: router}, [pair for pair in forwardings if pair[1].port_id in records])
 
 
 def read_layout_for(connection: Connection, server_id: str) -> Layout:

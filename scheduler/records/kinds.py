@@ -183,7 +183,7 @@ KINDS: Final = (
     ),
     Kind(
         "subnet",
-        Stored("scheduler.records.networks.SubnetRecord", "subnets", NAME_IN_PROJECT),
+        Stored("scheduler.records.networks.SubnetRecord", "subnets", NAME_IN_PROJECT, indexed="network_id"),
         name="subnet",
         owner=Owner.PROJECT,
         quota=Quota("subnets", 2000, only_on_libvirt=True),
@@ -199,7 +199,7 @@ KINDS: Final = (
     ),
     Kind(
         "port",
-        Stored("scheduler.records.networks.PortRecord", "ports", unique=("mac",), indexed="server_id"),
+        Stored("scheduler.records.networks.PortRecord", "ports", unique=("mac",), indexed="server_id network_id"),
         name="port",
         owner=Owner.PROJECT,
         # So many ports, in 100 groups each, take a third of the hosts' plan.
@@ -244,7 +244,7 @@ KINDS: Final = (
     ),
     Kind(
         "floating address",
-        Stored("scheduler.records.networks.FloatingIpRecord", "floating_ips", indexed="port_id"),
+        Stored("scheduler.records.networks.FloatingIpRecord", "floating_ips", indexed="port_id network_id router_id"),
         name="floating-ip",
         owner=Owner.PROJECT,
         quota=Quota("floating_ips", label="floating IPs"),

@@ -104,8 +104,9 @@ def migrate(connection: Connection) -> None:
 
 
 def _add_what_is_missing(connection: Connection) -> None:
-    """The tables and columns that have no revision. Such a column has a default, for the rows of the previous release."""
+    """The tables, columns and indexes that have no revision. Such a column has a default, for an older release's rows."""
     present = inspect(connection).get_multi_columns()
+    indexes = {index["name"] for found in inspect(connection).get_multi_indexes().values() for index in found}
     for table in (*store.TABLES.values(), POOL_NOTES):
         if (columns := present.get((None, table.name))) is None:
             table.create(connection)
@@ -113,3 +114,6 @@ def _add_what_is_missing(connection: Connection) -> None:
         for name in sorted({*table.c.keys()} - {column["name"] for column in columns}):
             column = CreateColumn(table.c[name]).compile(connection)
             connection.exec_driver_sql(f"ALTER TABLE {table.name} ADD COLUMN {column}")
+        for index in sorted(table.indexes, key=lambda each: str(each.name)):
+            if index.name not in indexes:
+                index.create(connection)

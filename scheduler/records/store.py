@@ -53,7 +53,6 @@ R = TypeVar("R")
 TABLES: Final = tables.TABLES
 NOUNS: Final[Mapping[type[Any], str]] = {kind.record: kind.noun for kind in KINDS if kind.stored}
 PREFIX_CHARACTERS_MIN: Final = 8
-_UUID_CHARACTERS: Final = 36
 
 
 class NoSuchRecord(SchedulerError):
@@ -127,9 +126,19 @@ def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
     return _records(connection, kind, _select(TABLES[kind], *where), values)
 
 
-def of_project(connection: Connection, kind: type[R], project: str = "") -> list[R]:
-    """`all_of` one project, or of any."""
-    return all_of(connection, kind, project=project) if project else all_of(connection, kind)
+def filtered(connection: Connection, kind: type[R], **filters: str) -> list[R]:
+    """`all_of` for the filters of a list request. An empty filter matches every record.
+
+    An API finds one resource by a list with the filter `id`. So it reads one row, and shows exactly what the list would.
+    """
+    if not all(value.isprintable() for value in filters.values()):  # PostgreSQL refuses NUL
+        return []
+    return all_of(connection, kind, **{name: value for name, value in filters.items() if value})
+
+
+def of_project(connection: Connection, kind: type[R], project: str = "", record_id: str = "") -> list[R]:
+    """`filtered` with positional arguments, for `Database.read_cached`."""
+    return filtered(connection, kind, project=project, id=record_id)
 
 
 def names_of(connection: Connection, kind: type[R], ids: Collection[str]) -> dict[str, str]:
@@ -166,13 +175,15 @@ def named(connection: Connection, kind: type[R], name: str, project: str = "", *
 
     What belongs to a project is looked up through `scheduler.references`.
     """
-    if len(name) == _UUID_CHARACTERS and name.isprintable():  # an id wins, and is found without reading the table
-        where = {"id": name, "project": project} if project and "project" in TABLES[kind].c else {"id": name}
-        for record in _records(connection, kind, _select(TABLES[kind], *where, lock=lock), where):
-            return record
-    rows = matching(connection, kind, name, project, lock=lock)
-    by_id, by_name = ([row for row in rows if getattr(row, key, None) == name] for key in ("id", "name"))
-    found = by_id or by_name or rows
+    table = TABLES[kind]
+
+    def exactly(column: str) -> list[R]:
+        if column not in table.c or not name or not name.isprintable():
+            return []
+        where = {column: name, "project": project} if project and "project" in table.c else {column: name}
+        return _records(connection, kind, _select(table, *where, lock=lock), where)
+
+    found = exactly("id") or exactly("name") or matching(connection, kind, name, project, lock=lock)
     if not found:
         raise NoSuchName(kind, name, project)
     if len(found) > 1:

@@ -39,6 +39,7 @@ class ListBackups(Request["tuple[BackupRecord, ...]"], action="backup.list"):
 
     project: str = ""
     source: str = ""
+    source_id: str = ""
 
 
 class ShowBackup(Request["BackupRecord"], action="backup.show"):

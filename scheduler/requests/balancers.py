@@ -28,6 +28,8 @@ class ListBalancers(Request["tuple[BalancerDetails, ...]"], action="load-balance
     """All, or those of a project."""
 
     project: str = ""
+    id: str = ""
+    """The id of a load balancer, or of one of its parts."""
 
 
 class ShowBalancer(Request["BalancerDetails"], action="load-balancer.show"):

@@ -25,6 +25,8 @@ class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certif
     """All, or those of a project."""
 
     project: str = ""
+    id: str = ""
+    with_balancers: bool = True
 
 
 class DeleteCertificate(InProject["CertificateRecord"], action="certificate.delete"):

@@ -35,6 +35,8 @@ class CreateFlavor(Request["FlavorRecord"], action="flavor.create"):
 class ListFlavors(Request["tuple[FlavorRecord, ...]"], action="flavor.list"):
     """Those that are offered to the caller's project; for the operator, all."""
 
+    id: str = ""
+
 
 class DeleteFlavor(Request["FlavorRecord"], action="flavor.delete"):
     """Servers keep the sizes that they were made with."""

@@ -61,6 +61,7 @@ class ListNetworks(Request["tuple[NetworkDetails, ...]"], action="network.list")
     """All, or those that a project can use."""
 
     project: str = ""
+    id: str = ""
 
 
 class ShowNetwork(Request["NetworkDetails"], action="network.show"):
@@ -101,6 +102,7 @@ class ListSubnets(Request["tuple[SubnetDetails, ...]"], action="subnet.list"):
     """Those of the networks that `ListNetworks` has."""
 
     project: str = ""
+    id: str = ""
 
 
 class UpdateSubnet(InProject["SubnetRecord"], action="subnet.update"):
@@ -142,6 +144,7 @@ class ListSubnetPools(Request["tuple[SubnetPoolRecord, ...]"], action="subnet-po
     """All, or those that a project can use."""
 
     project: str = ""
+    id: str = ""
 
 
 class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update"):

@@ -26,6 +26,7 @@ class ListPorts(Request["tuple[PortDetails, ...]"], action="port.list"):
     server_id: str = ""
     id: str = ""
     or_device: bool = False
+    network_id: str = ""
 
 
 class CreatePort(InProject["PortRecord"], action="port.create"):

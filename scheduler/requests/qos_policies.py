@@ -22,6 +22,7 @@ class ListQosPolicies(Request["tuple[QosPolicyDetails, ...]"], action="qos-polic
     """All, or those that a project can use."""
 
     project: str = ""
+    id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

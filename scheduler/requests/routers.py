@@ -59,6 +59,7 @@ class ListRouters(Request["tuple[RouterDetails, ...]"], action="router.list"):
     """All, or those of a project."""
 
     project: str = ""
+    id: str = ""
 
 
 class ShowRouter(Request["RouterDetails"], action="router.show"):
@@ -110,6 +111,8 @@ class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]"], action="floating
     """All, or those of a project."""
 
     project: str = ""
+    id: str = ""
+    router_id: str = ""
 
 
 class AttachFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.attach"):

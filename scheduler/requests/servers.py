@@ -145,6 +145,7 @@ class ListGroups(Request["tuple[GroupDetails, ...]"], action="group.list"):
     """All, or those of a project."""
 
     project: str = ""
+    id: str = ""
 
 
 class DeleteGroup(InProject["GroupRecord"], action="group.delete"):

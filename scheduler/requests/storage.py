@@ -92,6 +92,8 @@ class SetQosSpec(Request["QosSpecRecord"], action="qos-spec.set"):
 class ListQosSpecs(Request["tuple[QosSpecRecord, ...]"], action="qos-spec.list"):
     """All. `ListVolumeTypes` says which types follow each."""
 
+    id: str = ""
+
 
 class AssociateQosSpec(Request[None], action="qos-spec.associate"):
     """Let a type follow a spec. It must have no limits yet."""

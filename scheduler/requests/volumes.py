@@ -47,6 +47,8 @@ class ListVolumes(Request["tuple[VolumeDetails, ...]"], action="volume.list"):
 
     project: str = ""
     zone: str = ""
+    snapshot: str = ""
+    """Asks for only the volume that has or is taking the snapshot of this id."""
 
 
 class ShowVolume(Request["VolumeDetails"], action="volume.show"):

@@ -88,10 +88,11 @@ async def create_backup(request: CreateBackup, context: Context) -> BackupWork:
 @handles(ListBackups)
 async def list_backups(request: ListBackups, context: Context) -> tuple[BackupRecord, ...]:
     def read(connection: Connection) -> list[BackupRecord]:
-        ids = {request.source, *(each.id for each in store.all_of(connection, ServerRecord, name=request.source))}
+        servers = store.all_of(connection, ServerRecord, name=request.source) if request.source else ()
+        ids = {request.source, *(each.id for each in servers)}
         return [
             each
-            for each in store.all_of(connection, BackupRecord, **_of(request.project))
+            for each in store.filtered(connection, BackupRecord, project=request.project, source_id=request.source_id)
             if each.state is not BackupState.DELETED
             and (request.source in ("", each.source_name) or each.source_id in ids)
         ]

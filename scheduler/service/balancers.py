@@ -26,7 +26,10 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import Pools
 from scheduler.networks import host_limits, ports
 from scheduler.networks.balancers import rules
-from scheduler.networks.balancers.configuration import Configuration, read_configuration, read_configurations
+from scheduler.networks.balancers.configuration import (
+    Configuration,
+    read_configuration,
+)
 from scheduler.networks.balancers.status import COUNTERS, Operating, Provisioning, operating_states
 from scheduler.networks.balancers.wanted import (
     Settings,
@@ -34,6 +37,7 @@ from scheduler.networks.balancers.wanted import (
 from scheduler.networks.errors import Unenforceable
 from scheduler.records import store
 from scheduler.records.balancers import (
+    PART_KINDS,
     BalancerRecord,
     ListenerRecord,
     MemberPoolRecord,
@@ -110,9 +114,11 @@ async def list_balancers(request: ListBalancers, context: Context) -> tuple[Bala
     fabric, project = fabric_status(context.controller.tools.pools), context.searched(request.project)
 
     def read(connection: Connection) -> tuple[BalancerDetails, ...]:
-        found = read_configurations(connection, **({"project": project} if project else {}))
-        seen = (each for each in found if context.visible("load-balancer", [each.record]))
-        return tuple(_details(context, connection, each, fabric) for each in seen)
+        ports.lock(connection)
+        parts = (part for kind in PART_KINDS if request.id for part in store.filtered(connection, kind, id=request.id))
+        balancer_id = next((part.balancer_id for part in parts), request.id)
+        seen = context.visible("load-balancer", store.of_project(connection, BalancerRecord, project, balancer_id))
+        return tuple(_details(context, connection, read_configuration(connection, each), fabric) for each in seen)
 
     return await context.controller.read(read)
 

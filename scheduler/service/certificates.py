@@ -73,7 +73,9 @@ async def list_certificates(request: ListCertificates, context: Context) -> tupl
     where = {"project": project} if (project := context.searched(request.project)) else {}
 
     def read(connection: Connection) -> tuple[CertificateDetails, ...]:
-        records = context.visible("certificate", store.all_of(connection, CertificateRecord, **where))
+        records = context.visible("certificate", store.filtered(connection, CertificateRecord, id=request.id, **where))
+        if not request.with_balancers:
+            return tuple(CertificateDetails(each, ()) for each in records)
         return _details(connection, list(records), **where)
 
     return await context.controller.read(read)

@@ -60,7 +60,7 @@ async def create_flavor(request: CreateFlavor, context: Context) -> FlavorRecord
 
 @handles(ListFlavors)
 async def list_flavors(request: ListFlavors, context: Context) -> tuple[FlavorRecord, ...]:
-    found = context.visible("flavor", await context.controller.records(FlavorRecord))
+    found = context.visible("flavor", await context.controller.records(FlavorRecord, record_id=request.id))
     if context.is_operator:
         return found
     own = context.caller.project

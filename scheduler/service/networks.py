@@ -28,7 +28,7 @@ from scheduler.networks import nodes, ports
 from scheduler.networks.addresses import free_count, version_of
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.guest_services import read_settings
-from scheduler.networks.layout import read_own_layout
+from scheduler.networks.layout import grouped, read_own_layout
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import (
@@ -77,10 +77,10 @@ def _subnet(connection: Connection, network: NetworkRecord, subnet: SubnetRecord
     return SubnetDetails(subnet, network.name, len(used), free, service, network.external)
 
 
-def _visible(context: Context, connection: Connection, project: str) -> list[NetworkRecord]:
+def _visible(context: Context, connection: Connection, project: str, network_id: str = "") -> list[NetworkRecord]:
     return [
         each
-        for each in store.all_of(connection, NetworkRecord)
+        for each in store.filtered(connection, NetworkRecord, id=network_id)
         if each.shared or each.external or (project in ("", each.project) and context.visible("network", [each]))
     ]
 
@@ -252,7 +252,7 @@ async def list_networks(request: ListNetworks, context: Context) -> tuple[Networ
     return await context.controller.read(
         lambda c: tuple(
             NetworkDetails(each, _subnets(c, each), problems=problems.get(each.id, ()))
-            for each in _visible(context, c, request.project)
+            for each in _visible(context, c, request.project, request.id)
         )
     )
 
@@ -277,11 +277,12 @@ async def show_network(request: ShowNetwork, context: Context) -> NetworkDetails
 
 
 def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
-    names = {server.id: server.name for server in store.all_of(connection, ServerRecord)}
-    names |= {each.id: f"load balancer {each.name}" for each in store.all_of(connection, BalancerRecord)}
-    names |= {router.id: router.name for router in store.all_of(connection, RouterRecord)}
+    plugged = store.all_of(connection, PortRecord, network_id=network.id)
+    owners = {port.server_id for port in plugged}
+    names = store.names_of(connection, ServerRecord, owners) | store.names_of(connection, RouterRecord, owners)
+    names |= {key: f"load balancer {name}" for key, name in store.names_of(connection, BalancerRecord, owners).items()}
     found = [NetworkUser(f.name, f.project) for f in store.all_of(connection, FloatingIpRecord, network_id=network.id)]
-    for port in store.all_of(connection, PortRecord, network_id=network.id):
+    for port in plugged:
         addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]
         server = names.get(port.server_id, port.server_id) or f"port {port.name or port.id}"
         found += [NetworkUser(address, port.project, server, port.mac) for address in addresses or [""]]
@@ -361,9 +362,12 @@ async def _change_subnet(context: Context, change: Callable[[TransactionContext]
 
 @handles(ListSubnets)
 async def list_subnets(request: ListSubnets, context: Context) -> tuple[SubnetDetails, ...]:
-    return await context.controller.read(
-        lambda c: tuple(each for network in _visible(context, c, request.project) for each in _subnets(c, network))
-    )
+    def read(connection: Connection) -> tuple[SubnetDetails, ...]:
+        found = grouped(store.filtered(connection, SubnetRecord, id=request.id), lambda each: each.network_id)
+        visible = _visible(context, connection, request.project, min(found) if request.id else "") if found else []
+        return tuple(_subnet(connection, network, each) for network in visible for each in found.get(network.id, ()))
+
+    return await context.controller.read(read)
 
 
 @handles(UpdateSubnet)

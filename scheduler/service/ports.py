@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -37,18 +38,22 @@ from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePo
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 
+LOOKUPS_MAX: Final = 16
+"""For more ports than this, all addresses are read with one query."""
+
 
 def _details(
     connection: Connection, records: Sequence[PortRecord], guests: Mapping[str, GuestFacts], running: Container[str]
 ) -> tuple[PortDetails, ...]:
-    networks = {each.id: each for each in store.all_of(connection, NetworkRecord)}
-    routers = {each.id: each for each in store.all_of(connection, RouterRecord)}
+    networks = {each.id: each for each in store.find_all(connection, NetworkRecord, {p.network_id for p in records})}
+    routers = {each.id: each for each in store.find_all(connection, RouterRecord, {p.server_id for p in records})}
     servers = store.names_of(connection, ServerRecord, {port.server_id for port in records} - routers.keys())
     balancers = store.names_of(connection, BalancerRecord, {port.server_id for port in records} - servers.keys())
     owners = servers | balancers | {key: router.name for key, router in routers.items()}
     addresses = defaultdict(list)
-    for each in store.all_of(connection, AddressRecord, **({"owner_id": records[0].id} if len(records) == 1 else {})):
-        addresses[each.owner_id].append(each)
+    for owner_id in [port.id for port in records] if len(records) <= LOOKUPS_MAX else [""]:
+        for each in store.filtered(connection, AddressRecord, owner_id=owner_id):
+            addresses[each.owner_id].append(each)
 
     def protection(port: PortRecord) -> Protection:
         usual = protection_of(port, networks[port.network_id])
@@ -74,7 +79,7 @@ def _details(
 
 @handles(ListPorts)
 async def list_ports(request: ListPorts, context: Context) -> tuple[PortDetails, ...]:
-    where = {key: value for key in ("project", "server_id", "id") if (value := getattr(request, key))}
+    where = {key: value for key in ("project", "server_id", "id", "network_id") if (value := getattr(request, key))}
     if not all(value.isprintable() for value in where.values()):
         return ()
     pools = context.controller.tools.pools

@@ -72,7 +72,7 @@ async def list_qos_policies(request: ListQosPolicies, context: Context) -> tuple
     def read(connection: Connection) -> tuple[QosPolicyDetails, ...]:
         return tuple(
             _details(connection, each)
-            for each in store.all_of(connection, QosPolicyRecord)
+            for each in store.filtered(connection, QosPolicyRecord, id=request.id)
             if each.shared or (request.project in ("", each.project) and context.visible("qos-policy", [each]))
         )
 

@@ -27,7 +27,7 @@ from scheduler.lifecycle.networking.notes import annotate, changed
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
 from scheduler.networks import host_limits, ports, router_config
-from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout
+from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout, read_router_layout
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord, PortRecord, RouterRecord
@@ -86,8 +86,8 @@ def _problems_on_hosts(own: Sequence[Port], router_id: str, host: str, status: F
     return [*status.problems.get(router_id, ()), *(each for each in of_networks if each.startswith(f"host {host}:"))]
 
 
-async def router_details(context: Context) -> dict[str, RouterDetails]:
-    """Of all projects, by id."""
+def _router_reader(context: Context) -> Callable[[Connection, Layout], dict[str, RouterDetails]]:
+    """A function that describes a layout's routers, by id. It runs in a thread, so the pools' state is taken here."""
     pools = context.controller.tools.pools
     guests, status = guests_of(pools), fabric_status(pools)
     host_names = {host.uuid: host.name for pool in context.inventories() for host in pool.hosts}
@@ -113,14 +113,24 @@ async def router_details(context: Context) -> dict[str, RouterDetails]:
         booting = state is ServerState.ACTIVE and not server.silence and not guest.tools
         return replace(details, problem=problem, starting=booting or state is ServerState.BUILDING)
 
-    def read(connection: Connection) -> dict[str, RouterDetails]:
-        layout, found = read_layout(connection), {}
+    def read(connection: Connection, layout: Layout) -> dict[str, RouterDetails]:
+        found = {}
         for key, router in layout.routers.items():
             details = _connections(layout, router)
             found[key] = on_hosts(layout, details) if router.on_hosts else of_vm(connection, layout, details)
         return found
 
-    return await context.controller.read(read)
+    return read
+
+
+async def router_details(context: Context, router_id: str = "") -> dict[str, RouterDetails]:
+    """The routers of all projects, or only this one, by id."""
+    if not router_id.isprintable():
+        return {}
+    read = _router_reader(context)
+    return await context.controller.read(
+        lambda c: read(c, read_router_layout(c, router_id) if router_id else read_layout(c))
+    )
 
 
 async def change_on_hosts(
@@ -349,7 +359,8 @@ async def _update_as_vm(
 
 @handles(ListRouters)
 async def list_routers(request: ListRouters, context: Context) -> tuple[RouterDetails, ...]:
-    found = [each for each in (await router_details(context)).values() if request.project in ("", each.record.project)]
+    known = await router_details(context, request.id)
+    found = [each for each in known.values() if request.project in ("", each.record.project)]
     return tuple(each for each in found if context.visible("router", [each.record]))
 
 
@@ -357,7 +368,7 @@ async def list_routers(request: ListRouters, context: Context) -> tuple[RouterDe
 async def show_router(request: ShowRouter, context: Context) -> RouterDetails:
     router = await find_router(context, request.name, context.searched(request.project))
     context.require("router", router.name, router.project)
-    if (found := (await router_details(context)).get(router.id)) is None:
+    if (found := (await router_details(context, router.id)).get(router.id)) is None:
         raise store.NoSuchRecord(f"there is no router {router.name!r}")
     return found
 
@@ -450,16 +461,25 @@ def _owner(connection: Connection, port: Port) -> tuple[str, str]:
     return f"port {port.record.name or port.record.id}", ""
 
 
-async def _floating(context: Context, **where: str) -> tuple[FloatingIpDetails, ...]:
-    known = await router_details(context)
+@handles(ListFloatingIps)
+async def list_floating_ips(request: ListFloatingIps, context: Context) -> tuple[FloatingIpDetails, ...]:
+    read_routers = _router_reader(context)
 
     def read(connection: Connection) -> tuple[FloatingIpDetails, ...]:
-        layout, found = read_layout(connection), []
+        ports.lock(connection)
+        where = {"project": request.project, "id": request.id, "router_id": request.router_id}
+        if not (records := context.visible("floating-ip", store.filtered(connection, FloatingIpRecord, **where))):
+            return ()
+        if request.id or request.router_id:
+            layout = read_router_layout(connection, records[0].router_id, records)
+        else:
+            layout = read_layout(connection)
+        known, found = read_routers(connection, layout), []
         by_id = {port.record.id: port for port in layout.all_ports()}
         forwardings: dict[str, list[PortForwardingRecord]] = {}
         for floating, record in sorted(layout.forwardings, key=lambda pair: (pair[1].external_min, pair[1].protocol)):
             forwardings.setdefault(floating.id, []).append(record)
-        for each in context.visible("floating-ip", store.all_of(connection, FloatingIpRecord, **where)):
+        for each in records:
             details = FloatingIpDetails(each, store.get(connection, NetworkRecord, each.network_id).name)
             if router := known.get(each.router_id):
                 leads = ((record, by_id[record.port_id]) for record in forwardings.get(each.id, ()))
@@ -520,11 +540,6 @@ async def update_floating_ip(request: UpdateFloatingIp, context: Context) -> Flo
             ports.detach_floating(transaction.connection, id=floating.id)
 
     return await change_floating(context, request.name, request.project, update)
-
-
-@handles(ListFloatingIps)
-async def list_floating_ips(request: ListFloatingIps, context: Context) -> tuple[FloatingIpDetails, ...]:
-    return await _floating(context, **({"project": request.project} if request.project else {}))
 
 
 @handles(AttachFloatingIp)

@@ -110,13 +110,12 @@ async def list_security_groups(request: ListSecurityGroups, context: Context) ->
         if request.default_of:
             context.require("security-group", ports.DEFAULT_GROUP, request.default_of)
             ports.find_group(connection, ports.DEFAULT_GROUP, request.default_of)
-        where = {key: value for key, value in (("project", request.project), ("id", request.id)) if value}
-        if not all(value.isprintable() for value in (*where.values(), request.rule)):
-            return ()
+        group_id = request.id
         if request.rule:
-            rule = store.find(connection, RuleRecord, request.rule)
-            where["id"] = "" if rule is None else rule.group_id
-        groups = store.all_of(connection, SecurityGroupRecord, **where)
+            if not (rules := store.filtered(connection, RuleRecord, id=request.rule)):
+                return ()
+            group_id = rules[0].group_id
+        groups = store.filtered(connection, SecurityGroupRecord, project=request.project, id=group_id)
         return tuple(
             _details(connection, each, request.with_servers) for each in context.visible("security-group", groups)
         )

@@ -400,16 +400,16 @@ async def create_group(request: CreateGroup, context: Context) -> GroupRecord:
 
 @handles(ListGroups)
 async def list_groups(request: ListGroups, context: Context) -> tuple[GroupDetails, ...]:
-    found = await context.controller.tools.database.read_cached(_group_details, request.project)
+    found = await context.controller.tools.database.read_cached(_group_details, request.project, request.id)
     return tuple(each for each in found if context.sees("group", each.record.name, each.record.project))
 
 
-def _group_details(connection: Connection, project: str) -> list[GroupDetails]:
+def _group_details(connection: Connection, project: str, group_id: str) -> list[GroupDetails]:
     def details(group: GroupRecord) -> GroupDetails:
         members = store.all_of(connection, ServerRecord, group_id=group.id)
         return GroupDetails(group, tuple(server_details(connection, server) for server in members))
 
-    return [details(group) for group in store.of_project(connection, GroupRecord, project)]
+    return [details(group) for group in store.of_project(connection, GroupRecord, project, group_id)]
 
 
 @handles(DeleteGroup)

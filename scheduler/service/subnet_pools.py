@@ -38,7 +38,7 @@ async def list_subnet_pools(request: ListSubnetPools, context: Context) -> tuple
     def read(connection: Connection) -> tuple[SubnetPoolRecord, ...]:
         return tuple(
             each
-            for each in store.all_of(connection, SubnetPoolRecord)
+            for each in store.filtered(connection, SubnetPoolRecord, id=request.id)
             if each.shared or (request.project in ("", each.project) and context.visible("subnet-pool", [each]))
         )
 

@@ -19,7 +19,7 @@ from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwr
 from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS, image_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
-from scheduler.lifecycle.task_data import VolumeRevertData
+from scheduler.lifecycle.task_data import NewSnapshotData, VolumeRevertData
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, VOLUMES
@@ -139,7 +139,9 @@ async def create_volume(request: CreateVolume, context: Context) -> VolumeWork:
 
 @handles(ListVolumes)
 async def list_volumes(request: ListVolumes, context: Context) -> tuple[VolumeDetails, ...]:
-    found = await context.controller.tools.database.read_cached(_volumes_in, request.project, request.zone)
+    found = await context.controller.tools.database.read_cached(
+        _volumes_in, request.project, request.zone, request.snapshot
+    )
     view = SafetyView(context)
     return tuple(_judged(each, view) for each in found if context.sees("volume", each.record.name, each.record.project))
 
@@ -152,9 +154,23 @@ def _judged(volume: VolumeDetails, view: SafetyView) -> VolumeDetails:
     )
 
 
-def _volumes_in(connection: Connection, project: str, zone: str) -> list[VolumeDetails]:
+def _snapshotted(connection: Connection, snapshot_id: str) -> str:
+    """The id of a snapshot's volume, or empty. Tasks are read first, because one may end and add the record meanwhile."""
+    for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN):
+        if task.kind == "volume-snapshot" and NewSnapshotData.of(task.data).snapshot == snapshot_id:
+            return task.subject
+    found = store.filtered(connection, SnapshotRecord, id=snapshot_id)
+    return next((each.volume_id for each in found if not each.server_id), "")
+
+
+def _volumes_in(connection: Connection, project: str, zone: str, snapshot_id: str) -> list[VolumeDetails]:
     zone = known_zone(connection, zone)
-    found = details_of_volumes(connection, store.of_project(connection, VolumeRecord, project))
+    if not snapshot_id:
+        found = details_of_volumes(connection, store.of_project(connection, VolumeRecord, project))
+    elif key := _snapshotted(connection, snapshot_id):
+        found = [volume_details(connection, each) for each in store.of_project(connection, VolumeRecord, project, key)]
+    else:
+        return []
     return [each for each in found if zone in ("", each.zone)]
 
 

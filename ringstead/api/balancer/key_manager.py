@@ -61,9 +61,8 @@ def _secret(call: Call, record: CertificateRecord) -> Json:
 
 
 async def _find(call: Call) -> CertificateRecord:
-    for each in await call.ask(ListCertificates(scope(call))):
-        if each.record.id == call.path("secret"):
-            return each.record
+    for each in await call.ask(ListCertificates(scope(call), call.path("secret"), with_balancers=False)):
+        return each.record
     raise ApiError(404, f"there is no secret {call.path('secret')}")
 
 

@@ -54,15 +54,15 @@ class Kind(Generic[R]):
     records: Callable[[Configuration], Iterable[R]]
     view: Callable[[BalancerDetails, R], Json]
 
-    async def all(self, call: Call) -> Iterator[Found[R]]:
-        """Those that the caller sees."""
-        listed = await call.ask(balancers.ListBalancers(scope(call)))
+    async def all(self, call: Call, part_id: str = "") -> Iterator[Found[R]]:
+        """The items that the caller sees; with `part_id`, only those of that part's load balancer."""
+        listed = await call.ask(balancers.ListBalancers(scope(call), part_id))
         return (Found(details, each) for details in listed for each in self.records(details.configuration))
 
     async def find(self, call: Call, item_id: str | None = None) -> Found[R]:
         """By default the one in the path, and in the path's pool. Raises ApiError."""
         wanted = call.path(self.noun) if item_id is None else item_id
-        for each in await self.all(call):
+        for each in await self.all(call, wanted):
             if each.record.id == wanted and _is_in_path(call, each.record):
                 return each
         raise ApiError(404, f"{self.title} {wanted} not found.")
@@ -75,7 +75,7 @@ class Kind(Generic[R]):
     async def listing(self, call: Call) -> Json:
         """One page. Clients filter by the parents' IDs, under names that no item shows."""
         name, items, hidden = f"{self.noun}s", [], set[str]()
-        for each in await self.all(call):
+        for each in await self.all(call, call.request.path_params.get("pool", "")):
             if _is_in_path(call, each.record):
                 item = self.view(each.details, each.record)
                 parents = _parents(each, item)

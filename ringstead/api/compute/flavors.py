@@ -58,9 +58,8 @@ def _view(call: Call, flavor: FlavorRecord) -> Json:
 
 
 async def _find(call: Call) -> FlavorRecord:
-    for flavor in await call.ask(ListFlavors()):
-        if flavor.id == call.path("flavor"):
-            return flavor
+    for flavor in await call.ask(ListFlavors(call.path("flavor"))):
+        return flavor
     raise ApiError(404, f"there is no flavor {call.path('flavor')!r}")
 
 

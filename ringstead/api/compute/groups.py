@@ -29,9 +29,8 @@ def _view(call: Call, group: GroupDetails) -> Json:
 
 
 async def _find(call: Call) -> GroupDetails:
-    for group in await call.ask(ListGroups(searched_project(call))):
-        if group.record.id == call.path("server_group"):
-            return group
+    for group in await call.ask(ListGroups(searched_project(call), call.path("server_group"))):
+        return group
     raise ApiError(404, f"there is no server group {call.path('server_group')!r}")
 
 

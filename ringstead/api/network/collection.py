@@ -30,7 +30,7 @@ class Collection:
 
     noun     the name of an item's envelope and of its path parameter
     title    as the types of errors have it
-    read     the items that the caller sees; given an ID, it may leave out the others
+    read     the items that the caller sees; given an ID, it reads only that one, or its parent
     update   the operation that takes (ID, project, notes=), if items have tags
     path     if it is not the noun's plural; its last part names the envelope of a list
     """

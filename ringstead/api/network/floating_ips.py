@@ -54,7 +54,7 @@ def _floating(details: FloatingIpDetails) -> Json:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_floating(each) for each in await call.ask(routers.ListFloatingIps(scope(call)))]
+    return [_floating(each) for each in await call.ask(routers.ListFloatingIps(scope(call), item_id))]
 
 
 FLOATING_IPS: Final = Collection("floatingip", "FloatingIP", _read, routers.UpdateFloatingIp)

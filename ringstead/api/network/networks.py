@@ -64,7 +64,7 @@ def _network(details: NetworkDetails, admin: bool) -> Json:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_network(each, call.admin) for each in await call.ask(networks.ListNetworks(scope(call)))]
+    return [_network(each, call.admin) for each in await call.ask(networks.ListNetworks(scope(call), item_id))]
 
 
 NETWORKS: Final = Collection("network", "Network", _read, networks.UpdateNetwork)

@@ -81,6 +81,11 @@ async def _read(call: Call, item_id: str) -> list[Json]:
     ]
 
 
+async def ports_of_router(call: Call, router_id: str, port_id: str) -> list[Json]:
+    """The router's ports that the caller sees, or only the one with this ID."""
+    return [_port(each) for each in await call.ask(ports.ListPorts(scope(call), router_id, port_id))]
+
+
 PORTS: Final = Collection("port", "Port", _read, ports.UpdatePort)
 routes = PORTS.routes()
 

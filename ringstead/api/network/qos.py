@@ -57,7 +57,7 @@ def _policy(details: QosPolicyDetails) -> Json:
 
 
 async def _read_policies(call: Call, item_id: str) -> list[Json]:
-    return [_policy(each) for each in await call.ask(qos.ListQosPolicies(scope(call)))]
+    return [_policy(each) for each in await call.ask(qos.ListQosPolicies(scope(call), item_id))]
 
 
 async def _read_limits(call: Call, item_id: str) -> list[Json]:

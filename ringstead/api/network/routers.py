@@ -28,7 +28,7 @@ from ringstead.api.network.collection import (
     scope,
     update_notes,
 )
-from ringstead.api.network.ports import INTERFACE, PORTS, has_addresses, wanted_addresses
+from ringstead.api.network.ports import INTERFACE, PORTS, has_addresses, ports_of_router, wanted_addresses
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
@@ -72,7 +72,7 @@ def _router(details: RouterDetails) -> Json:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_router(each) for each in await call.ask(routers.ListRouters(scope(call)))]
+    return [_router(each) for each in await call.ask(routers.ListRouters(scope(call), item_id))]
 
 
 ROUTERS: Final = Collection("router", "Router", _read, routers.UpdateRouter)
@@ -209,7 +209,7 @@ async def remove_routes(call: Call) -> Json:
 
 
 async def _interface(call: Call, router: Json, subnet_id: str, port_id: str) -> Json:
-    for port in await PORTS.read(call, port_id):
+    for port in await ports_of_router(call, router["id"], port_id):
         if (port["device_id"], port["device_owner"]) == (router["id"], INTERFACE):
             found = [each["subnet_id"] for each in port["fixed_ips"]]
             if subnet_id in ("", *found):

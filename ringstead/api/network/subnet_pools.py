@@ -41,7 +41,7 @@ def _pool(record: SubnetPoolRecord) -> Json:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_pool(each) for each in await call.ask(networks.ListSubnetPools(scope(call)))]
+    return [_pool(each) for each in await call.ask(networks.ListSubnetPools(scope(call), item_id))]
 
 
 SUBNET_POOLS: Final = Collection("subnetpool", "SubnetPool", _read, networks.UpdateSubnetPool)

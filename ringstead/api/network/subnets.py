@@ -80,7 +80,7 @@ def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
 
 
 async def _read(call: Call, item_id: str) -> list[Json]:
-    return [_subnet(each) for each in await call.ask(networks.ListSubnets(scope(call)))]
+    return [_subnet(each) for each in await call.ask(networks.ListSubnets(scope(call), item_id))]
 
 
 SUBNETS: Final = Collection("subnet", "Subnet", _read, networks.UpdateSubnet)

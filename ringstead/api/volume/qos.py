@@ -39,9 +39,8 @@ def _one(call: Call, spec: QosSpecRecord) -> Json:
 
 
 async def _find(call: Call) -> QosSpecRecord:
-    for spec in await call.ask(ListQosSpecs()):
-        if spec.id == call.path("qos_spec"):
-            return spec
+    for spec in await call.ask(ListQosSpecs(call.path("qos_spec"))):
+        return spec
     raise ApiError(404, f"there is no QoS spec with the ID {call.path('qos_spec')!r}")
 
 

@@ -89,7 +89,7 @@ def _read_view(call: Call, snapshot: _Snapshot) -> Json:
 
 async def _find(call: Call, snapshot_id: str = "") -> _Snapshot:
     wanted = snapshot_id or call.path("snapshot")
-    for snapshot in _snapshots(await call.ask(ListVolumes(searched_project(call)))):
+    for snapshot in _snapshots(await call.ask(ListVolumes(searched_project(call), snapshot=wanted))):
         if snapshot.record.id == wanted:
             return snapshot
     raise ApiError(404, f"there is no snapshot {wanted!r}")

@@ -14,17 +14,17 @@ Path = tuple[str, ...]
 
 REFERENCES = {
     "server": "server near same_host_as different_host_from server_id vm subject ListBackups.source ScheduleSettings.servers"
-    " SummarizeServers.id",
+    " SummarizeServers.id ListBackups.source_id",
     "volume": "volume volumes boot_volume source AdoptVolume.disk",
     "snapshot": "snapshot SetVolumeSnapshot.name",
     "image": "image drivers_iso",
     "backup": "backup",
     "template": "template",
-    "network": "network external pool_network",
+    "network": "network external pool_network ListPorts.network_id",
+    "router": "ListFloatingIps.router_id",
     "subnet": "subnet subnets subnet_id external_subnet_id",
-    "port": "port ListPorts.id RemoveCard.card",
-    "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove"
-    " ListSecurityGroups.id",
+    "port": "port RemoveCard.card",
+    "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove",
     "qos-policy": "qos_policy",
     "subnet-pool": "subnet_pool",
     "rule": "rule",
@@ -82,7 +82,7 @@ def is_sequence(hint: Any) -> bool:
 def kind_of(owner: type, field: str) -> str:
     """What a text field refers to; empty for nothing that a project has."""
     qualified = f"{owner.__name__}.{field}"
-    if qualified not in KIND_OF and field == "name":
+    if qualified not in KIND_OF and (field == "name" or (field == "id" and owner.__name__.startswith("List"))):
         return "" if owner.__name__.startswith("Create") else owner.action.partition(".")[0]
     assert qualified in KIND_OF or field in KIND_OF, f"say in {__name__}, or in a Sample, what {qualified} refers to"
     return KIND_OF.get(qualified, KIND_OF.get(field, ""))

@@ -37,9 +37,8 @@ async def _usable(call: Call) -> list[NetworkDetails]:
 
 
 async def _find_network(call: Call) -> NetworkDetails:
-    for network in await call.ask(ListNetworks(searched_project(call))):
-        if network.record.id == call.path("network"):
-            return network
+    for network in await call.ask(ListNetworks(searched_project(call), call.path("network"))):
+        return network
     raise ApiError(404, f"there is no network {call.path('network')!r}")
 
 
@@ -93,7 +92,7 @@ def _floating(details: FloatingIpDetails) -> Json:
 
 
 async def _find_floating(call: Call, key: str) -> FloatingIpDetails:
-    for details in await call.ask(routers.ListFloatingIps(searched_project(call))):
+    for details in await call.ask(routers.ListFloatingIps(searched_project(call), key)):
         if details.record.id == key:
             return details
     raise ApiError(404, f"there is no floating IP {key!r}")

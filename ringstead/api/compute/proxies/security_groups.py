@@ -81,8 +81,9 @@ async def _list_of_server(call: Call) -> Json:
     server = await find_server(call)
     ports = await call.ask(ListPorts(server.record.project, server.record.id))
     own = {key for port in ports for key in port.record.group_ids}
-    found = await call.ask(groups.ListSecurityGroups(server.record.project, with_servers=False))
-    return {"security_groups": [_view(each) for each in found if each.record.id in own]}
+    wanted = (groups.ListSecurityGroups(server.record.project, with_servers=False, id=key) for key in own)
+    found = [each for request in wanted for each in await call.ask(request)]
+    return {"security_groups": [_view(each) for each in sorted(found, key=lambda each: each.record.name)]}
 
 
 @routes.get("/os-security-groups", Rule.READER)

@@ -76,7 +76,7 @@ async def coverage(visit: Visit) -> Page:
 
 
 async def _table(visit: Visit, project: str, source: str = "") -> Table[BackupRecord]:
-    found, now_s = await visit.ask(backups.ListBackups(project, source)), visit.backend.clock()
+    found, now_s = await visit.ask(backups.ListBackups(project, source_id=source)), visit.backend.clock()
     tasks = {Uses.of(task.data).backup: task for task in reversed(await visit.ask(ListTasks(project=project)))}
 
     def offers(backup: BackupRecord, path: str) -> bool:

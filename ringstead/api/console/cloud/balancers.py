@@ -139,8 +139,9 @@ async def show(visit: Visit) -> Page:
 
 async def _facts(visit: Visit, balancer: BalancerDetails) -> Block:
     record = balancer.record
-    groups = [each.record for each in await visit.ask(ListSecurityGroups(record.project, with_servers=False))]
-    own = (things.link(each, "/networks/security-groups/show") for each in groups if each.id in balancer.group_ids)
+    wanted = (ListSecurityGroups(record.project, with_servers=False, id=key) for key in balancer.group_ids)
+    groups = [each.record for request in wanted for each in await visit.ask(request)]
+    own = (things.link(each, "/networks/security-groups/show") for each in sorted(groups, key=lambda each: each.name))
     detach = Button("/networks/floating-ips/detach", {"name": balancer.floating, "project": record.project})
     facts: dict[str, Cell] = {
         "Address": (Code(record.address, copy=True),),
@@ -155,7 +156,9 @@ async def _facts(visit: Visit, balancer: BalancerDetails) -> Block:
 
 async def _listeners(visit: Visit, balancer: BalancerDetails) -> Block:
     key, pools = key_of(balancer.record), pool_names(balancer.configuration)
-    certificates = {one.record.id: displayed(one.record) for one in await visit.ask(ListCertificates(key["project"]))}
+    used = {each for listener in balancer.configuration.listeners for each, _ in listener.certificates}
+    wanted = (ListCertificates(key["project"], each, with_balancers=False) for each in used)
+    certificates = {one.record.id: displayed(one.record) for request in wanted for one in await visit.ask(request)}
 
     def traffic(listener: ListenerRecord) -> str:
         counted = balancer.counters[listener.id]
@@ -216,8 +219,8 @@ async def _members(visit: Visit, balancer: BalancerDetails) -> Block:
     key, pools = key_of(balancer.record), pool_names(balancer.configuration)
     servers = {
         each.address: Link(port.owner, "/servers/show", {**key, "name": port.record.server_id})
-        for port in await visit.ask(ListPorts(key["project"]))
-        if port.network.id == balancer.record.network_id and port.owner and not (port.router or port.is_vip)
+        for port in await visit.ask(ListPorts(key["project"], network_id=balancer.record.network_id))
+        if port.owner and not (port.router or port.is_vip)
         for each in port.addresses
     }
     return Table(

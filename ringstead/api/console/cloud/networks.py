@@ -135,7 +135,7 @@ async def show(visit: Visit) -> Page:
         actions=["/networks/subnet/edit", "/networks/subnet/delete"] if _offers(visit, record) else [],
         name="subnet-",
     )
-    found = await visit.ask(ports.ListPorts("" if visit.admin else visit.project))
+    found = await visit.ask(ports.ListPorts("" if visit.admin else visit.project, network_id=record.id))
     by_mac = {one.record.mac: one for one in found}
     users = Table(
         network.users,
@@ -281,7 +281,7 @@ async def create_subnet(visit: Visit) -> Done:
 
 
 async def _subnet(visit: Visit) -> SubnetDetails:
-    found = {one.record.id: one for one in await visit.ask(networks.ListSubnets(things.project_of(visit)))}
+    found = {one.record.id: one for one in await things.candidates(visit, networks.ListSubnets)}
     return found[things.the_named(visit, [one.record for one in found.values()]).id]
 
 

@@ -94,8 +94,8 @@ async def show(visit: Visit) -> Page:
     blocks: list[Block] = [Notice("It is not ready", "warn", [router.problem])] if router.problem else []
     blocks += [_facts(router), subnets]
     if record.on_hosts:
-        floating = await visit.ask(routers.ListFloatingIps(record.project))
-        blocks += [_static_routes(router), _forwardings([one for one in floating if one.record.router_id == record.id])]
+        floating = await visit.ask(routers.ListFloatingIps(record.project, router_id=record.id))
+        blocks += [_static_routes(router), _forwardings(list(floating))]
     return Page(
         displayed(record),
         blocks,
@@ -189,9 +189,7 @@ async def remove_subnet(visit: Visit) -> Done:
 
 
 async def _edit_form(visit: Visit) -> Form:
-    router = things.the_named(
-        visit, [one.record for one in await visit.ask(routers.ListRouters(things.project_of(visit)))]
-    )
+    router = things.the_named(visit, [one.record for one in await things.candidates(visit, routers.ListRouters)])
     external = {"": "None"} | await things.network_choices(visit, external=True)
     return Form(
         [things.name_field(displayed(router)), select("external", "External network", external, router.network_id)],
@@ -202,7 +200,7 @@ async def _edit_form(visit: Visit) -> Form:
 @routes.action(f"{_ROUTERS}/edit", "Edit", cloud("router.update"), form=_edit_form)
 async def edit(visit: Visit) -> Done:
     name, external = visit.text("new_name"), visit.text("external", "")
-    found = await visit.ask(routers.ListRouters(things.project_of(visit)))
+    found = await things.candidates(visit, routers.ListRouters)
     router = things.the_named(visit, [one.record for one in found])
     gateway = None if external == router.network_id else Gateway(external)
     tasks = await visit.ask(routers.UpdateRouter(*target(visit), name, gateway))

@@ -22,6 +22,7 @@ from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.task_names import stage_text, task_text
 from scheduler.public_names import zone_label
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
+from scheduler.requests.base import Request
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.images import ListFlavors, ListImages
 from scheduler.requests.networks import ListNetworks
@@ -32,6 +33,7 @@ from scheduler.requests.volumes import ListVolumes
 __getattr__ = renamed_in(__name__)
 
 E = TypeVar("E", bound=Enum)
+T = TypeVar("T")
 R = TypeVar("R", bound="Owned")
 Choices = dict[str, str]
 
@@ -83,6 +85,12 @@ def target(visit: Visit) -> tuple[str, str]:
 def shown(visit: Visit) -> tuple[str, str]:
     """The same for a page, whose link may leave the project out."""
     return visit.exact("name"), visit.exact("project", "" if visit.admin else visit.project)
+
+
+async def candidates(visit: Visit, listing: Callable[[str, str], Request[tuple[T, ...]]]) -> tuple[T, ...]:
+    """The item whose id the visit names, or else all of the project. `listing` takes a project and an id."""
+    project = project_of(visit)
+    return await visit.ask(listing(project, visit.exact("name"))) or await visit.ask(listing(project, ""))
 
 
 def the_named(visit: Visit, records: Iterable[R]) -> R:

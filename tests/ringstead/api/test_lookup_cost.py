@@ -1,0 +1,99 @@
+"""A request about one resource costs the database the same, however many others there are.
+
+The cases come from the route tables, so a new route is covered once `furnish` creates its resource. The cost is counted in
+steps of SQLite's virtual machine, which also reveal a query that returns one row but scans its table.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+from functools import partial
+
+import pytest
+from sqlalchemy import Connection
+
+from scheduler.records import store
+from scheduler.records.types import FlavorRecord
+from tests.ringstead.api.console.visitor import new_visitor
+from tests.ringstead.api.support import served_api
+from tests.ringstead.api.test_authorization import PARAMETER, ROUTES, furnish, send
+from tests.support.balancers import allow_balancers
+
+pytestmark = pytest.mark.slow
+
+COPY_COUNT = 30
+NOT_COPIED = ("pools", "hosts", "srs", "reported_zones", "tasks")
+UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|reds-policy|reds-limit")
+LEFT_OUT = re.compile("/v2.0/lbaas|disassociate_all")
+"""Other paths of the same routes, and a GET that changes all volume types."""
+PAGES = {
+    "servers": "server",
+    "volumes": "volume",
+    "networks": "network",
+    "networks/routers": "router",
+    "networks/load-balancers": "loadbalancer",
+}
+"""A security group's page is missing: it searches the project's ports for members."""
+
+
+def copy_resources(connection: Connection) -> None:
+    """Each copy is in the same project, and refers to the other copies of its number."""
+    tables = [table for table in store.TABLES.values() if table.name not in NOT_COPIED]
+    rows = [(table, dict(row)) for table in tables for row in connection.execute(table.select()).mappings()]
+    rows = [(table, row) for table, row in rows if UUID.search(row["id"])]
+    for number in range(COPY_COUNT):
+        new_ids = {row["id"]: str(uuid.uuid5(uuid.NAMESPACE_OID, f"{row['id']}/{number}")) for _, row in rows}
+        renumber = partial(UUID.sub, lambda found, new_ids=new_ids: new_ids.get(found[0], found[0]))
+        for table, row in rows:
+            copy = {k: v if isinstance(v, bytes) else json.loads(renumber(json.dumps(v))) for k, v in row.items()}
+            copy |= {key: f"{row[key]}{number}" for key in ("name", "mac") if key in row}
+            connection.execute(table.insert(), copy)
+
+
+async def test_one_resource_costs_the_same_among_many(tmp_path, monkeypatch):
+    """Reads and updates of the APIs, and the console's pages, take less than one step more for each added copy."""
+    allow_balancers(monkeypatch)
+    async with served_api(tmp_path) as api:
+        member, admin = await api.user("red", "member"), await api.user("red", "admin", admin=True)
+        for client in (member, admin):
+            client.headers["OpenStack-API-Version"] = "compute latest, volume latest"
+        ids, visitor = await furnish(api, member), await new_visitor(api, "red")
+        controller, database = api.cloud.controller, api.cloud.controller.tools.database
+        ids["flavor"] = (await controller.records(FlavorRecord))[0].id
+        spec = await admin.post("/volume/v3/qos-specs", json={"qos_specs": {"name": "slow"}})
+        ids["qos_spec"] = spec.json()["qos_specs"]["id"]
+        controller._nursery.cancel_scope.cancel()  # its periodic jobs would be counted too
+        requests = {
+            f"{method} {path}": partial(send, admin if "{qos_spec}" in path else member, method, path, ids)
+            for method, path, _ in ROUTES
+            if (names := set(PARAMETER.findall(path))) and names <= ids.keys() and not LEFT_OUT.search(path)
+            if method == "GET"
+            or (method == "PUT" and path.endswith("}") and "{router}" not in path)  # it waits for its VM
+        }
+        requests |= {path: partial(visitor.get, f"/{path}/show", name=ids[noun]) for path, noun in PAGES.items()}
+        steps = []
+        await database.transact(
+            lambda c: c.connection.driver_connection.set_progress_handler(lambda: steps.append(1), 1)
+        )
+
+        async def costs() -> dict[str, tuple[int, int]]:
+            found = {}
+            for name, request in requests.items():
+                database._results.clear()  # as after any commit
+                steps.clear()
+                found[name] = (await request()).status_code, len(steps)
+            return found
+
+        await costs()  # the first update of a name does more than its repetitions
+        few = await costs()
+        await database.transact(copy_resources)
+        many = await costs()
+    assert sum(status == 200 and count > 0 for status, count in few.values()) > 60
+    grown = [
+        f"{name}: {few[name]} -> {status, count}"
+        for name, (status, count) in many.items()
+        if status != few[name][0] or count - few[name][1] >= COPY_COUNT
+    ]
+    assert not grown, "\n".join(grown)
