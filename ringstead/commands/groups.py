@@ -49,22 +49,23 @@ class Group(click.Group):
         self._sections = sections or {}
         self._more = more
 
-    def _all_commands(self) -> Mapping[str, click.Command]:
+    def all_commands(self) -> Mapping[str, click.Command]:
+        """`commands`, with those of `more`."""
         for command in self._more():
             self.add_command(command)
         return self.commands
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted(self._all_commands())
+        return sorted(self.all_commands())
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        return self.commands.get(cmd_name) or self.commands.get(canonical_name(cmd_name, self._all_commands()))
+        return self.commands.get(cmd_name) or self.commands.get(canonical_name(cmd_name, self.all_commands()))
 
     def summaries(self) -> dict[str, str]:
         """The summary of each command that is not hidden."""
         return {
             name: command.short_help or first_sentence(command.help or "")
-            for name, command in self._all_commands().items()
+            for name, command in self.all_commands().items()
             if not command.hidden
         }
 

@@ -32,7 +32,7 @@ Outline: TypeAlias = dict[str, Any]
 def outline_of(command: click.Command, path: str) -> Outline:
     """A command and its subcommands as JSON values. `path` is like `server nic`."""
     shown = [param for param in command.params if not getattr(param, "hidden", False)]
-    inner = command.commands if isinstance(command, click.Group) else {}
+    inner = command.all_commands() if isinstance(command, Group) else {}
     return {
         "summary": command.short_help or first_sentence(command.help or ""),
         "params": [_parameter_outline(param, path) for param in shown],
