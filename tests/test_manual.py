@@ -184,11 +184,11 @@ def test_every_option_is_explained() -> None:
 
 
 def test_every_page_is_listed() -> None:
-    """The README lists every page of the manual, and ARCHITECTURE.md every decision record."""
-    readme, architecture = ((ROOT / name).read_text() for name in ("README.md", "ARCHITECTURE.md"))
+    """The README lists every page of the manual, and the index of decisions every record."""
+    readme, index = ((ROOT / name).read_text() for name in ("README.md", "docs/decisions/README.md"))
     manual = [page.relative_to(ROOT) for page in ROOT.glob("docs/**/*.md") if page.parent.name != "decisions"]
     assert [page for page in manual if f"({page})" not in readme] == []
-    assert [page.name for page in ROOT.glob("docs/decisions/*.md") if f"/{page.name})" not in architecture] == []
+    assert [page.name for page in ROOT.glob("docs/decisions/*.md") if f"({page.name})" not in index] == ["README.md"]
 
 
 def test_s3_limits_are_those_of_the_code() -> None:
