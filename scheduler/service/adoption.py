@@ -58,7 +58,7 @@ async def handle_disown_server(request: DisownServer, context: Context) -> Serve
 
     def begin(desk: TransactionContext) -> ServerWork:
         server, task = disown_server(desk, request.name, request.project, release_addresses=request.release_addresses)
-        _refuse_switched(desk.connection, context.controller.tools.pools, server)
+        _refuse_switched(desk.connection, context.pools, server)
         return ServerWork(server_details(desk.connection, server), task.id)
 
     return await context.controller.request(begin)

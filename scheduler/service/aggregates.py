@@ -40,9 +40,7 @@ async def create_aggregate(request: CreateAggregate, context: Context) -> Aggreg
 @handles(ListAggregates)
 async def list_aggregates(request: ListAggregates, context: Context) -> tuple[AggregateDetails, ...]:
     context.require("host", "")
-    return await context.controller.read(
-        lambda c: tuple(_details(c, each) for each in store.all_of(c, AggregateRecord))
-    )
+    return await context.read(lambda c: tuple(_details(c, each) for each in store.all_of(c, AggregateRecord)))
 
 
 @handles(SetAggregate)

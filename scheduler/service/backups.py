@@ -97,13 +97,13 @@ async def list_backups(request: ListBackups, context: Context) -> tuple[BackupRe
             and (request.source in ("", each.source_name) or each.source_id in ids)
         ]
 
-    return context.visible("backup", sorted(await context.controller.read(read), key=lambda each: each.created_s))
+    return context.visible("backup", sorted(await context.read(read), key=lambda each: each.created_s))
 
 
 @handles(ShowBackup)
 async def show_backup(request: ShowBackup, context: Context) -> BackupRecord:
     project = context.searched(request.project)
-    backup = await context.controller.read(lambda c: operations.named_backup(c, request.name, project))
+    backup = await context.read(lambda c: operations.named_backup(c, request.name, project))
     context.require("backup", backup.name, backup.project)
     return backup
 
@@ -122,12 +122,12 @@ async def delete_backup(request: DeleteBackup, context: Context) -> BackupWork:
 
 @handles(ScanBackups)
 async def scan_backups(request: ScanBackups, context: Context) -> Scan:
-    objects = operations.backup_store(context.controller.tools)
-    known = {each.id for each in await context.controller.read(lambda c: store.all_of(c, BackupRecord))}
+    objects = operations.backup_store(context.tools)
+    known = {each.id for each in await context.read(lambda c: store.all_of(c, BackupRecord))}
     found, problems = [], []
 
     async def record(backup: BackupRecord) -> BackupRecord:
-        backup = await context.controller.read(lambda c: operations.with_free_name(c, backup))
+        backup = await context.read(lambda c: operations.with_free_name(c, backup))
         await context.controller.request(lambda desk: store.add(desk.connection, backup))
         return backup
 
@@ -152,7 +152,7 @@ async def scan_backups(request: ScanBackups, context: Context) -> Scan:
 
 @handles(RecoverBackup)
 async def recover_backup(request: RecoverBackup, context: Context) -> BackupWork:
-    wanted, repository = request.backup, operations.repository_of(context.controller.tools, request.backup)
+    wanted, repository = request.backup, operations.repository_of(context.tools, request.backup)
     stored = await repository.read_manifest(wanted.id) if await repository.has_manifest(wanted.id) else None
     backup, task = await context.request(lambda desk: recovery.begin_recovery(desk, wanted, request.bucket, stored))
     return BackupWork(backup, task.id if task else 0)
@@ -161,7 +161,7 @@ async def recover_backup(request: RecoverBackup, context: Context) -> BackupWork
 @handles(ShowProtection)
 async def show_protection(request: ShowProtection, context: Context) -> tuple[Protection, ...]:
     def read(connection: Connection) -> tuple[Protection, ...]:
-        where, now_s = _of(request.project), context.controller.tools.now_s()
+        where, now_s = _of(request.project), context.tools.now_s()
         backups = planner.by_source(store.all_of(connection, BackupRecord, **where))
         covering: dict[str, list[ScheduleRecord]] = {}
         for schedule in store.all_of(connection, ScheduleRecord, paused=False, **where):
@@ -178,7 +178,7 @@ async def show_protection(request: ShowProtection, context: Context) -> tuple[Pr
         ]
         return tuple(_protection(s, covering.get(s.id, []), backups.get(s.id, []), now_s) for s in sources)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 def _shares_protection(volume: VolumeRecord, of_server: list[BackupRecord], now_s: float) -> bool:
@@ -218,13 +218,7 @@ async def restore_new_server(request: RestoreNewServer, context: Context) -> Ser
     context.require("server", request.server, request.project)
     controller = context.controller
     wanted = RestoredServer(
-        request.server,
-        request.zone,
-        request.network,
-        request.disks,
-        request.stopped,
-        request.id,
-        context.is_operator,
+        request.server, request.zone, request.network, request.disks, request.stopped, request.id, context.is_operator
     )
     backup = await controller.read(lambda c: operations.complete_backup(c, request.name, request.project))
     manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id, certain=False)

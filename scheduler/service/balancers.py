@@ -26,14 +26,9 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import Pools
 from scheduler.networks import host_limits, ports
 from scheduler.networks.balancers import rules
-from scheduler.networks.balancers.configuration import (
-    Configuration,
-    read_configuration,
-)
+from scheduler.networks.balancers.configuration import Configuration, read_configuration
 from scheduler.networks.balancers.status import COUNTERS, Operating, Provisioning, operating_states
-from scheduler.networks.balancers.wanted import (
-    Settings,
-)
+from scheduler.networks.balancers.wanted import Settings
 from scheduler.networks.errors import Unenforceable
 from scheduler.records import store
 from scheduler.records.balancers import (
@@ -111,7 +106,7 @@ def _details(
 
 @handles(ListBalancers)
 async def list_balancers(request: ListBalancers, context: Context) -> tuple[BalancerDetails, ...]:
-    fabric, project = fabric_status(context.controller.tools.pools), context.searched(request.project)
+    fabric, project = fabric_status(context.pools), context.searched(request.project)
 
     def read(connection: Connection) -> tuple[BalancerDetails, ...]:
         ports.lock(connection)
@@ -120,12 +115,12 @@ async def list_balancers(request: ListBalancers, context: Context) -> tuple[Bala
         seen = context.visible("load-balancer", store.of_project(connection, BalancerRecord, project, balancer_id))
         return tuple(_details(context, connection, read_configuration(connection, each), fabric) for each in seen)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(ShowBalancer)
 async def show_balancer(request: ShowBalancer, context: Context) -> BalancerDetails:
-    fabric = fabric_status(context.controller.tools.pools)
+    fabric = fabric_status(context.pools)
 
     def read(connection: Connection) -> BalancerDetails:
         ports.lock(connection)
@@ -133,7 +128,7 @@ async def show_balancer(request: ShowBalancer, context: Context) -> BalancerDeta
         context.require("load-balancer", record.name, record.project)
         return _details(context, connection, read_configuration(connection, record), fabric)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 async def _require_carried(pools: Pools, network: NetworkRecord) -> None:
@@ -166,7 +161,7 @@ async def _edit(context: Context, request: InProject[T], edit: Callable[[Editor]
 
 async def _applied(context: Context, record: BalancerRecord | Part) -> None:
     with suppress(Unreachable):  # a client would take an error for "not created", and try again
-        await keeper.apply_for(context.controller.tools, [getattr(record, "balancer_id", record.id)])
+        await keeper.apply_for(context.tools, [getattr(record, "balancer_id", record.id)])
 
 
 _PART: Final = part_of(BalancerRecord, "balancer_id")
@@ -177,9 +172,9 @@ _PART: Final = part_of(BalancerRecord, "balancer_id")
 async def create_balancer(request: CreateBalancer, context: Context) -> BalancerRecord:
     provider = request.provider or rules.PROVIDERS[0]
     rules.check_choice("provider", provider, rules.PROVIDERS)
-    wanted = await context.controller.read(lambda c: balancers.network_of(c, request.vip, request.project))
-    await _require_carried(context.controller.tools.pools, wanted)
-    hosts = host_count(context.controller.tools.pools)
+    wanted = await context.read(lambda c: balancers.network_of(c, request.vip, request.project))
+    await _require_carried(context.pools, wanted)
+    hosts = host_count(context.pools)
 
     def create(transaction: TransactionContext) -> tuple[BalancerRecord, BalancerRecord]:
         connection = transaction.connection
@@ -226,7 +221,7 @@ async def delete_balancer(request: DeleteBalancer, context: Context) -> Balancer
         return record
 
     record = await context.request(delete)
-    await keeper.apply_for(context.controller.tools, [record.id])
+    await keeper.apply_for(context.tools, [record.id])
     return record
 
 

@@ -78,7 +78,7 @@ async def list_certificates(request: ListCertificates, context: Context) -> tupl
             return tuple(CertificateDetails(each, ()) for each in records)
         return _details(connection, list(records), **where)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(DeleteCertificate)

@@ -23,7 +23,7 @@ from scheduler.service.tasks import await_claim
 
 @handles(ResizeServer)
 async def resize_server(request: ResizeServer, context: Context) -> ServerWork:
-    traits = {pool_id: link.traits for pool_id, link in context.controller.tools.pools.links.items()}
+    traits = {pool_id: link.traits for pool_id, link in context.pools.links.items()}
     work = await begin_work(
         context,
         lambda d: changes.resize_server(

@@ -19,7 +19,7 @@ async def handle_clone_server(request: CloneServer, context: Context) -> ServerW
     wanted = request.wanted
     context.require("server", wanted.name, request.project)
     source = await context.request(lambda desk: idle_server(desk, request.name, request.project, cloned_too=True))
-    inventory = await context.controller.tools.pools.look(source.pool_id, fresh=True)
+    inventory = await context.pools.look(source.pool_id, fresh=True)
     work = await begin_work(
         context, lambda desk: clone_server(desk, source, wanted, inventory, by_operator=context.is_operator)
     )

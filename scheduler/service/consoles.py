@@ -47,7 +47,7 @@ async def create_console_token(request: CreateConsoleToken, context: Context) ->
         if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or not server.pool_id:
             raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
         if request.serial:
-            _serial_ports(context.controller.tools, server)
+            _serial_ports(context.tools, server)
         desk.connection.execute(delete(CONSOLE_TOKENS).where(CONSOLE_TOKENS.c.expires_s < desk.now_s))
         made = ConsoleToken(_SERIAL * request.serial + secrets.token_urlsafe(32), desk.now_s + TOKEN_S)
         store.add(
@@ -62,11 +62,11 @@ async def create_console_token(request: CreateConsoleToken, context: Context) ->
 async def show_console_log(request: ShowConsoleLog, context: Context) -> str:
     if request.lines is not None and request.lines < 0:
         raise ServiceError(ErrorKind.INVALID, "the number of lines cannot be negative")
-    server = await context.controller.read(lambda c: references.owned(c, ServerRecord, request.name, request.project))
+    server = await context.read(lambda c: references.owned(c, ServerRecord, request.name, request.project))
     if not server.pool_id:
         raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console log")
     try:
-        text = plain_text(await _serial_ports(context.controller.tools, server).log(server.id))
+        text = plain_text(await _serial_ports(context.tools, server).log(server.id))
     except Gone:
         if server.state is ServerState.BUILDING:
             return ""

@@ -8,15 +8,7 @@ from dataclasses import replace
 from sqlalchemy import Connection, select
 
 from scheduler.lifecycle.safety.disks import NOT_REPORTED, DiskSafety, Safety
-from scheduler.lifecycle.safety.ring import (
-    JudgedRing,
-    Loss,
-    RingHealth,
-    Trouble,
-    loss_of,
-    ring_disks,
-    ring_health,
-)
+from scheduler.lifecycle.safety.ring import JudgedRing, Loss, RingHealth, Trouble, loss_of, ring_disks, ring_health
 from scheduler.lifecycle.safety.words import NAMES_MAX
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.records.types import ServerRecord, VolumeRecord
@@ -28,7 +20,7 @@ class SafetyView:
     """The verdicts for one answer. Only callers who may see hosts get their names."""
 
     def __init__(self, context: Context) -> None:
-        links = context.controller.tools.pools.links
+        links = context.pools.links
         self._pools = {key: disks for key, link in links.items() if (disks := link.disks())}
         self._sees_hosts = context.sees("host", "")
 
@@ -53,7 +45,7 @@ async def show_ring_health(request: ShowRingHealth, context: Context) -> RingHea
     found = await _ring(context)
     if found is None:
         return None
-    health, links = found.health, context.controller.tools.pools.links.values()
+    health, links = found.health, context.pools.links.values()
     remedy = "the controller keeps trying; see `ringstead volume ring show`"
     failed = (
         Trouble(Safety.SAFE, each, remedy, each.partition(":")[0])
@@ -71,9 +63,9 @@ async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:
 
 async def _ring(context: Context) -> JudgedRing | None:
     """Judged again only when the inventory or a name has changed: metrics and every node's alerts keep asking."""
-    for link in list(context.controller.tools.pools.links.values()):
+    for link in list(context.pools.links.values()):
         if (pool := link.disks()) and pool.ring:
-            names, known = await context.controller.tools.database.read_cached(_names), link.judged_ring
+            names, known = await context.tools.database.read_cached(_names), link.judged_ring
             if known is None or known.pool is not pool or known.names != names:
                 disks = ring_disks(pool, names)
                 known = link.judged_ring = JudgedRing(pool, names, disks, ring_health(pool, disks))

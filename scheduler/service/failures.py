@@ -19,4 +19,4 @@ async def list_failed(request: ListFailed, context: Context) -> tuple[ServerReco
         volumes = store.all_of(connection, VolumeRecord, state=VolumeState.ERROR, **where)
         return *context.visible("server", servers), *context.visible("volume", volumes)
 
-    return await context.controller.read(read)
+    return await context.read(read)

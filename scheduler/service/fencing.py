@@ -69,7 +69,7 @@ def _with_failover(
         notes.append(f"its servers stay: {loss.obstacle}")
     if (failures := store.find(connection, HostFailuresRecord, found.host_id)) and failures.is_kept_out:
         notes.append(f"it is disabled because {KEPT_OUT}; after its repair, `ringstead host enable {found.host}`")
-    now_s = context.controller.tools.now_s()
+    now_s = context.tools.now_s()
     recent = failovers(connection, now_s - FAILOVERS_SHOWN_S)
     last = {each.server_id: each for each in recent if each.from_host == found.host}
     shown = tuple(each for each in last.values() if context.sees("server", each.server, each.project))
@@ -82,9 +82,9 @@ async def set_host_bmc(request: SetHostBmc, context: Context) -> HostFencing:
     context.require_operator("set a host's BMC")
     host = await _host(context, request.name)
     if request.url == "":
-        await context.controller.read(lambda connection: forget_bmc(connection, context.secrets, host.id))
+        await context.read(lambda connection: forget_bmc(connection, context.secrets, host.id))
         return HostFencing(host.id, host.name, None)
-    old = await context.controller.read(lambda connection: store.find(connection, BmcRecord, host.id))
+    old = await context.read(lambda connection: store.find(connection, BmcRecord, host.id))
     after_s = _fence_after_s(request, context, host, old)
     login = None
     if old is not None and (request.url, request.user, request.password, request.verify) == (None,) * 4:
@@ -103,7 +103,7 @@ async def set_host_bmc(request: SetHostBmc, context: Context) -> HostFencing:
         store.add(connection, new)
         context.secrets.seal_bmc(connection, host.id, login.password)
 
-    await context.controller.read(save)
+    await context.read(save)
     return HostFencing(host.id, host.name, new)
 
 
@@ -113,7 +113,7 @@ def _fence_after_s(request: SetHostBmc, context: Context, host: HostRecord, old:
         return old.fence_after_s if old else 0.0
     if after_s and not FENCE_AFTER_S_MIN <= after_s <= FENCE_AFTER_S_MAX:
         raise RequestError(f"a host can be fenced after {FENCE_AFTER_S_MIN:g} seconds to a week of silence")
-    if after_s and fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
+    if after_s and fencing_verbs(context.pools.hypervisor(host.pool_id)) is None:
         raise RequestError(f"only libvirt hosts are fenced automatically; use the HA of {host.name}'s pool")
     return after_s
 
@@ -132,7 +132,7 @@ async def _tried(context: Context, host: HostRecord, login: BmcLogin) -> BmcLogi
 
     address, is_off = await try_login(login)
     if is_off:
-        inventory = await context.controller.tools.pools.look(host.pool_id, fresh=True)
+        inventory = await context.pools.look(host.pool_id, fresh=True)
         if any(each.uuid == host.id and each.live for each in inventory.hosts):
             raise BmcError(f"{address} says that its machine is off, so it is not the BMC of the running {host.name}")
     return replace(login, address=address)
@@ -173,9 +173,9 @@ async def fence_host(request: FenceHost, context: Context) -> Drain:
 async def force_host_down(request: ForceHostDown, context: Context) -> HostRecord:
     context.require_operator("fence a host")
     host = await _host(context, request.name)
-    if fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
+    if fencing_verbs(context.pools.hypervisor(host.pool_id)) is None:
         raise RequestError(f"the pool of host {host.name} knows by itself whether it is down; evacuate its servers")
-    await fence(context.controller.tools, host, None)
+    await fence(context.tools, host, None)
     await context.controller.refresher.settle()
     return host
 
@@ -183,7 +183,7 @@ async def force_host_down(request: ForceHostDown, context: Context) -> HostRecor
 @handles(EvacuateServer)
 async def evacuate_server(request: EvacuateServer, context: Context) -> ServerWork:
     context.require_operator("evacuate a server")
-    pools = context.controller.tools.pools
+    pools = context.pools
 
     def work(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
         server = operations.idle_server(desk, request.name, request.project, rescued_too=True, cloned_too=True)
@@ -204,4 +204,4 @@ async def evacuate_server(request: EvacuateServer, context: Context) -> ServerWo
 
 
 async def _host(context: Context, name: str) -> HostRecord:
-    return await context.controller.read(lambda connection: store.named(connection, HostRecord, name))
+    return await context.read(lambda connection: store.named(connection, HostRecord, name))

@@ -17,7 +17,7 @@ from scheduler.service.service import Context, handles
 
 @handles(ShowUserData)
 async def show_user_data(request: ShowUserData, context: Context) -> bytes:
-    return await context.controller.tools.database.look_up(lambda c: _user_data(c, request.name, request.project))
+    return await context.tools.database.look_up(lambda c: _user_data(c, request.name, request.project))
 
 
 def _user_data(connection: Connection, name: str, project: str) -> bytes:
@@ -29,7 +29,7 @@ async def show_encrypted_password(request: ShowEncryptedPassword, context: Conte
     from cryptography.hazmat.primitives.asymmetric import padding, rsa
     from cryptography.hazmat.primitives.serialization import load_ssh_public_key
 
-    record = await context.controller.read(
+    record = await context.read(
         lambda c: first_boot_of(c, references.owned(c, ServerRecord, request.name, request.project))
     )
     password = context.secrets.open_guest_password(record.sealed_password).encode()

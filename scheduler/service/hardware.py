@@ -25,8 +25,8 @@ LATEST: Final = "latest"
 
 def _check_host(context: Context, server: ServerRecord, hardware: VirtualHardware) -> None:
     check_not_offloaded(server)
-    check_upgraded(context.controller.tools)
-    host = context.controller.tools.pools.host(server.host_id)
+    check_upgraded(context.tools)
+    host = context.pools.host(server.host_id)
     if reason := why_unfit(replace(host, name=f"of server {server.name}"), hardware, needs_choice=True):
         raise RequestError(reason)
 

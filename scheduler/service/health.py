@@ -29,7 +29,7 @@ LOOK_S_MAX: Final = 2.0
 @handles(ShowCloudHealth)
 async def show_cloud_health(request: ShowCloudHealth, context: Context) -> CloudHealth | None:
     context.require_operator("see the health of all projects")
-    controller, tools = context.controller, context.controller.tools
+    controller, tools = context.controller, context.tools
     if not tools.pools.links:
         return None
     facts = await read_facts(tools, controller.servers)
@@ -40,7 +40,7 @@ async def show_cloud_health(request: ShowCloudHealth, context: Context) -> Cloud
 @handles(ShowCloudLoss)
 async def show_cloud_loss(request: ShowCloudLoss, context: Context) -> CloudLoss | None:
     context.require_operator("see the health of all projects")
-    links = context.controller.tools.pools.links.values()
+    links = context.pools.links.values()
     if not links:
         return None
     if any(link.inventory is None and is_own_nodes(link.record.url) for link in links):
@@ -51,7 +51,7 @@ async def show_cloud_loss(request: ShowCloudLoss, context: Context) -> CloudLoss
 
 async def cloud_without(context: Context, host_ids: Set[str]) -> CloudLoss:
     """For operators only: it names the servers of all projects."""
-    tools = context.controller.tools
+    tools = context.tools
     for pool_id in {host.pool_id for host in context.controller.chooser.hosts() if host.host_id in host_ids}:
         with suppress(HypervisorError), trio.move_on_after(LOOK_S_MAX):
             await tools.pools.look(pool_id)  # the last inventory may lack a server that was just built

@@ -21,7 +21,7 @@ from scheduler.service.service import Context, handles
 
 @handles(ListHistory)
 async def list_history(request: ListHistory, context: Context) -> tuple[HistoryEntry, ...]:
-    tasks, names = await context.controller.read(partial(_read, request))
+    tasks, names = await context.read(partial(_read, request))
     return tuple(
         HistoryEntry(
             replace(task, error=context.readable(task.error)) if task.error else task,

@@ -41,11 +41,11 @@ async def add_router_port(request: AddRouterPort, context: Context) -> RouterWor
         host_routers.add_port(transaction.connection, router, port)
         return router
 
-    found, network = await context.controller.read(read)
+    found, network = await context.read(read)
     await require_reach(context, found, network, outside=False)
     if found.on_hosts:
         return await change_on_hosts(context, add, joins=True)
-    unfit = await hosts.unfit_hosts(context.controller.tools.pools, [network])
+    unfit = await hosts.unfit_hosts(context.pools, [network])
 
     def add_card(transaction: TransactionContext) -> RouterWork:
         server = pluggable_server(transaction, found.id, request.project)
@@ -90,7 +90,7 @@ async def _forwarded(context: Context, record: PortForwardingRecord) -> None:
     PortForwardingRecord, id_of, find=part_of(FloatingIpRecord, "floating_id"), wait=_forwarded, unless="forwarding"
 )
 async def add_port_forwarding(request: AddPortForwarding, context: Context) -> str:
-    forwarding_id = request.forwarding or request.id or context.controller.tools.new_id()
+    forwarding_id = request.forwarding or request.id or context.tools.new_id()
 
     def add(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
         connection = transaction.connection

@@ -67,13 +67,13 @@ VCPU_RATIO_MIN: Final = 0.1
 
 @handles(ListHosts)
 async def list_hosts(request: ListHosts, context: Context) -> tuple[HostDetails, ...]:
-    zone = await context.controller.read(lambda connection: known_zone(connection, request.zone))
+    zone = await context.read(lambda connection: known_zone(connection, request.zone))
     return context.visible("host", [host for host in await _all_hosts(context) if zone in ("", host.zone)])
 
 
 @handles(ListHostStates)
 async def list_host_states(request: ListHostStates, context: Context) -> tuple[HostState, ...]:
-    links = context.controller.tools.pools.links
+    links = context.pools.links
     facts = {host.uuid: host for pool in context.inventories() for host in pool.hosts}
     states = (
         HostState(host.name, _state(host, links[host.pool_id], facts.get(host.host_id)))
@@ -161,7 +161,7 @@ async def _switch(context: Context, name: str, *, enabled: bool) -> SwitchedHost
     host = await context.controller.request(work)
     warning = ""
     try:
-        await context.controller.tools.pools.hypervisor(host.pool_id).set_host_enabled(host.id, enabled)
+        await context.pools.hypervisor(host.pool_id).set_host_enabled(host.id, enabled)
     except HypervisorError as error:
         warning = f"recorded here, but its pool was not told: {error}"
     await context.controller.refresher.look()
@@ -189,13 +189,13 @@ async def set_host(request: SetHost, context: Context) -> HostRecord:
 
 @handles(EvacuateHost)
 async def evacuate_host(request: EvacuateHost, context: Context) -> Drain:
-    host = await context.controller.read(lambda c: store.named(c, HostRecord, request.name))
+    host = await context.read(lambda c: store.named(c, HostRecord, request.name))
     return await _drain(context, host.id, [host], any_zone=False)
 
 
 @handles(DrainZone)
 async def drain_zone(request: DrainZone, context: Context) -> Drain:
-    zone, hosts = await context.controller.read(lambda c: _zone(c, request.name))
+    zone, hosts = await context.read(lambda c: _zone(c, request.name))
     return await _drain(context, f"zone:{zone}", hosts, any_zone=True)
 
 
@@ -212,12 +212,12 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
         return transaction.submit("drain", subject, CLOUD_PROJECT, **data).id
 
     await context.controller.refresher.look(fresh=True)
-    pools, silent = context.controller.tools.pools, list[str]()
+    pools, silent = context.pools, list[str]()
     for host in hosts:
         with suppress(Gone, Unreachable):
             # A zone's drain restarts nothing on a silent host, and empties the other hosts all the same.
             if not any_zone and needs_fence(pools, host.id):
-                if servers := await context.controller.read(partial(servers_on, host.id)):
+                if servers := await context.read(partial(servers_on, host.id)):
                     require_fenced(pools, host.id, [server.id for server in servers])
                 silent += [host.id] if servers_on_ring(pools, host.id) else []
     task_id = await context.controller.request(work)
@@ -299,14 +299,14 @@ async def list_zones(request: ListZones, context: Context) -> tuple[ZoneSummary,
 
 @handles(ShowZone)
 async def show_zone(request: ShowZone, context: Context) -> ZoneDetails:
-    zone, _ = await context.controller.read(lambda c: _zone(c, request.name))
+    zone, _ = await context.read(lambda c: _zone(c, request.name))
     hosts = await _all_hosts(context)
     lost = {host.id for host in hosts if host.zone == zone}
     loss = await cloud_without(context, lost) if context.is_operator else None
 
     def read(connection: Connection) -> ZoneDetails:
         recorded = details_of_servers(connection, store.all_of(connection, ServerRecord))
-        servers = [with_silence(each, context.controller.tools.pools.links) for each in recorded]
+        servers = [with_silence(each, context.pools.links) for each in recorded]
         zones = RecordedZones(connection)
         # Storage that other zones reach too is not lost with this one.
         own = [each for each in store.all_of(connection, VolumeRecord) if zones.of(each.pool_id, each.sr_id) == (zone,)]
@@ -323,12 +323,12 @@ async def show_zone(request: ShowZone, context: Context) -> ZoneDetails:
             loss,
         )
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(EnableZone)
 async def enable_zone(request: EnableZone, context: Context) -> tuple[str, ...]:
-    zone, hosts = await context.controller.read(lambda c: _zone(c, request.name))
+    zone, hosts = await context.read(lambda c: _zone(c, request.name))
     await context.controller.request(lambda transaction: tasks.cancel_open(transaction.connection, f"zone:{zone}"))
     for host in hosts:
         await _switch(context, host.id, enabled=True)

@@ -55,7 +55,7 @@ def _remove(connection: Connection, image: ImageRecord, project: str) -> None:
 
 @handles(ListImageMembers)
 async def list_image_members(request: ListImageMembers, context: Context) -> tuple[ImageMember, ...]:
-    image = await context.controller.read(lambda c: visible_image(context, c, request.name, request.project))
+    image = await context.read(lambda c: visible_image(context, c, request.name, request.project))
     _require_shared(image)
     asker = context.searched(request.project)
     shown = (each for each in sorted(image.members) if asker in ("", image.project, each))

@@ -127,7 +127,7 @@ async def register_image(request: RegisterImage, context: Context) -> ImageRecor
 
 @handles(ListImages)
 async def list_images(request: ListImages, context: Context) -> tuple[ImageRecord, ...]:
-    found = await context.controller.read(lambda c: store.all_of(c, ImageRecord))
+    found = await context.read(lambda c: store.all_of(c, ImageRecord))
     project = context.searched(request.project)
     return tuple(each for each in found if _is_wanted(request, each, project) and _sees(context, each))
 
@@ -142,8 +142,8 @@ def _is_wanted(request: ListImages, image: ImageRecord, project: str) -> bool:
 
 @handles(ShowImage)
 async def show_image(request: ShowImage, context: Context) -> ImageDetails:
-    image = await context.controller.read(lambda c: visible_image(context, c, request.name, request.project))
-    links, srs = context.controller.tools.pools.links, context.controller.chooser.srs()
+    image = await context.read(lambda c: visible_image(context, c, request.name, request.project))
+    links, srs = context.pools.links, context.controller.chooser.srs()
     places = [
         (links[sr.pool_id].record.name, sr.name) for sr in srs if image.id in sr.image_ids and sr.pool_id in links
     ]
@@ -156,8 +156,7 @@ async def delete_image(request: DeleteImage, context: Context) -> ImageRecord:
         image = own_image(context, transaction.connection, request.name, request.project)
         if image.protected:
             raise ServiceError(
-                ErrorKind.FORBIDDEN,
-                f"image {image.name} is protected; `openstack image set --unprotected` ends that",
+                ErrorKind.FORBIDDEN, f"image {image.name} is protected; `openstack image set --unprotected` ends that"
             )
         return volume_operations.remove_image(transaction, image.id)
 
@@ -189,7 +188,7 @@ async def capture_image(request: CaptureImage, context: Context) -> ImageWork:
         raise RequestError(
             f"a server's disk is saved as {' or '.join(get_args(ImageFormat))}, not as {short(request.format)!r}"
         )
-    object_name = f"image-{context.controller.tools.new_id()}"
+    object_name = f"image-{context.tools.new_id()}"
 
     def work(transaction: TransactionContext) -> ImageWork:
         image, task = snapshot_operations.capture_image(

@@ -47,7 +47,7 @@ async def list_key_pairs(request: ListKeyPairs, context: Context) -> tuple[KeyPa
 
 @handles(ShowKeyPair)
 async def show_key_pair(request: ShowKeyPair, context: Context) -> KeyPairRecord:
-    return await context.controller.read(lambda c: references.owned(c, KeyPairRecord, request.name, request.project))
+    return await context.read(lambda c: references.owned(c, KeyPairRecord, request.name, request.project))
 
 
 @handles(DeleteKeyPair)

@@ -31,8 +31,8 @@ from scheduler.service.service import DEFAULT_PROJECT, Context, handles
 
 @handles(ShowMaintenance)
 async def show_maintenance(request: ShowMaintenance, context: Context) -> HostMaintenance:
-    host, tools = await _host(context, request.name), context.controller.tools
-    here = await context.controller.read(partial(servers_on, host.id))
+    host, tools = await _host(context, request.name), context.tools
+    here = await context.read(partial(servers_on, host.id))
     return HostMaintenance(
         _problem(tools.pools, host),
         tuple(sorted(server.name for server in here if server.state in RUNNING and not server.options.importing)),
@@ -104,7 +104,7 @@ async def end_maintenance(request: EndMaintenance, context: Context) -> Returns:
         busy = (tasks.open_task(connection, server.id) for server in servers_on(host.id, connection))
         return host, not any(task and task.kind == "migrate" for task in busy)
 
-    (host, is_settled), tools = await context.request(work), context.controller.tools
+    (host, is_settled), tools = await context.request(work), context.tools
     await context.controller.refresher.look(fresh=True)
     if not host.enabled or (host.maintenance and not host.in_node_maintenance):
         return Returns(None, (f"host {host.name} takes no servers until `ringstead host enable {host.name}`",))
@@ -119,7 +119,7 @@ async def end_maintenance(request: EndMaintenance, context: Context) -> Returns:
 
 
 async def _host(context: Context, name: str) -> HostRecord:
-    return await context.controller.read(lambda connection: store.named(connection, HostRecord, name))
+    return await context.read(lambda connection: store.named(connection, HostRecord, name))
 
 
 def _problem(pools: Pools, host: HostRecord) -> str:
@@ -135,4 +135,4 @@ def _problem(pools: Pools, host: HostRecord) -> str:
 
 
 def _router_count(context: Context, host: HostRecord) -> int:
-    return sum(each == host.id for each in fabric_status(context.controller.tools.pools).active.values())
+    return sum(each == host.id for each in fabric_status(context.pools).active.values())

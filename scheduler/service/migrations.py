@@ -13,7 +13,7 @@ from scheduler.service.service import Context, handles
 @handles(ListMigrations)
 async def list_migrations(request: ListMigrations, context: Context) -> tuple[ServerMigration, ...]:
     context.require_operator("list migrations")
-    return tuple(await context.controller.read(lambda connection: read_migrations(connection, request.server_id)))
+    return tuple(await context.read(lambda connection: read_migrations(connection, request.server_id)))
 
 
 @handles(AbortMigration)

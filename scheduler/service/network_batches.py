@@ -72,7 +72,7 @@ async def create_networks(request: CreateNetworks, context: Context) -> tuple[Ne
 async def create_subnets(request: CreateSubnets, context: Context) -> tuple[SubnetDetails, ...]:
     _admit(context, request.wanted)
     made = await _together(context, [partial(record_subnet, each) for each in request.wanted])
-    await keeper.apply_for(context.controller.tools)
+    await keeper.apply_for(context.tools)
     return made
 
 
@@ -106,5 +106,5 @@ async def add_rules_to_groups(request: AddRulesToGroups, context: Context) -> tu
 
     _admit(context, request.wanted)
     rules, servers = await context.request(add)
-    await keeper.apply_for(context.controller.tools, servers)
+    await keeper.apply_for(context.tools, servers)
     return rules

@@ -23,12 +23,12 @@ def _quota(connection: Connection, project: str) -> NetworkQuota:
 
 @handles(ShowNetworkQuota)
 async def show_network_quota(request: ShowNetworkQuota, context: Context) -> NetworkQuota:
-    return await context.controller.read(lambda c: _quota(c, request.project))
+    return await context.read(lambda c: _quota(c, request.project))
 
 
 @handles(ListNetworkQuotas)
 async def list_network_quotas(request: ListNetworkQuotas, context: Context) -> tuple[NetworkQuotaRecord, ...]:
-    found = await context.controller.read(lambda c: store.all_of(c, NetworkQuotaRecord))
+    found = await context.read(lambda c: store.all_of(c, NetworkQuotaRecord))
     return tuple(each for each in found if each.limits and context.sees("quota", "", each.id))
 
 

@@ -111,7 +111,7 @@ async def create_network(request: CreateNetwork, context: Context) -> NetworkDet
 async def prepare_network(request: CreateNetwork, context: Context) -> Callable[[TransactionContext], NetworkDetails]:
     """Check the request against the pools, and return what records it."""
     wanted, offer = request.wanted, context.controller.self_service
-    only_libvirt = is_libvirt_only(context.controller.tools.pools)
+    only_libvirt = is_libvirt_only(context.pools)
     if only_libvirt and not (wanted.pool_network or wanted.device) and wanted.vlan is None:
         wanted = replace(wanted, overlay=True)
     if not wanted.overlay or wanted.vni:
@@ -139,7 +139,7 @@ async def prepare_project_network(
     usual = offer.usual_protection(shared=request.shared, external=request.external)
     protection = usual if request.protected else Protection.NONE
     wanted = NewNetwork(protection=protection, shared=request.shared, external=request.external, mtu=request.mtu)
-    if request.kind == "overlay" or (not request.kind and is_libvirt_only(context.controller.tools.pools)):
+    if request.kind == "overlay" or (not request.kind and is_libvirt_only(context.pools)):
         return await _prepare(context, request, replace(wanted, overlay=True))
     if not offer.vlans:
         raise RequestError(
@@ -153,7 +153,7 @@ async def _prepare(
     context: Context, request: CreateNetwork | CreateProjectNetwork, wanted: NewNetwork, vlans: range | None = None
 ) -> Callable[[TransactionContext], NetworkDetails]:
     """With `vlans`, the tag is chosen from them. Tag and VNI are chosen in the transaction that records them."""
-    tools, project = context.controller.tools, request.project
+    tools, project = context.tools, request.project
     network_id = request.id or tools.new_id()
 
     def complete(others: list[NetworkRecord]) -> NewNetwork:
@@ -230,7 +230,7 @@ async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
 @handles(ExtendNetwork)
 async def extend_network(request: ExtendNetwork, context: Context) -> NetworkDetails:
     context.require_operator("extend a network to more pools")
-    data = _vlan_task(context.controller.tools.pools)
+    data = _vlan_task(context.pools)
 
     def extend(transaction: TransactionContext) -> NetworkDetails:
         ports.lock(transaction.connection)
@@ -249,7 +249,7 @@ async def extend_network(request: ExtendNetwork, context: Context) -> NetworkDet
 @handles(ListNetworks)
 async def list_networks(request: ListNetworks, context: Context) -> tuple[NetworkDetails, ...]:
     problems = _problems(context)
-    return await context.controller.read(
+    return await context.read(
         lambda c: tuple(
             NetworkDetails(each, _subnets(c, each), problems=problems.get(each.id, ()))
             for each in _visible(context, c, request.project, request.id)
@@ -258,7 +258,7 @@ async def list_networks(request: ListNetworks, context: Context) -> tuple[Networ
 
 
 def _problems(context: Context) -> Mapping[str, tuple[str, ...]]:
-    return fabric_status(context.controller.tools.pools).problems if context.sees("host", "") else {}
+    return fabric_status(context.pools).problems if context.sees("host", "") else {}
 
 
 @handles(ShowNetwork)
@@ -270,8 +270,8 @@ async def show_network(request: ShowNetwork, context: Context) -> NetworkDetails
         users = (each for each in _users(connection, network) if context.sees("server", each.server, each.project))
         return NetworkDetails(network, _subnets(connection, network), tuple(users))
 
-    found = await context.controller.read(read)
-    unfit = await hosts.unfit_hosts(context.controller.tools.pools, [found.record] if context.sees("host", "") else [])
+    found = await context.read(read)
+    unfit = await hosts.unfit_hosts(context.pools, [found.record] if context.sees("host", "") else [])
     obstacles = tuple(sorted(set(unfit.values())))
     return replace(found, obstacles=obstacles, problems=_problems(context).get(found.record.id, ()))
 
@@ -292,8 +292,8 @@ def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
 @handles(UpdateNetwork)
 async def update_network(request: UpdateNetwork, context: Context) -> NetworkRecord:
     if request.mtu is not None:
-        pools = context.controller.tools.pools
-        old = await context.controller.read(lambda c: references.owned(c, NetworkRecord, request.name, request.project))
+        pools = context.pools
+        old = await context.read(lambda c: references.owned(c, NetworkRecord, request.name, request.project))
         if request.mtu != old.mtu:
             subnets.check_mtu(request.mtu)
             overlays.check_mtu_settable(pools, old)
@@ -321,7 +321,7 @@ async def update_network(request: UpdateNetwork, context: Context) -> NetworkRec
     concerned: set[str] = set()
     network = await context.request(update)
     if concerned:
-        await keeper.apply_for(context.controller.tools, concerned)
+        await keeper.apply_for(context.tools, concerned)
     return network
 
 
@@ -356,7 +356,7 @@ def record_subnet(request: CreateSubnet, transaction: TransactionContext) -> Sub
 async def _change_subnet(context: Context, change: Callable[[TransactionContext], T]) -> T:
     """libvirt hosts serve DHCP and DNS for subnets, so the answer waits for them."""
     answer = await context.request(change)
-    await keeper.apply_for(context.controller.tools)
+    await keeper.apply_for(context.tools)
     return answer
 
 
@@ -367,7 +367,7 @@ async def list_subnets(request: ListSubnets, context: Context) -> tuple[SubnetDe
         visible = _visible(context, connection, request.project, min(found) if request.id else "") if found else []
         return tuple(_subnet(connection, network, each) for network in visible for each in found.get(network.id, ()))
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(UpdateSubnet)
@@ -442,7 +442,7 @@ async def add_card(request: AddCard, context: Context) -> CardWork:
 
 @handles(RemoveCard)
 async def remove_card(request: RemoveCard, context: Context) -> CardWork:
-    guests = guests_of(context.controller.tools.pools)
+    guests = guests_of(context.pools)
 
     def remove(transaction: TransactionContext) -> CardWork:
         server = _plain_server(transaction, request.name, request.project)

@@ -23,13 +23,13 @@ ALLOWED_MAX: Final = 100
 
 @handles(ShowNodePorts)
 async def show_node_ports(request: ShowNodePorts, context: Context) -> NodePorts:
-    outdated = fabric_status(context.controller.tools.pools).without_node_filter
-    return await context.controller.read(lambda c: NodePorts(nodes.read_policy(c), nodes.read_nodes(c), outdated))
+    outdated = fabric_status(context.pools).without_node_filter
+    return await context.read(lambda c: NodePorts(nodes.read_policy(c), nodes.read_nodes(c), outdated))
 
 
 @handles(SetNodePorts)
 async def set_node_ports(request: SetNodePorts, context: Context) -> NodePorts:
-    tools = context.controller.tools
+    tools = context.tools
     status = fabric_status(tools.pools)
     if request.restricted and tools.pools.links and cluster_fabric(tools.pools) is None:
         raise Unenforceable("only routers on libvirt hosts can restrict the nodes' ports; use the nodes' firewalls")

@@ -36,21 +36,21 @@ WATCH_S: Final = 0.5
 
 @handles(CheckPool)
 async def check_pool(request: CheckPool, context: Context) -> PoolCheck:
-    record = await context.controller.read(lambda connection: store.named(connection, PoolRecord, request.name))
-    pools = context.controller.tools.pools
+    record = await context.read(lambda connection: store.named(connection, PoolRecord, request.name))
+    pools = context.pools
     try:
         pool = pools.link(record)
     except (SchedulerError, HypervisorError, ValueError) as error:
         remedy = f"Give the pool's password or CA file again, with `ringstead pool set {record.name}`."
         return PoolCheck(record.name, False, (Finding(CONNECTION, "settings", Status.FAILURE, str(error), remedy),))
     if access := access_verbs(pool):
-        access.remember(await context.controller.read(partial(_known_hosts, context, record)))
+        access.remember(await context.read(partial(_known_hosts, context, record)))
     try:
         findings = tuple(await check_verbs(pool).inspect())
     finally:
         with trio.move_on_after(5, shield=True):
             await pool.close()
-    for each in await context.controller.read(nodes.conflicts):
+    for each in await context.read(nodes.conflicts):
         text = "a node or host has this address, and so has a floating IP or port"
         remedy = "Delete the floating IP or port, which `ringstead status` names, or give the machine another address."
         findings += (Finding("networks", each.address, Status.FAILURE, text, remedy),)
@@ -63,7 +63,7 @@ async def check_pool(request: CheckPool, context: Context) -> PoolCheck:
 
 def _known_hosts(context: Context, pool: PoolRecord, connection: Connection) -> KnownHosts:
     """The controller's driver knows of renewals first, but it may not have noticed a `pool set` yet."""
-    link = context.controller.tools.pools.links.get(pool.id)
+    link = context.pools.links.get(pool.id)
     if link and link.login_stamp == login_stamp(connection, pool.id) and (access := access_verbs(link.hypervisor)):
         return access.known
     return known_hosts.load(connection, context.secrets, pool.id)
@@ -125,5 +125,5 @@ async def watch_exercise(request: WatchExercise, context: Context) -> ExercisePr
         if request.stop and task.state is TaskState.OPEN:
             store.change(connection, TaskRecord, task.id, data=replace(PoolCheckData.of(task.data), stop=True))
 
-    await context.controller.tools.database.transact(work)
+    await context.tools.database.transact(work)
     return ExerciseProgress.of(await context.controller.await_task(request.task_id, WATCH_S))

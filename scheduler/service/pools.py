@@ -43,7 +43,7 @@ BY_CLUSTER_KEY: Final = "cluster-key"
 async def _linked(context: Context, record: PoolRecord) -> PoolDetails:
     await context.controller.sync_pools()
     await context.controller.refresher.look()
-    return PoolDetails.of(record, context.controller.tools.pools.links.get(record.id))
+    return PoolDetails.of(record, context.pools.links.get(record.id))
 
 
 @handles(AddPool)
@@ -128,7 +128,7 @@ async def _probe(
 
 def _refuse_other_pools(context: Context, record: PoolRecord, found: PoolInventory) -> None:
     """InUse if what answered is there under another name."""
-    for link in context.controller.tools.pools.links.values():
+    for link in context.pools.links.values():
         uuid = link.known.pool if link.inventory is None else link.inventory.pool
         if link.record.id != record.id and uuid == found.pool:
             raise InUse(f"that is pool {link.record.name}, which already exists")
@@ -141,8 +141,8 @@ async def list_pools(request: ListPools, context: Context) -> tuple[PoolDetails,
 
 async def all_pools(context: Context) -> list[PoolDetails]:
     """Every pool, whoever asks."""
-    links = context.controller.tools.pools.links
-    records = await context.controller.read(lambda c: store.all_of(c, PoolRecord))
+    links = context.pools.links
+    records = await context.read(lambda c: store.all_of(c, PoolRecord))
     return [PoolDetails.of(record, links.get(record.id)) for record in records]
 
 
@@ -185,7 +185,7 @@ def _check_networks(request: SetPool, pool: PoolRecord, inventory: PoolInventory
 async def _tried_login(request: SetPool, context: Context) -> _Login:
     """The login with the changes, once the pool has accepted it."""
     await context.controller.sync_pools()  # stores what was learned a moment ago
-    old = await context.controller.read(lambda connection: _stored_login(request, connection, context.secrets))
+    old = await context.read(lambda connection: _stored_login(request, connection, context.secrets))
     record = replace(
         old.record,
         url=old.record.url if request.url is None else request.url,
@@ -241,7 +241,7 @@ async def _is_same_pool(context: Context, old: _Login, found: PoolInventory) -> 
     """By its uuid. Where an earlier version added the pool and it has not answered since, by its hosts."""
     if old.known.pool:
         return old.known.pool == found.pool
-    hosts = await context.controller.read(lambda c: store.all_of(c, HostRecord, pool_id=old.record.id))
+    hosts = await context.read(lambda c: store.all_of(c, HostRecord, pool_id=old.record.id))
     return not hosts or not {host.id for host in hosts}.isdisjoint(host.uuid for host in found.hosts)
 
 
@@ -315,7 +315,7 @@ async def list_pool_networks(request: ListPoolNetworks, context: Context) -> tup
 
 @handles(Reconcile)
 async def reconcile(request: Reconcile, context: Context) -> Reconciled:
-    tools = context.controller.tools
+    tools = context.tools
     found, picture = await repair.compare_all(tools)
     silent = tuple(link.record.name for link in tools.pools.links.values() if link.problem)
     results = dict(await repair.repair(tools, found)) if request.fix else {}

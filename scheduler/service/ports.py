@@ -82,7 +82,7 @@ async def list_ports(request: ListPorts, context: Context) -> tuple[PortDetails,
     where = {key: value for key in ("project", "server_id", "id", "network_id") if (value := getattr(request, key))}
     if not all(value.isprintable() for value in where.values()):
         return ()
-    pools = context.controller.tools.pools
+    pools = context.pools
     guests, running = guests_of(pools), fabric_status(pools).active
 
     def read(connection: Connection) -> tuple[PortDetails, ...]:
@@ -92,7 +92,7 @@ async def list_ports(request: ListPorts, context: Context) -> tuple[PortDetails,
             found += store.all_of(connection, PortRecord, **where | {"server_id": "", "device_id": request.server_id})
         return _details(connection, context.visible("port", found), guests, running)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(CreatePort)
@@ -152,7 +152,7 @@ async def update_port(request: UpdatePort, context: Context) -> PortRecord:
         return annotate(connection, port, request.notes), concerned
 
     port, concerned = await context.request(update)
-    await keeper.apply_for(context.controller.tools, concerned)
+    await keeper.apply_for(context.tools, concerned)
     return port
 
 

@@ -49,7 +49,7 @@ async def preview_volume(asked: PreviewVolume, context: Context) -> Preview:
     chooser, request = context.controller.chooser, await context.request(read)
     sees_storage = context.sees("storage", "")
     try:
-        found = await context.controller.tools.database.block(lambda: chooser.place_volume(request))
+        found = await context.tools.database.block(lambda: chooser.place_volume(request))
     except NoValidSr as error:
         return Preview(obstacles=(str(error) if sees_storage else "Choose a smaller size, another zone or type.",))
     sr = next(sr for sr in chooser.srs() if sr.sr_id == found.sr_id)

@@ -246,7 +246,7 @@ def _filled(image: ImageRecord, got: receive.Received) -> ImageRecord:
 
 @handles(DownloadImage)
 async def download_image(request: DownloadImage, context: Context) -> ImageFile:
-    found = await context.controller.read(lambda c: visible_image(context, c, request.name, request.project))
+    found = await context.read(lambda c: visible_image(context, c, request.name, request.project))
     image = found.as_uploaded
     if image.is_deactivated:
         context.require_operator("download a deactivated image")

@@ -58,13 +58,13 @@ async def _change(
         return answer, set() if _details(connection, policy) == before else qos.limited_servers(connection, policy.id)
 
     answer, servers = await context.request(work)
-    await keeper.apply_for(context.controller.tools, servers)
+    await keeper.apply_for(context.tools, servers)
     return answer
 
 
 @handles(CanLimitBandwidth)
 async def can_limit_bandwidth(request: CanLimitBandwidth, context: Context) -> bool:
-    return await context.controller.read(lambda c: xcp_limits.pool_kinds(c).has_libvirt)
+    return await context.read(lambda c: xcp_limits.pool_kinds(c).has_libvirt)
 
 
 @handles(ListQosPolicies)
@@ -76,7 +76,7 @@ async def list_qos_policies(request: ListQosPolicies, context: Context) -> tuple
             if each.shared or (request.project in ("", each.project) and context.visible("qos-policy", [each]))
         )
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 def _add_limit(

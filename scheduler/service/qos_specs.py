@@ -47,7 +47,7 @@ async def set_qos_spec(request: SetQosSpec, context: Context) -> QosSpecRecord:
 
 @handles(ListQosSpecs)
 async def list_qos_specs(request: ListQosSpecs, context: Context) -> tuple[QosSpecRecord, ...]:
-    return tuple(await context.controller.read(lambda c: store.filtered(c, QosSpecRecord, id=request.id)))
+    return tuple(await context.read(lambda c: store.filtered(c, QosSpecRecord, id=request.id)))
 
 
 @handles(AssociateQosSpec)

@@ -35,14 +35,14 @@ async def set_quota(request: SetQuota, context: Context) -> QuotaDetails:
             raise RequestError(f"{name} {value}: a quota is a number, or -1 for none")
         if value is not None:
             quota = replace(quota, **{name: None if value == -1 else value})
-    tools = context.controller.tools
+    tools = context.tools
     await tools.database.block(lambda: tools.claims.set_quota(request.project, quota))
     return await _quota(context, request.project)
 
 
 async def _quota(context: Context, project: str) -> QuotaDetails:
     check_name("project", project)
-    tools = context.controller.tools
+    tools = context.tools
     if getattr(tools.claims, "engine", None) is not tools.database.engine:
         return QuotaDetails(project, *await tools.database.block(lambda: tools.claims.quota(project)))
     return QuotaDetails(project, *await tools.database.block_cached(tools.claims.quota, project))

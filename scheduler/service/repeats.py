@@ -99,8 +99,8 @@ def applied(servers: Callable[[Connection, Any], Iterable[str]] = lambda *_: ())
     """For `wait`: until the hosts have applied the record, for the `servers` that it concerns. Unreachable."""
 
     async def wait(context: Context, record: object) -> None:
-        concerned = await context.controller.read(lambda connection: servers(connection, record))
-        await keeper.apply_for(context.controller.tools, concerned)
+        concerned = await context.read(lambda connection: servers(connection, record))
+        await keeper.apply_for(context.tools, concerned)
 
     return wait
 
@@ -173,7 +173,7 @@ def _admit(context: Context, chosen: Chosen) -> None:
 
 def _check_free(context: Context, kind: type, chosen: Chosen, connection: Connection) -> None:
     pools = context.inventories()
-    if kind is ImageRecord and len(pools) < len(context.controller.tools.pools.links):
+    if kind is ImageRecord and len(pools) < len(context.pools.links):
         message = "a pool has not answered yet, so a chosen id can't be checked; leave it out, or try again later"
         raise ServiceError(ErrorKind.UNAVAILABLE, message)
     for request, each in sorted(chosen, key=lambda pair: pair[1]):  # one order of locks, so that batches can't deadlock

@@ -28,7 +28,7 @@ WAIT_S_MAX: Final = 366 * 86400.0
 @handles(ShowRingUpkeep)
 async def show_ring_upkeep(request: ShowRingUpkeep, context: Context) -> RingUpkeep:
     link, verbs = _ring_pool(context)
-    inventory = context.controller.tools.pools.seen(link.record.id)
+    inventory = context.pools.seen(link.record.id)
     names, found = {sr.uuid: sr.name for sr in inventory.srs}, []
     for group in sorted(groups_of(inventory), key=lambda group: group.name):
         if (incoming := group.replication.incoming) is not None:
@@ -71,7 +71,7 @@ async def scrub_ring_disks(request: ScrubRingDisks, context: Context) -> tuple[s
 @handles(RecoverRingDisks)
 async def recover_ring_disks(request: RecoverRingDisks, context: Context) -> tuple[DiskRecovery, ...]:
     context.require_operator("recover a disk")
-    tools = context.controller.tools
+    tools = context.tools
     verbs, inventory, groups = await _disks(context, request.name, request.project, is_server=request.is_server)
     plans = await tools.database.block(lambda: plan_recovery(inventory, groups, partial(choose_store, tools)))
     if not plans:
@@ -88,7 +88,7 @@ def _survivors(plans: tuple[DiskRecovery, ...]) -> dict[str, tuple[str, ...]]:
 
 
 def _ring_pool(context: Context) -> tuple[PoolLink, RingVerbs]:
-    for link in context.controller.tools.pools.links.values():
+    for link in context.pools.links.values():
         if (verbs := ring_verbs(link.hypervisor)) is not None:
             return link, verbs
     raise RequestError("disks on the ring need libvirt hosts, and this cluster has none")
@@ -100,10 +100,10 @@ async def _disks(
     """Those of a server or a volume, as they are now."""
     link, verbs = _ring_pool(context)
     if is_server:
-        owner_id = (await context.controller.read(lambda c: references.owned(c, ServerRecord, name, project))).id
+        owner_id = (await context.read(lambda c: references.owned(c, ServerRecord, name, project))).id
     else:
-        owner_id = (await context.controller.read(lambda c: references.owned(c, VolumeRecord, name, project))).id
-    inventory = await context.controller.tools.pools.look(link.record.id, fresh=True)
+        owner_id = (await context.read(lambda c: references.owned(c, VolumeRecord, name, project))).id
+    inventory = await context.pools.look(link.record.id, fresh=True)
     ids = {owner_id, *(each.disk_id for vm in inventory.vms if vm.server_id == owner_id for each in vm.disks)}
     wanted = {disk.replication.group for disk in inventory.disks if disk.replication and disk.disk_id in ids}
     if not wanted:

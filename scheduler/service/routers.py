@@ -88,7 +88,7 @@ def _problems_on_hosts(own: Sequence[Port], router_id: str, host: str, status: F
 
 def _router_reader(context: Context) -> Callable[[Connection, Layout], dict[str, RouterDetails]]:
     """A function that describes a layout's routers, by id. It runs in a thread, so the pools' state is taken here."""
-    pools = context.controller.tools.pools
+    pools = context.pools
     guests, status = guests_of(pools), fabric_status(pools)
     host_names = {host.uuid: host.name for pool in context.inventories() for host in pool.hosts}
 
@@ -128,9 +128,7 @@ async def router_details(context: Context, router_id: str = "") -> dict[str, Rou
     if not router_id.isprintable():
         return {}
     read = _router_reader(context)
-    return await context.controller.read(
-        lambda c: read(c, read_router_layout(c, router_id) if router_id else read_layout(c))
-    )
+    return await context.read(lambda c: read(c, read_router_layout(c, router_id) if router_id else read_layout(c)))
 
 
 async def change_on_hosts(
@@ -144,7 +142,7 @@ async def change_on_hosts(
         host_routers.check(transaction.connection, router_id)
         return store.get(transaction.connection, RouterRecord, router_id)
 
-    router, tools = await context.request(checked), context.controller.tools
+    router, tools = await context.request(checked), context.tools
     await keeper.apply_for(tools, {router.id})
     with trio.move_on_after(START_S_MAX):
         while joins and router.id not in (status := fabric_status(tools.pools)).active:
@@ -156,14 +154,14 @@ async def change_on_hosts(
 
 async def find_router(context: Context, name: str, project: str) -> RouterRecord:
     """A project's router. Its kind never changes."""
-    return await context.controller.read(lambda c: references.owned(c, RouterRecord, name, project))
+    return await context.read(lambda c: references.owned(c, RouterRecord, name, project))
 
 
 async def require_reach(context: Context, router: RouterRecord, network: NetworkRecord, *, outside: bool) -> None:
     """Unenforceable unless a host can run the router with this network too, or with it as its external one."""
-    layout = await context.controller.read(lambda c: read_own_layout(c, router.id))
+    layout = await context.read(lambda c: read_own_layout(c, router.id))
     kept = [port.network for port in layout.all_ports() if not (outside and port.network.id == router.network_id)]
-    await router_kinds.require_reach(context.controller.tools.pools, [*kept, network], on_hosts=router.on_hosts)
+    await router_kinds.require_reach(context.pools, [*kept, network], on_hosts=router.on_hosts)
 
 
 def _network_of(connection: Connection, subnet: str, project: str) -> NetworkRecord:
@@ -179,7 +177,7 @@ def _set_snat(context: Context, connection: Connection, router: RouterRecord, sn
 
 
 async def _started(context: Context, router: RouterRecord) -> None:
-    await (keeper.apply_for(context.controller.tools, {router.id}) if router.on_hosts else placed(context, router))
+    await (keeper.apply_for(context.tools, {router.id}) if router.on_hosts else placed(context, router))
 
 
 @handles(CreateRouter)
@@ -189,8 +187,8 @@ async def _started(context: Context, router: RouterRecord) -> None:
     wait=_started,
 )
 async def create_router(request: CreateRouter, context: Context) -> RouterWork:
-    pools, on_hosts = context.controller.tools.pools, request.on_hosts
-    named, likely = await context.controller.read(partial(_networks, request))
+    pools, on_hosts = context.pools, request.on_hosts
+    named, likely = await context.read(partial(_networks, request))
     if on_hosts is None:
         has_image = bool(request.image or context.controller.self_service.router_image)
         on_hosts = await router_kinds.runs_on_hosts(pools, likely, has_image=has_image)
@@ -289,15 +287,13 @@ def _refuse_second(router: RouterRecord, address: ports.WantedAddress) -> None:
 async def update_router(request: UpdateRouter, context: Context) -> tuple[int, ...]:
     gateway, found, networks = request.gateway, await find_router(context, request.name, request.project), []
     if gateway and gateway.network:
-        network = await context.controller.read(lambda c: references.find_network(c, gateway.network, request.project))
+        network = await context.read(lambda c: references.find_network(c, gateway.network, request.project))
         await require_reach(context, found, network, outside=True)
         networks = [network]
     if found.on_hosts:
         await change_on_hosts(context, partial(_update_on_hosts, request, context, found.id), joins=bool(networks))
         return ()
-    return await _update_as_vm(
-        request, context, found.id, await hosts.unfit_hosts(context.controller.tools.pools, networks)
-    )
+    return await _update_as_vm(request, context, found.id, await hosts.unfit_hosts(context.pools, networks))
 
 
 def _update_on_hosts(
@@ -353,7 +349,7 @@ async def _update_as_vm(
 
     task_ids = await context.request(update)
     if request.up is not None:
-        await keeper.apply_for(context.controller.tools, {router_id})
+        await keeper.apply_for(context.tools, {router_id})
     return task_ids
 
 
@@ -384,7 +380,7 @@ def _added_subnet(transaction: TransactionContext, port: PortRecord) -> RouterWo
 )
 async def add_router_subnet(request: AddRouterSubnet, context: Context) -> RouterWork:
     found = await find_router(context, request.name, request.project)
-    network = await context.controller.read(lambda c: _network_of(c, request.subnet, request.project))
+    network = await context.read(lambda c: _network_of(c, request.subnet, request.project))
     await require_reach(context, found, network, outside=False)
 
     def add_on_hosts(transaction: TransactionContext) -> RouterRecord:
@@ -394,7 +390,7 @@ async def add_router_subnet(request: AddRouterSubnet, context: Context) -> Route
 
     if found.on_hosts:
         return await change_on_hosts(context, add_on_hosts, joins=True)
-    unfit = await hosts.unfit_hosts(context.controller.tools.pools, [network])
+    unfit = await hosts.unfit_hosts(context.pools, [network])
 
     def add(transaction: TransactionContext) -> RouterWork:
         router = references.owned(transaction.connection, RouterRecord, found.id, request.project)
@@ -445,7 +441,7 @@ async def delete_router(request: DeleteRouter, context: Context) -> RouterWork:
 
     work = await context.request(delete)
     if work.record.on_hosts:
-        await keeper.apply_for(context.controller.tools, {work.record.id})
+        await keeper.apply_for(context.tools, {work.record.id})
     return work
 
 
@@ -493,7 +489,7 @@ async def list_floating_ips(request: ListFloatingIps, context: Context) -> tuple
             found.append(details)
         return tuple(found)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 async def change_floating(
@@ -508,7 +504,7 @@ async def change_floating(
         return before, store.find(transaction.connection, FloatingIpRecord, before.id) or before
 
     before, after = await context.request(work)
-    await keeper.apply_for(context.controller.tools, {before.router_id, after.router_id})
+    await keeper.apply_for(context.tools, {before.router_id, after.router_id})
     return after
 
 
@@ -524,7 +520,7 @@ async def create_floating_ip(request: CreateFloatingIp, context: Context) -> Flo
         return annotate(connection, store.get(connection, FloatingIpRecord, floating.id), request.notes)
 
     floating = await context.request(create)
-    await keeper.apply_for(context.controller.tools, {floating.router_id})
+    await keeper.apply_for(context.tools, {floating.router_id})
     return floating
 
 

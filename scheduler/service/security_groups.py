@@ -64,7 +64,7 @@ async def _change_rules(
 
     rules, servers = await context.request(work)
     if rules:
-        await keeper.apply_for(context.controller.tools, servers, group_id=rules[0].record.group_id)
+        await keeper.apply_for(context.tools, servers, group_id=rules[0].record.group_id)
     return rules
 
 
@@ -120,7 +120,7 @@ async def list_security_groups(request: ListSecurityGroups, context: Context) ->
             _details(connection, each, request.with_servers) for each in context.visible("security-group", groups)
         )
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(ShowSecurityGroup)
@@ -130,7 +130,7 @@ async def show_security_group(request: ShowSecurityGroup, context: Context) -> S
         context.require("security-group", group.name, group.project)
         return _details(connection, group)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(DeleteSecurityGroup)
@@ -193,5 +193,5 @@ async def change_server_groups(request: ChangeServerGroups, context: Context) ->
         return server, {server.id} | security_groups.referring_servers(connection, ids)
 
     server, concerned = await context.request(work)
-    await keeper.apply_for(context.controller.tools, concerned)
+    await keeper.apply_for(context.tools, concerned)
     return server

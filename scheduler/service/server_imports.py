@@ -166,8 +166,8 @@ async def _await_task(context: Context, task_id: int) -> None:
 
 
 async def _importing(context: Context, name: str, project: str) -> tuple[str, ImportVerbs]:
-    server = await context.controller.read(lambda c: references.owned(c, ServerRecord, name, project))
-    if server.pool_id and (verbs := import_verbs(context.controller.tools.pools.hypervisor(server.pool_id))):
+    server = await context.read(lambda c: references.owned(c, ServerRecord, name, project))
+    if server.pool_id and (verbs := import_verbs(context.pools.hypervisor(server.pool_id))):
         return server.id, verbs
     raise WrongStateForThis(f"server {server.name} is not waiting for an import")
 
@@ -176,8 +176,8 @@ def _record(
     context: Context, desk: TransactionContext, server: ServerRecord, wanted: NewImport, machine: Machine
 ) -> BuildData:
     """Write the server and its ports. Each NIC gets the defaults and checks of a new server's only NIC."""
-    connection, pools = desk.connection, context.controller.tools.pools
-    check_upgraded(context.controller.tools)
+    connection, pools = desk.connection, context.pools
+    check_upgraded(context.tools)
     import_operations.check_networks(wanted, machine)
     store.add(connection, server)
     ports.lock(connection)
@@ -221,7 +221,7 @@ def _record(
 
 async def _check_room(context: Context, server: ServerRecord, build: BuildData, networks: list[NetworkRecord]) -> None:
     """QuotaExceeded, NoValidHost, Unenforceable."""
-    tools = context.controller.tools
+    tools = context.tools
     unfit = hosts_without_hardware(tools.pools, server.options) | await network_hosts.unfit_hosts(tools.pools, networks)
     network_hosts.require_one(build.only_hosts, unfit)
     request = request_of(server, (), None, hosts={*build.only_hosts} - unfit.keys())

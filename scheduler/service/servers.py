@@ -88,7 +88,7 @@ def _observed(
     safety: SafetyView,
 ) -> ServerDetails:
     """The server with what its pool last said of it."""
-    tools, key = context.controller.tools, server.record.id
+    tools, key = context.tools, server.record.id
     silence, stall = silence_of(server.record, tools.pools.links), stall_of(server.record, tools.pools.links)
     return replace(
         server,
@@ -104,7 +104,7 @@ def _observed(
 
 def _paused_by_hosts(context: Context) -> set[str]:
     """The ids of the servers that are recorded as active, and wait for a disk."""
-    links = context.controller.tools.pools.links.values()
+    links = context.pools.links.values()
     return {key for link in links for key, stall in link.stalls.items() if stall.is_paused}
 
 
@@ -144,13 +144,13 @@ async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str]
 
     RequestError, Unenforceable.
     """
-    pools = context.controller.tools.pools
-    networks, obstacle = await context.controller.tools.database.look_up(
+    pools = context.pools
+    networks, obstacle = await context.tools.database.look_up(
         lambda c: (network_hosts.networks_wanted(c, pools, wanted), network_hosts.wanted_obstacle(c, wanted))
     )
     unfit = network_hosts.without_xcp(pools, obstacle) | await network_hosts.unfit_hosts(pools, networks)
     options = ServerOptions(hardware=wanted.hardware, drivers_iso=wanted.drivers_iso)
-    check_upgraded(context.controller.tools, options)
+    check_upgraded(context.tools, options)
     unfit |= hosts_without_hardware(pools, options)
     return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit), unfit
 
@@ -177,7 +177,7 @@ async def _checked(context: Context, wanted: NewServer) -> NewServer:
                 references.check_pool_template(connection, wanted.template, wanted.project, pools)
         return whole
 
-    database = context.controller.tools.database
+    database = context.tools.database
     return await (database.look_up if wanted.cards or wanted.network else database.transact)(read)
 
 
@@ -221,7 +221,7 @@ async def placement_report(context: Context, wanted: NewServer) -> PlacementRepo
 @handles(AdoptServer)
 async def adopt_server(request: AdoptServer, context: Context) -> ServerWork:
     context.require("vm", request.vm)  # which is in no project, so whoever may act in this one alone is refused
-    pools = context.controller.tools.pools
+    pools = context.pools
     pool_id, vm = pools.named("VM", request.vm)
     assert isinstance(vm, VmFacts)
     sizes = {disk.uuid: disk.size_bytes for disk in pools.seen(pool_id).disks}
@@ -243,7 +243,7 @@ async def adopt_server(request: AdoptServer, context: Context) -> ServerWork:
 
 @handles(ListServers)
 async def list_servers(request: ListServers, context: Context) -> tuple[ServerDetails, ...]:
-    guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
+    guests, safety = guests_of(context.pools), SafetyView(context)
 
     def read(connection: Connection) -> tuple[ServerDetails, ...]:
         zone = known_zone(connection, request.zone)
@@ -257,7 +257,7 @@ async def list_servers(request: ListServers, context: Context) -> tuple[ServerDe
             if zone in ("", each.zone) and (request.state in ("", each.record.state.value) or each.record.id in paused)
         )
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(SummarizeServers)
@@ -272,7 +272,7 @@ async def summarize_servers(request: SummarizeServers, context: Context) -> tupl
 
 @handles(ShowServer)
 async def show_server(request: ShowServer, context: Context) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
-    guests, safety = guests_of(context.controller.tools.pools), SafetyView(context)
+    guests, safety = guests_of(context.pools), SafetyView(context)
 
     def read(connection: Connection) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
         server = references.owned(connection, ServerRecord, request.name, context.searched(request.project))
@@ -283,20 +283,20 @@ async def show_server(request: ShowServer, context: Context) -> tuple[ServerDeta
         details = replace(
             details,
             failover=next(reversed(failovers(connection, server_id=server.id)), None),
-            machine_type=machine_type_of(server, context.controller.tools.pools.links),
+            machine_type=machine_type_of(server, context.pools.links),
             not_restarted=context.readable(context.controller.failover.stranded.get(server.id, "")),
         )
         return _observed(context, connection, details, layout, guests, safety), tuple(snapshots)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(FindConsole)
 async def find_console(request: FindConsole, context: Context) -> str:
-    server = await context.controller.read(lambda c: references.owned(c, ServerRecord, request.name, request.project))
+    server = await context.read(lambda c: references.owned(c, ServerRecord, request.name, request.project))
     if not server.pool_id:
         raise operations.WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
-    return await context.controller.tools.pools.hypervisor(server.pool_id).console_url(server.id)
+    return await context.pools.hypervisor(server.pool_id).console_url(server.id)
 
 
 # -------------------------------------------------------------------------------------------------------------- changing
@@ -400,7 +400,7 @@ async def create_group(request: CreateGroup, context: Context) -> GroupRecord:
 
 @handles(ListGroups)
 async def list_groups(request: ListGroups, context: Context) -> tuple[GroupDetails, ...]:
-    found = await context.controller.tools.database.read_cached(_group_details, request.project, request.id)
+    found = await context.tools.database.read_cached(_group_details, request.project, request.id)
     return tuple(each for each in found if context.sees("group", each.record.name, each.record.project))
 
 

@@ -31,6 +31,7 @@ from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, PoolInvent
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.operations import NoPlace, TransactionContext
+from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.tools import Tools
 from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
@@ -93,6 +94,18 @@ class Context:
     check_ids: Callable[[Connection], None] = lambda _: None
     """Locks and checks the ids that the request has chosen; see `scheduler.service.repeats`."""
 
+    @property
+    def tools(self) -> Tools:
+        return self.controller.tools
+
+    @property
+    def pools(self) -> Pools:
+        return self.controller.tools.pools
+
+    async def read(self, work: Callable[[Connection], A]) -> A:
+        """One transaction that starts no task."""
+        return await self.controller.read(work)
+
     async def handle(self, request: Request[A]) -> A:
         """Run the handler of a request's class, or of its nearest base class."""
         for kind in type(request).__mro__:
@@ -149,7 +162,7 @@ class Context:
 
     def inventories(self) -> list[PoolInventory]:
         """The pools as they were last seen."""
-        return [link.inventory for link in self.controller.tools.pools.links.values() if link.inventory is not None]
+        return [link.inventory for link in self.pools.links.values() if link.inventory is not None]
 
     def readable(self, text: str) -> str:
         """What pools or hosts have said, as the caller may read it."""
@@ -232,7 +245,7 @@ async def _perform(request: Request[A], context: Context) -> A:
         return await request.perform(context)
     except NoSuchName as missing:
         if context.caller.admin and missing.project:
-            projects = await context.controller.read(partial(other_owners, missing=missing))
+            projects = await context.read(partial(other_owners, missing=missing))
             if projects:
                 raise in_other_projects(missing, projects) from missing
         raise

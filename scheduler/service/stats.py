@@ -18,7 +18,7 @@ from scheduler.service.service import Context, handles
 def _server_stats(context: Context, server: ServerRecord, host: str) -> ServerStats:
     load, totals = context.controller.monitor.servers.of_server(server)
     size = (server.vcpus, server.memory_mib << 20)
-    stall = stall_of(server, context.controller.tools.pools.links)
+    stall = stall_of(server, context.pools.links)
     state = server.state if stall is None else ServerState.PAUSED if stall.is_paused else ServerState.STOPPED
     return ServerStats(server.id, server.name, server.project, host, state.value, *size, load, totals)
 
@@ -61,7 +61,7 @@ async def list_host_stats(request: ListHostStats, context: Context) -> tuple[Hos
 
 @handles(ShowHostStats)
 async def show_host_stats(request: ShowHostStats, context: Context) -> tuple[HostStats, Series]:
-    record = await context.controller.read(lambda c: store.named(c, HostRecord, request.name))
+    record = await context.read(lambda c: store.named(c, HostRecord, request.name))
     for stats in await ListHostStats().perform(context):
         if stats.host.id == record.id:
             return stats, context.controller.monitor.hosts.series(record.id, request.period)

@@ -22,7 +22,7 @@ TAGS_MAX: Final = 64
 
 @handles(ShowDefaultStorage)
 async def show_default_storage(request: ShowDefaultStorage, context: Context) -> DefaultStorage:
-    choice = await context.controller.read(read_default) or OFF_RING
+    choice = await context.read(read_default) or OFF_RING
     return DefaultStorage(choice, is_ring_default(choice, context.controller.chooser.srs()))
 
 
@@ -45,7 +45,7 @@ async def set_default_storage(request: SetDefaultStorage, context: Context) -> D
 async def add_storage(request: AddStorage, context: Context) -> StorageOutcome:
     spec = replace(request.spec, name=check_name("storage", request.spec.name), tags=_checked_tags(request.spec.tags))
     spec.check()
-    for link in context.controller.tools.pools.links.values():
+    for link in context.pools.links.values():
         if (verbs := storage_verbs(link.hypervisor)) is not None:
             return await _shown(context, await verbs.add(spec))
     raise RequestError(
@@ -62,7 +62,7 @@ async def set_storage(request: SetStorage, context: Context) -> StorageOutcome:
 
 @handles(RemoveStorage)
 async def remove_storage(request: RemoveStorage, context: Context) -> StorageOutcome:
-    tools = context.controller.tools
+    tools = context.tools
     sr, verbs = await _find(context, request.name)
     _, usage = await tools.database.block(tools.claims.usage)
     disks = tools.pools.seen(sr.pool_id).disks
@@ -81,8 +81,8 @@ def _checked_tags(tags: tuple[str, ...]) -> tuple[str, ...]:
 
 
 async def _find(context: Context, name: str) -> tuple[SrRecord, StorageVerbs]:
-    pools = context.controller.tools.pools
-    sr = await context.controller.read(lambda connection: store.named(connection, SrRecord, name))
+    pools = context.pools
+    sr = await context.read(lambda connection: store.named(connection, SrRecord, name))
     link = pools.links[pools.pool_of_sr(sr.id)]
     if (verbs := storage_verbs(link.hypervisor)) is None:
         raise RequestError(f"storage {sr.name} belongs to pool {link.record.name}; use that pool's own tools")

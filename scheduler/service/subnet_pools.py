@@ -42,7 +42,7 @@ async def list_subnet_pools(request: ListSubnetPools, context: Context) -> tuple
             if each.shared or (request.project in ("", each.project) and context.visible("subnet-pool", [each]))
         )
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(UpdateSubnetPool)

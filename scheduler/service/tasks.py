@@ -51,7 +51,7 @@ async def list_tasks(request: ListTasks, context: Context) -> tuple[TaskRecord, 
     where: dict[str, object] = {} if request.ended else {"state": TaskState.OPEN}
     where |= {"project": request.project} if request.project else {}
     where |= {"subject": request.subject} if request.subject else {}
-    found = await context.controller.read(lambda c: _named(c, store.all_of(c, TaskRecord, **where)))
+    found = await context.read(lambda c: _named(c, store.all_of(c, TaskRecord, **where)))
     return tuple(_readable(context, task) for task in found if context.sees("task", str(task.id), task.project))
 
 
@@ -59,7 +59,7 @@ async def list_tasks(request: ListTasks, context: Context) -> tuple[TaskRecord, 
 async def run_task(request: RunTask, context: Context) -> TaskRecord:
     from scheduler.lifecycle import held_operations  # loads every action, which commands must not pay for
 
-    marks = seen_marks(context.controller.tools.pools)
+    marks = seen_marks(context.pools)
     return await context.request(lambda desk: held_operations.run_task(desk, request.task_id, marks))
 
 

@@ -23,7 +23,7 @@ PROJECTS_MAX: Final = 1000
 def _details(context: Context, record: PoolTemplateRecord) -> TemplateDetails:
     if not context.is_operator:
         return TemplateDetails(record.id, record.visibility)
-    links = context.controller.tools.pools.links.values()
+    links = context.pools.links.values()
     pools = sorted(link.record.name for link in links if link.inventory and record.id in link.inventory.templates)
     return TemplateDetails(record.id, record.visibility, record.projects, tuple(pools))
 
@@ -31,7 +31,7 @@ def _details(context: Context, record: PoolTemplateRecord) -> TemplateDetails:
 @handles(ListTemplates)
 async def list_templates(request: ListTemplates, context: Context) -> tuple[TemplateDetails, ...]:
     project, pools = context.searched(request.project), context.inventories()
-    found = await context.controller.read(lambda c: references.pool_templates(c, pools))
+    found = await context.read(lambda c: references.pool_templates(c, pools))
     return tuple(
         _details(context, each) for _, each in sorted(found.items()) if not project or each.is_offered_to(project)
     )

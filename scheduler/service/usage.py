@@ -13,7 +13,7 @@ from scheduler.service.service import Context, handles
 
 @handles(ShowUsage)
 async def show_usage(request: ShowUsage, context: Context) -> UsageHistory:
-    end_s = min(request.end_s, context.controller.tools.now_s())
-    spans = await context.controller.read(lambda c: spans_between(c, request.start_s, end_s, request.project))
+    end_s = min(request.end_s, context.tools.now_s())
+    spans = await context.read(lambda c: spans_between(c, request.start_s, end_s, request.project))
     spans = [replace(span, memory_mib=guest_memory_mib(span.memory_mib, span.vcpus)) for span in spans]
     return UsageHistory(request.start_s, end_s, context.visible("usage", spans))

@@ -74,7 +74,7 @@ def _backed_up(transaction: TransactionContext, backup: BackupRecord) -> VolumeB
 @handles(BackUpVolume)
 @repeatable(BackupRecord, _backed_up)
 async def back_up_volume(request: BackUpVolume, context: Context) -> VolumeBackup:
-    operations.backup_store(context.controller.tools)
+    operations.backup_store(context.tools)
     return await context.request(partial(_create, request))
 
 
@@ -130,7 +130,7 @@ async def list_volume_backups(request: ListVolumeBackups, context: Context) -> t
             if each.state is not BackupState.DELETED
         )
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(ShowVolumeBackup)
@@ -141,7 +141,7 @@ async def show_volume_backup(request: ShowVolumeBackup, context: Context) -> Vol
         is_restoring = backup.id in _restoring(connection)
         return VolumeBackup(_readable(context, backup), notes_of(connection, backup), is_restoring)
 
-    return await context.controller.read(read)
+    return await context.read(read)
 
 
 @handles(SetVolumeBackup)

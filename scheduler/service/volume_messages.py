@@ -46,7 +46,7 @@ def _messages(context: Context, connection: Connection, project: str) -> list[Me
 
 @handles(ListVolumeMessages)
 async def list_volume_messages(request: ListVolumeMessages, context: Context) -> tuple[Message, ...]:
-    return tuple(await context.controller.read(lambda c: _messages(context, c, request.project)))
+    return tuple(await context.read(lambda c: _messages(context, c, request.project)))
 
 
 @handles(DeleteVolumeMessage)

@@ -60,7 +60,7 @@ def store_limits(context: Context, connection: Connection, limits: TypeLimitsRec
 
 
 def _check_enforced(context: Context, connection: Connection, kind: VolumeTypeRecord) -> None:
-    links = list(context.controller.tools.pools.links.values())
+    links = list(context.pools.links.values())
     unable = {link.record.id: link.record.name for link in links if limit_verbs(link.hypervisor) is None}
     for volume in store.all_of(connection, VolumeRecord, type_id=kind.id):
         if volume.pool_id in unable:
@@ -117,7 +117,7 @@ async def set_volume_type(request: SetVolumeType, context: Context) -> VolumeTyp
 
 @handles(ListVolumeTypes)
 async def list_volume_types(request: ListVolumeTypes, context: Context) -> tuple[VolumeTypeDetails, ...]:
-    found = await context.controller.read(lambda c: [_details(c, each) for each in store.all_of(c, VolumeTypeRecord)])
+    found = await context.read(lambda c: [_details(c, each) for each in store.all_of(c, VolumeTypeRecord)])
     return context.visible("volume-type", found)
 
 
@@ -136,7 +136,7 @@ async def delete_volume_type(request: DeleteVolumeType, context: Context) -> Vol
 
 @handles(ListStorage)
 async def list_storage(request: ListStorage, context: Context) -> tuple[StorageDetails, ...]:
-    tools = context.controller.tools
+    tools = context.tools
     claimed = {each.limit.sr_id: each.size_bytes for each in (await tools.database.block(tools.claims.usage))[1]}
     srs = tools.chooser.srs()
     free = {sr.sr_id: sr.room_bytes(claimed.get(sr.sr_id, 0)) for sr in srs}

@@ -139,9 +139,7 @@ async def create_volume(request: CreateVolume, context: Context) -> VolumeWork:
 
 @handles(ListVolumes)
 async def list_volumes(request: ListVolumes, context: Context) -> tuple[VolumeDetails, ...]:
-    found = await context.controller.tools.database.read_cached(
-        _volumes_in, request.project, request.zone, request.snapshot
-    )
+    found = await context.tools.database.read_cached(_volumes_in, request.project, request.zone, request.snapshot)
     view = SafetyView(context)
     return tuple(_judged(each, view) for each in found if context.sees("volume", each.record.name, each.record.project))
 
@@ -181,7 +179,7 @@ async def show_volume(request: ShowVolume, context: Context) -> VolumeDetails:
         context.require("volume", volume.name, volume.project)
         return volume_details(connection, volume)
 
-    return _judged(await context.controller.read(read), SafetyView(context))
+    return _judged(await context.read(read), SafetyView(context))
 
 
 @handles(SetVolume)
@@ -226,7 +224,7 @@ async def set_volume_snapshot(request: SetVolumeSnapshot, context: Context) -> S
 @handles(AdoptVolume)
 async def adopt_volume(request: AdoptVolume, context: Context) -> VolumeWork:
     context.require("disk", request.disk)  # as with a VM (`AdoptServer`)
-    pool_id, disk = context.controller.tools.pools.named("disk", request.disk)
+    pool_id, disk = context.pools.named("disk", request.disk)
     assert isinstance(disk, DiskFacts)
     may_be = disk.copy_of if disk.unnamed else ""
     is_volume = not (disk.server_id or disk.snapshot_of or is_temporary(disk.disk_id) or cached_image(disk.disk_id))
@@ -263,7 +261,7 @@ async def detach_volume(request: DetachVolume, context: Context) -> VolumeWork:
 
 @handles(ExtendVolume)
 async def extend_volume(request: ExtendVolume, context: Context) -> VolumeWork:
-    traits = {pool_id: link.traits for pool_id, link in context.controller.tools.pools.links.items()}
+    traits = {pool_id: link.traits for pool_id, link in context.pools.links.items()}
     answer = await _begin(
         context, lambda d: volume_operations.extend_volume(d, request.name, request.project, request.size_bytes, traits)
     )
