@@ -311,6 +311,24 @@ def _now_in(module: str, names: str) -> dict[str, str]:
 
 
 RENAMED = {
+    "scheduler.service.hosts": {
+        **_now_in("scheduler.service.evacuation", "CLOUD_PROJECT Drain DrainZone EvacuateHost"),
+        **_now_in("scheduler.service.evacuation", "Levelling PlannedMove Rebalance levelling_of"),
+        **_now_in("scheduler.service.zones", "EnableZone ListZones ShowZone ZoneDetails ZoneSummary"),
+        **_now_in("scheduler.service.zones", "GroupWithoutZone RoomWithoutZone"),
+    },
+    "scheduler.service.networks": {
+        **_now_in("scheduler.service.nics", "AddCard CardWork RemoveCard card_task pluggable_server require_fit"),
+        **_now_in("scheduler.service.subnets", "CreateSubnet DeleteSubnet ListSubnets UpdateSubnet"),
+    },
+    "scheduler.service.routers": {
+        **_now_in("scheduler.service.floating_ips", "CreateFloatingIp UpdateFloatingIp DeleteFloatingIp"),
+        **_now_in("scheduler.service.floating_ips", "AttachFloatingIp DetachFloatingIp"),
+        **_now_in("scheduler.service.floating_ips", "ListFloatingIps FloatingIpDetails"),
+    },
+    "scheduler.service.servers": _now_in(
+        "scheduler.service.server_groups", "CreateGroup DeleteGroup GroupDetails ListGroups"
+    ),
     "scheduler.service.service": {"InProject": "scheduler.requests.base.InProject"},
     "proxy.http.client_socket": {"Wire": "proxy.http.client_socket.ClientSocket"},
     "proxy.http.leaders": {

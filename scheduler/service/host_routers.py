@@ -18,9 +18,10 @@ from scheduler.requests.routers import (
     RemovePortForwarding,
     RemoveRouterPort,
 )
-from scheduler.service.networks import card_task, pluggable_server, require_fit
+from scheduler.service.floating_ips import change_floating
+from scheduler.service.nics import card_task, pluggable_server, require_fit
 from scheduler.service.repeats import id_of, part_of, repeatable
-from scheduler.service.routers import change_floating, change_on_hosts, require_reach
+from scheduler.service.routers import change_on_hosts, require_reach
 from scheduler.service.service import Context, handles
 
 

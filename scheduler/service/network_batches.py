@@ -22,17 +22,12 @@ from scheduler.requests.network_batches import (
     CreateSecurityGroups,
     CreateSubnets,
 )
-from scheduler.service.networks import (
-    created_network,
-    created_subnet,
-    prepare_network,
-    prepare_project_network,
-    record_subnet,
-)
+from scheduler.service.networks import created_network, created_subnet, prepare_network, prepare_project_network
 from scheduler.service.ports import record_port
 from scheduler.service.repeats import Chosen, applied, each_id, repeatable
 from scheduler.service.security_groups import RULE_ENFORCED, RULE_OF_GROUP, record_security_group
 from scheduler.service.service import Context, handles
+from scheduler.service.subnets import record_subnet
 
 T = TypeVar("T")
 

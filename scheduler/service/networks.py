@@ -1,34 +1,29 @@
-"""Networks, subnets and the network cards of servers: what can be asked for."""
+"""Networks: creating them on the pools, and showing, changing and deleting them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
 from ipaddress import ip_address
-from typing import TypeVar
 
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from ring.messages import short
 from scheduler import quotas, references
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import ErrorKind, RequestError, ServiceError
-from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import admin_state, hosts, keeper, overlays, qos, subnets
 from scheduler.lifecycle.networking.fabric import fabric_status, is_libvirt_only
 from scheduler.lifecycle.networking.notes import annotate, rename
-from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.networking.subnets import NewNetwork
-from scheduler.lifecycle.operations import InUse, TransactionContext, idle_server
+from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.task_data import CardData, VlanData
+from scheduler.lifecycle.task_data import VlanData
 from scheduler.networks import nodes, ports
 from scheduler.networks.addresses import free_count, version_of
-from scheduler.networks.errors import Unenforceable
 from scheduler.networks.guest_services import read_settings
-from scheduler.networks.layout import grouped, read_own_layout
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import (
@@ -40,35 +35,30 @@ from scheduler.records.networks import (
     RouterRecord,
     SubnetRecord,
 )
-from scheduler.records.types import ServerRecord, ServerState
-from scheduler.requests.answers.networks import CardWork, NetworkDetails, NetworkUser, SubnetDetails
+from scheduler.records.types import ServerRecord
+from scheduler.requests.answers.networks import NetworkDetails, NetworkUser, SubnetDetails
 from scheduler.requests.networks import (
-    AddCard,
     CreateNetwork,
     CreateProjectNetwork,
-    CreateSubnet,
     DeleteNetwork,
-    DeleteSubnet,
     ExtendNetwork,
     ListNetworks,
-    ListSubnets,
-    RemoveCard,
     ShowNetwork,
     UpdateNetwork,
-    UpdateSubnet,
 )
-from scheduler.service.repeats import applied, part_of, repeatable, task_id_of
-from scheduler.service.server_details import server_details
+from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 
-T = TypeVar("T")
+__getattr__ = renamed_in(__name__)
 
 
 def _subnets(connection: Connection, network: NetworkRecord) -> tuple[SubnetDetails, ...]:
-    return tuple(_subnet(connection, network, s) for s in store.all_of(connection, SubnetRecord, network_id=network.id))
+    return tuple(
+        subnet_details(connection, network, s) for s in store.all_of(connection, SubnetRecord, network_id=network.id)
+    )
 
 
-def _subnet(connection: Connection, network: NetworkRecord, subnet: SubnetRecord) -> SubnetDetails:
+def subnet_details(connection: Connection, network: NetworkRecord, subnet: SubnetRecord) -> SubnetDetails:
     used = store.all_of(connection, AddressRecord, subnet_id=subnet.id)
     service = next((each.address for each in used if each.owner_id == subnet.id), "")
     reserved = [read_settings(connection).metadata_address] if version_of(subnet) == 4 else []
@@ -77,7 +67,9 @@ def _subnet(connection: Connection, network: NetworkRecord, subnet: SubnetRecord
     return SubnetDetails(subnet, network.name, len(used), free, service, network.external)
 
 
-def _visible(context: Context, connection: Connection, project: str, network_id: str = "") -> list[NetworkRecord]:
+def visible_networks(
+    context: Context, connection: Connection, project: str, network_id: str = ""
+) -> list[NetworkRecord]:
     return [
         each
         for each in store.filtered(connection, NetworkRecord, id=network_id)
@@ -252,7 +244,7 @@ async def list_networks(request: ListNetworks, context: Context) -> tuple[Networ
     return await context.read(
         lambda c: tuple(
             NetworkDetails(each, _subnets(c, each), problems=problems.get(each.id, ()))
-            for each in _visible(context, c, request.project, request.id)
+            for each in visible_networks(context, c, request.project, request.id)
         )
     )
 
@@ -333,134 +325,6 @@ async def delete_network(request: DeleteNetwork, context: Context) -> NetworkDet
 
 def created_subnet(transaction: TransactionContext, subnet: SubnetRecord) -> SubnetDetails:
     """The answer to a repeated request for a subnet."""
-    return _subnet(transaction.connection, store.get(transaction.connection, NetworkRecord, subnet.network_id), subnet)
-
-
-@handles(CreateSubnet)
-@repeatable(SubnetRecord, created_subnet, wait=applied())
-async def create_subnet(request: CreateSubnet, context: Context) -> SubnetDetails:
-    return await _change_subnet(context, partial(record_subnet, request))
-
-
-def record_subnet(request: CreateSubnet, transaction: TransactionContext) -> SubnetDetails:
-    """The part that belongs in a transaction."""
-    ports.lock(transaction.connection)
-    network = references.owned(transaction.connection, NetworkRecord, request.network, request.project)
-    name = transaction.new_id() if request.any_name else request.name
-    subnet = subnets.create_subnet(transaction, name, network, request.wanted, id_=request.id)
-    subnet = rename(transaction.connection, subnet, request.name if request.any_name else None)
-    subnet = annotate(transaction.connection, subnet, request.notes)
-    return _subnet(transaction.connection, network, subnet)
-
-
-async def _change_subnet(context: Context, change: Callable[[TransactionContext], T]) -> T:
-    """libvirt hosts serve DHCP and DNS for subnets, so the answer waits for them."""
-    answer = await context.request(change)
-    await keeper.apply_for(context.tools)
-    return answer
-
-
-@handles(ListSubnets)
-async def list_subnets(request: ListSubnets, context: Context) -> tuple[SubnetDetails, ...]:
-    def read(connection: Connection) -> tuple[SubnetDetails, ...]:
-        found = grouped(store.filtered(connection, SubnetRecord, id=request.id), lambda each: each.network_id)
-        visible = _visible(context, connection, request.project, min(found) if request.id else "") if found else []
-        return tuple(_subnet(connection, network, each) for network in visible for each in found.get(network.id, ()))
-
-    return await context.read(read)
-
-
-@handles(UpdateSubnet)
-async def update_subnet(request: UpdateSubnet, context: Context) -> SubnetRecord:
-    def update(transaction: TransactionContext) -> SubnetRecord:
-        connection = transaction.connection
-        ports.lock(connection)
-        subnet = rename(
-            connection, references.owned(connection, SubnetRecord, request.name, request.project), request.new_name
-        )
-        return annotate(connection, subnets.change_subnet(connection, subnet, request.change), request.notes)
-
-    return await _change_subnet(context, update)
-
-
-@handles(DeleteSubnet)
-async def delete_subnet(request: DeleteSubnet, context: Context) -> SubnetRecord:
-    return await _change_subnet(context, lambda t: subnets.delete_subnet(t.connection, request.name, request.project))
-
-
-# ----------------------------------------------------------------------------------------------------------------- cards
-
-
-def card_task(transaction: TransactionContext, kind: str, server: ServerRecord, mac: str) -> CardWork:
-    """Submit `nic-add` or `nic-remove`."""
-    task = transaction.submit(kind, server.id, server.project, **CardData(mac=mac))
-    return CardWork(server_details(transaction.connection, server), task.id, mac)
-
-
-def pluggable_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
-    """A server whose cards can change now."""
-    return idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
-
-
-def require_fit(server: ServerRecord, unfit: dict[str, str]) -> None:
-    """Unenforceable if the server's host is among the unfit."""
-    if server.host_id in unfit:
-        raise Unenforceable(f"server {server.name} cannot join that network where it is: {unfit[server.host_id]}")
-
-
-def _plain_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
-    server = pluggable_server(transaction, name, project)
-    if store.find(transaction.connection, RouterRecord, server.id) is not None:
-        raise RequestError(f"{server.name} is a router: use `ringstead router add-subnet` and `remove-subnet`")
-    return server
-
-
-def _added_nic(transaction: TransactionContext, port: PortRecord) -> CardWork:
-    server = server_details(transaction.connection, store.get(transaction.connection, ServerRecord, port.server_id))
-    return CardWork(server, task_id_of(transaction, port.server_id, "nic-add", mac=port.mac), port.mac)
-
-
-@handles(AddCard)
-@repeatable(PortRecord, _added_nic, find=part_of(ServerRecord, "server_id"), unless="card.port")
-async def add_card(request: AddCard, context: Context) -> CardWork:
-    controller = context.controller
-    network = await controller.read(lambda c: ports.network_of(c, request.card, request.project))
-    unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
-
-    def add(transaction: TransactionContext) -> CardWork:
-        server = _plain_server(transaction, request.name, request.project)
-        require_fit(server, unfit)
-        context.check_addresses(transaction.connection, network.id, request.project, *request.card.addresses)
-        [port] = ports.add_cards(
-            transaction.connection, transaction.new_id, server, [request.card], request.security_groups, id_=request.id
-        )
-        tag_devices(transaction.connection, server, {port.mac: request.card.tag})
-        return card_task(transaction, "nic-add", server, port.mac)
-
-    return await context.request(add)
-
-
-@handles(RemoveCard)
-async def remove_card(request: RemoveCard, context: Context) -> CardWork:
-    guests = guests_of(context.pools)
-
-    def remove(transaction: TransactionContext) -> CardWork:
-        server = _plain_server(transaction, request.name, request.project)
-        cards = status_of(
-            read_own_layout(transaction.connection, server.id), server.id, guests.get(server.id), None
-        ).cards
-        macs = [
-            card.mac
-            for card in cards
-            if request.card == card.network
-            or request.card.lower() in {card.mac, card.port_id, *(a.partition("/")[0] for a in card.addresses)} - {""}
-        ]
-        if not macs:
-            raise store.NoSuchRecord(
-                f"server {server.name} has no NIC {short(request.card)!r}; name one by its MAC, address or port id"
-            )
-        if len(macs) > 1:
-            raise store.AmbiguousName(f"server {server.name} has several such NICs; name one: {', '.join(macs)}")
-        return card_task(transaction, "nic-remove", server, macs[0])
-
-    return await context.request(remove)
+    return subnet_details(
+        transaction.connection, store.get(transaction.connection, NetworkRecord, subnet.network_id), subnet
+    )

@@ -1,7 +1,7 @@
-"""Routers and floating addresses: what can be asked for.
+"""Routers: what can be asked for.
 
 A router is a VM, which tasks change, or runs on the libvirt hosts, which have acted on a change when it is answered.
-Neither it nor its addresses are called active until its agent or its host has confirmed that; `problem` says why not.
+It is not called active until its agent or its host has confirmed that; `problem` says why not.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler import references
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.networking import GuestFacts
@@ -29,13 +30,10 @@ from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
 from scheduler.networks import host_limits, ports, router_config
 from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout, read_router_layout
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord, PortRecord, RouterRecord
+from scheduler.records.networks import NetworkRecord, PortRecord, RouterRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState
 from scheduler.references import find_image
 from scheduler.requests.answers.networks import (
-    FloatingIpDetails,
-    ForwardingDetails,
     Gateway,
     RouterAddress,
     RouterDetails,
@@ -43,24 +41,20 @@ from scheduler.requests.answers.networks import (
 )
 from scheduler.requests.routers import (
     AddRouterSubnet,
-    AttachFloatingIp,
-    CreateFloatingIp,
     CreateRouter,
-    DeleteFloatingIp,
     DeleteRouter,
-    DetachFloatingIp,
-    ListFloatingIps,
     ListRouters,
     RemoveRouterSubnet,
     ShowRouter,
-    UpdateFloatingIp,
     UpdateRouter,
 )
-from scheduler.service.networks import card_task, pluggable_server, require_fit
+from scheduler.service.nics import card_task, pluggable_server, require_fit
 from scheduler.service.repeats import applied, part_of, placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details, with_silence
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
+
+__getattr__ = renamed_in(__name__)
 
 NOT_RUNNING: Final = "no host runs it"
 HOST_PROBLEM: Final = "a host cannot set it up; an administrator sees why"
@@ -86,7 +80,7 @@ def _problems_on_hosts(own: Sequence[Port], router_id: str, host: str, status: F
     return [*status.problems.get(router_id, ()), *(each for each in of_networks if each.startswith(f"host {host}:"))]
 
 
-def _router_reader(context: Context) -> Callable[[Connection, Layout], dict[str, RouterDetails]]:
+def router_reader(context: Context) -> Callable[[Connection, Layout], dict[str, RouterDetails]]:
     """A function that describes a layout's routers, by id. It runs in a thread, so the pools' state is taken here."""
     pools = context.pools
     guests, status = guests_of(pools), fabric_status(pools)
@@ -127,7 +121,7 @@ async def router_details(context: Context, router_id: str = "") -> dict[str, Rou
     """The routers of all projects, or only this one, by id."""
     if not router_id.isprintable():
         return {}
-    read = _router_reader(context)
+    read = router_reader(context)
     return await context.read(lambda c: read(c, read_router_layout(c, router_id) if router_id else read_layout(c)))
 
 
@@ -443,127 +437,3 @@ async def delete_router(request: DeleteRouter, context: Context) -> RouterWork:
     if work.record.on_hosts:
         await keeper.apply_for(context.tools, {work.record.id})
     return work
-
-
-# ---------------------------------------------------------------------------------------------------- floating addresses
-
-
-def _owner(connection: Connection, port: Port) -> tuple[str, str]:
-    """What to call the owner of a port, and its id if it is a server."""
-    if server := store.find(connection, ServerRecord, port.record.server_id):
-        return server.name, server.id
-    if balancer := store.find(connection, BalancerRecord, port.record.server_id):
-        return f"load balancer {balancer.name}", ""
-    return f"port {port.record.name or port.record.id}", ""
-
-
-@handles(ListFloatingIps)
-async def list_floating_ips(request: ListFloatingIps, context: Context) -> tuple[FloatingIpDetails, ...]:
-    read_routers = _router_reader(context)
-
-    def read(connection: Connection) -> tuple[FloatingIpDetails, ...]:
-        ports.lock(connection)
-        where = {"project": request.project, "id": request.id, "router_id": request.router_id}
-        if not (records := context.visible("floating-ip", store.filtered(connection, FloatingIpRecord, **where))):
-            return ()
-        if request.id or request.router_id:
-            layout = read_router_layout(connection, records[0].router_id, records)
-        else:
-            layout = read_layout(connection)
-        known, found = read_routers(connection, layout), []
-        by_id = {port.record.id: port for port in layout.all_ports()}
-        forwardings: dict[str, list[PortForwardingRecord]] = {}
-        for floating, record in sorted(layout.forwardings, key=lambda pair: (pair[1].external_min, pair[1].protocol)):
-            forwardings.setdefault(floating.id, []).append(record)
-        for each in records:
-            details = FloatingIpDetails(each, store.get(connection, NetworkRecord, each.network_id).name)
-            if router := known.get(each.router_id):
-                leads = ((record, by_id[record.port_id]) for record in forwardings.get(each.id, ()))
-                shown = tuple(
-                    ForwardingDetails(one, _owner(connection, port)[0], port.target_of(one)) for one, port in leads
-                )
-                details = replace(details, router=router.record.name, problem=router.problem, forwardings=shown)
-            if router and (port := by_id.get(each.port_id)):
-                server, server_id = _owner(connection, port)
-                details = replace(details, server=server, server_id=server_id, fixed_address=port.target_of(each))
-            found.append(details)
-        return tuple(found)
-
-    return await context.read(read)
-
-
-async def change_floating(
-    context: Context, name: str, project: str, change: Callable[[TransactionContext, FloatingIpRecord], object]
-) -> FloatingIpRecord:
-    """Change a floating address, and tell the routers that had it and have it."""
-
-    def work(transaction: TransactionContext) -> tuple[FloatingIpRecord, FloatingIpRecord]:
-        ports.lock(transaction.connection)
-        before = references.owned(transaction.connection, FloatingIpRecord, name.strip(), project)
-        change(transaction, before)
-        return before, store.find(transaction.connection, FloatingIpRecord, before.id) or before
-
-    before, after = await context.request(work)
-    await keeper.apply_for(context.tools, {before.router_id, after.router_id})
-    return after
-
-
-@handles(CreateFloatingIp)
-@repeatable(FloatingIpRecord, wait=applied(lambda _, floating: {floating.router_id}))
-async def create_floating_ip(request: CreateFloatingIp, context: Context) -> FloatingIpRecord:
-    def create(transaction: TransactionContext) -> FloatingIpRecord:
-        connection, address = transaction.connection, ports.WantedAddress(request.subnet_id, request.name)
-        context.check_addresses(connection, request.network, request.project, request.name)
-        floating = routers.create_floating(transaction, request.network, request.project, address, id_=request.id)
-        if request.port:
-            routers.attach_to_port(transaction, floating, request.port, request.fixed_address)
-        return annotate(connection, store.get(connection, FloatingIpRecord, floating.id), request.notes)
-
-    floating = await context.request(create)
-    await keeper.apply_for(context.tools, {floating.router_id})
-    return floating
-
-
-@handles(UpdateFloatingIp)
-async def update_floating_ip(request: UpdateFloatingIp, context: Context) -> FloatingIpRecord:
-    def update(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
-        annotate(transaction.connection, floating, request.notes)
-        if request.port == floating.port_id and not request.fixed_address:
-            return  # it stays with the address that it has, which may not be the port's first
-        if request.port:
-            routers.attach_to_port(transaction, floating, request.port, request.fixed_address)
-        elif request.port is not None and floating.port_id:
-            ports.detach_floating(transaction.connection, id=floating.id)
-
-    return await change_floating(context, request.name, request.project, update)
-
-
-@handles(AttachFloatingIp)
-async def attach_floating_ip(request: AttachFloatingIp, context: Context) -> FloatingIpRecord:
-    context.require("server", request.server, request.project)
-
-    def attach(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
-        server = references.owned(transaction.connection, ServerRecord, request.server, request.project)
-        routers.attach_floating(transaction, floating, server, request.fixed_address)
-
-    return await change_floating(context, request.name, request.project, attach)
-
-
-@handles(DetachFloatingIp)
-async def detach_floating_ip(request: DetachFloatingIp, context: Context) -> FloatingIpRecord:
-    def detach(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
-        ports.detach_floating(transaction.connection, id=floating.id)
-
-    return await change_floating(context, request.name, request.project, detach)
-
-
-@handles(DeleteFloatingIp)
-async def delete_floating_ip(request: DeleteFloatingIp, context: Context) -> FloatingIpRecord:
-    def delete(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
-        if floating.router_id and not request.detach:
-            raise InUse(f"floating address {floating.name} is attached; detach it first")
-        ports.detach_floating(transaction.connection, id=floating.id)
-        ports.release_addresses(transaction.connection, floating.id)
-        store.remove(transaction.connection, FloatingIpRecord, floating.id)
-
-    return await change_floating(context, request.name, request.project, delete)

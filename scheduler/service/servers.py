@@ -1,4 +1,4 @@
-"""Servers and server groups: what can be asked for.
+"""Servers: what can be asked for.
 
 What can be checked without a pool is checked at once, and the rest is a task whose number is in the answer. Where a server
 needs a place, the answer waits until it has one: that there is no room, or no quota, is the answer itself then.
@@ -12,6 +12,7 @@ from functools import partial
 
 from sqlalchemy import Connection
 
+from old_imports import renamed_in
 from scheduler import references
 from scheduler.drivers.hypervisor import VmFacts
 from scheduler.drivers.networking import GuestFacts
@@ -19,7 +20,6 @@ from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.first_boot.servers import running_instance_id
 from scheduler.lifecycle import (
     creation_operations,
-    group_operations,
     operations,
     server_operations,
     snapshot_operations,
@@ -49,17 +49,14 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
-from scheduler.requests.answers.servers import GroupDetails, PlacementReport, ServerDetails, ServerWork
+from scheduler.requests.answers.servers import PlacementReport, ServerDetails, ServerWork
 from scheduler.requests.servers import (
     AdoptServer,
-    CreateGroup,
     CreateServer,
-    DeleteGroup,
     DeleteServer,
     DeleteServerSnapshot,
     ExplainPlacement,
     FindConsole,
-    ListGroups,
     ListServers,
     LockServer,
     MigrateServer,
@@ -77,6 +74,8 @@ from scheduler.service.repeats import placed, repeatable, snapshot_of, task_id_o
 from scheduler.service.server_details import details_of_servers, machine_type_of, server_details, silence_of, stall_of
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
+
+__getattr__ = renamed_in(__name__)
 
 
 def _observed(
@@ -385,33 +384,3 @@ async def revert_server(request: RevertServer, context: Context) -> ServerWork:
     return await begin_work(
         context, lambda d: snapshot_operations.revert_server(d, request.name, request.project, request.snapshot)
     )
-
-
-# ---------------------------------------------------------------------------------------------------------------- groups
-
-
-@handles(CreateGroup)
-@repeatable(GroupRecord)
-async def create_group(request: CreateGroup, context: Context) -> GroupRecord:
-    return await context.request(
-        lambda d: group_operations.create_group(d, request.name, request.project, request.policy, id_=request.id)
-    )
-
-
-@handles(ListGroups)
-async def list_groups(request: ListGroups, context: Context) -> tuple[GroupDetails, ...]:
-    found = await context.tools.database.read_cached(_group_details, request.project, request.id)
-    return tuple(each for each in found if context.sees("group", each.record.name, each.record.project))
-
-
-def _group_details(connection: Connection, project: str, group_id: str) -> list[GroupDetails]:
-    def details(group: GroupRecord) -> GroupDetails:
-        members = store.all_of(connection, ServerRecord, group_id=group.id)
-        return GroupDetails(group, tuple(server_details(connection, server) for server in members))
-
-    return [details(group) for group in store.of_project(connection, GroupRecord, project, group_id)]
-
-
-@handles(DeleteGroup)
-async def delete_group(request: DeleteGroup, context: Context) -> GroupRecord:
-    return await context.controller.request(lambda d: group_operations.delete_group(d, request.name, request.project))

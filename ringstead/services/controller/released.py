@@ -27,7 +27,7 @@ from scheduler.placement.resources import Zone
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import FlavorRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
 from scheduler.requests.answers.pools import PoolDetails
-from scheduler.service.hosts import levelling_of
+from scheduler.service.evacuation import levelling_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import CloudService, Connect
 from scheduler.service.volumes import volume_details

@@ -1,0 +1,103 @@
+"""Adding a NIC to a server, and removing one."""
+
+from __future__ import annotations
+
+from ring.messages import short
+from scheduler.errors import RequestError
+from scheduler.first_boot.devices import tag_devices
+from scheduler.lifecycle.networking import hosts
+from scheduler.lifecycle.networking.status import guests_of, status_of
+from scheduler.lifecycle.operations import TransactionContext, idle_server
+from scheduler.lifecycle.task_data import CardData
+from scheduler.networks import ports
+from scheduler.networks.errors import Unenforceable
+from scheduler.networks.layout import read_own_layout
+from scheduler.records import store
+from scheduler.records.networks import (
+    PortRecord,
+    RouterRecord,
+)
+from scheduler.records.types import ServerRecord, ServerState
+from scheduler.requests.answers.networks import CardWork
+from scheduler.requests.networks import (
+    AddCard,
+    RemoveCard,
+)
+from scheduler.service.repeats import part_of, repeatable, task_id_of
+from scheduler.service.server_details import server_details
+from scheduler.service.service import Context, handles
+
+
+def card_task(transaction: TransactionContext, kind: str, server: ServerRecord, mac: str) -> CardWork:
+    """Submit `nic-add` or `nic-remove`."""
+    task = transaction.submit(kind, server.id, server.project, **CardData(mac=mac))
+    return CardWork(server_details(transaction.connection, server), task.id, mac)
+
+
+def pluggable_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
+    """A server whose cards can change now."""
+    return idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
+
+
+def require_fit(server: ServerRecord, unfit: dict[str, str]) -> None:
+    """Unenforceable if the server's host is among the unfit."""
+    if server.host_id in unfit:
+        raise Unenforceable(f"server {server.name} cannot join that network where it is: {unfit[server.host_id]}")
+
+
+def _plain_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
+    server = pluggable_server(transaction, name, project)
+    if store.find(transaction.connection, RouterRecord, server.id) is not None:
+        raise RequestError(f"{server.name} is a router: use `ringstead router add-subnet` and `remove-subnet`")
+    return server
+
+
+def _added_nic(transaction: TransactionContext, port: PortRecord) -> CardWork:
+    server = server_details(transaction.connection, store.get(transaction.connection, ServerRecord, port.server_id))
+    return CardWork(server, task_id_of(transaction, port.server_id, "nic-add", mac=port.mac), port.mac)
+
+
+@handles(AddCard)
+@repeatable(PortRecord, _added_nic, find=part_of(ServerRecord, "server_id"), unless="card.port")
+async def add_card(request: AddCard, context: Context) -> CardWork:
+    controller = context.controller
+    network = await controller.read(lambda c: ports.network_of(c, request.card, request.project))
+    unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
+
+    def add(transaction: TransactionContext) -> CardWork:
+        server = _plain_server(transaction, request.name, request.project)
+        require_fit(server, unfit)
+        context.check_addresses(transaction.connection, network.id, request.project, *request.card.addresses)
+        [port] = ports.add_cards(
+            transaction.connection, transaction.new_id, server, [request.card], request.security_groups, id_=request.id
+        )
+        tag_devices(transaction.connection, server, {port.mac: request.card.tag})
+        return card_task(transaction, "nic-add", server, port.mac)
+
+    return await context.request(add)
+
+
+@handles(RemoveCard)
+async def remove_card(request: RemoveCard, context: Context) -> CardWork:
+    guests = guests_of(context.pools)
+
+    def remove(transaction: TransactionContext) -> CardWork:
+        server = _plain_server(transaction, request.name, request.project)
+        cards = status_of(
+            read_own_layout(transaction.connection, server.id), server.id, guests.get(server.id), None
+        ).cards
+        macs = [
+            card.mac
+            for card in cards
+            if request.card == card.network
+            or request.card.lower() in {card.mac, card.port_id, *(a.partition("/")[0] for a in card.addresses)} - {""}
+        ]
+        if not macs:
+            raise store.NoSuchRecord(
+                f"server {server.name} has no NIC {short(request.card)!r}; name one by its MAC, address or port id"
+            )
+        if len(macs) > 1:
+            raise store.AmbiguousName(f"server {server.name} has several such NICs; name one: {', '.join(macs)}")
+        return card_task(transaction, "nic-remove", server, macs[0])
+
+    return await context.request(remove)
