@@ -1,6 +1,6 @@
 """A sample of each kind of resource, for the tests that try all requests and routes with another project's resources.
 
-Each module here has a `SAMPLE`. Those tests build servers, volumes and networks themselves, because these depend on each other.
+Each module here has a `SAMPLE`. Those tests build servers, volumes and networks themselves: these depend on each other.
 """
 
 from __future__ import annotations
