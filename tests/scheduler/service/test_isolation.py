@@ -302,6 +302,10 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site, monke
     assert tables(site) == before
     assert tried > 900
 
+    for kind in KINDS:  # a list may leave the project out, and its handler must then filter it
+        [request] = [each for each in REQUESTS if each.action == f"{kind}.list"]
+        assert record_of(site, "ann", kind).id not in repr(await site.service.ask(BOB, request())), request
+
     shows = [each for each in REQUESTS if each.action.endswith((".show", "-show"))]
     for request in (each for each in shows if not issubclass(each, InProject)):
         kind = request.action.partition(".")[0]
