@@ -61,7 +61,7 @@ task_command = combined(owner_option, wait_option, pass_session)
 
 
 def _show_request(noun: str) -> Callable[[str], Request[Any]]:
-    """The request `ShowNOUN` of `scheduler.requests.NOUNs`. A table of them would import all those modules."""
+    """The request `ShowNOUN`, from the module `NOUNs`. A table of them would import all those modules."""
     request: Callable[[str], Request[Any]] = getattr(
         import_module(f"scheduler.requests.{noun}s"), f"Show{noun.title()}"
     )
