@@ -63,6 +63,7 @@ from scheduler.records import store
 from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
 from scheduler.requests.volumes import RevertVolume
+from scheduler.service.volumes import submit_revert
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.lifecycle.world import World as Cloud
@@ -359,7 +360,7 @@ class Controllers(Clients):
 
     def _revert_volume(self, random: Random, desk: TransactionContext) -> None:
         snapshot = _any(random, desk, SnapshotRecord, lambda each: bool(each.volume_id))
-        self._reverts[RevertVolume("data", "demo", snapshot.id).submit(desk)[0].id] += 1
+        self._reverts[submit_revert(RevertVolume("data", "demo", snapshot.id), desk)[0].id] += 1
 
     def _create(self, random: Random, desk: TransactionContext) -> None:
         if random.random() < 0.4:
