@@ -11,18 +11,13 @@ from dataclasses import replace
 from ipaddress import ip_network
 from typing import TypeAlias
 
-from scheduler.drivers.network_plan import AddressPair, Bandwidth, Group, Port, Rule
+from scheduler.drivers.network_plan import AddressPair, Bandwidth, Port, Rule
 from scheduler.networks.rules import EVERYWHERE, protocol_number
 from scheduler.records.networks import Direction, NetworkRecord, PortRecord, Protection, RuleRecord
 from scheduler.records.qos import BandwidthLimitRecord
 
 Limits: TypeAlias = Mapping[tuple[str, Direction], Bandwidth]
 """By policy id and direction."""
-
-
-def plan_group(group_id: str, rules: Iterable[RuleRecord]) -> Group:
-    """The order of the rules does not change the value."""
-    return Group(group_id, tuple(plan_rule(rule) for rule in sorted(rules, key=lambda rule: rule.id)))
 
 
 def plan_rule(rule: RuleRecord) -> Rule:

@@ -45,7 +45,7 @@ class ListKeyPairs(Request["tuple[KeyPairRecord, ...]"], action="keypair.list"):
 
 
 class ShowKeyPair(InProject["KeyPairRecord"], action="keypair.show"):
-    """One."""
+    """One key pair."""
 
 
 class DeleteKeyPair(InProject["KeyPairRecord"], action="keypair.delete"):
