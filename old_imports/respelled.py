@@ -3,7 +3,7 @@
 Problem: most of their modules have not moved, so no old import path tells that a program wants the old spelling.
 
 Idea: a table of old and new words for each module. Once such a module is loaded, whatever has a new word as its name gets
-the old one as an alias. An old keyword needs a wrapper, which slows each call, so Ringstead's own programs get none.
+the old one as an alias. A public function with an old keyword gets a wrapper.
 
 Limit: Ringstead uses the new names, so overriding or patching an alias does not affect it. Members of protocols, which
 other programs implement, therefore keep their names.
@@ -11,7 +11,6 @@ other programs implement, therefore keep their names.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import wraps
 from types import FunctionType, ModuleType
@@ -60,11 +59,11 @@ def restore_spellings(module: ModuleType) -> None:
     classes = [each for each in vars(module).values() if isinstance(each, type) and each.__module__ == module.__name__]
     owners: list[object] = [module, *classes]
     words = RESPELLED[module.__name__]
-    if not _program_is_ours():
-        for owner in owners:
-            for name, value in list(vars(owner).items()):
-                if isinstance(value, FunctionType) and value.__module__ == module.__name__:
-                    setattr(owner, name, _with_old_keywords(value, words))
+    for owner in owners:
+        for name, value in list(vars(owner).items()):
+            is_public = name == "__init__" or not name.startswith("_")
+            if is_public and isinstance(value, FunctionType) and value.__module__ == module.__name__:
+                setattr(owner, name, _with_old_keywords(value, words))
     for old, new in words.items():
         for owner in owners:
             if old in vars(owner):
@@ -78,12 +77,6 @@ def restore_spellings(module: ModuleType) -> None:
 def renamed_attribute(name: str) -> property:
     """A property that reads and writes the attribute which has this name now."""
     return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
-
-
-def _program_is_ours() -> bool:
-    spec = getattr(sys.modules["__main__"], "__spec__", None)
-    program = spec.name.partition(".")[0] if spec else sys.argv[0].rpartition("/")[2]
-    return program in ("ringstead", "ringstead-ring", "scheduler", "bench")
 
 
 def _is_attribute(owner: object, name: str) -> bool:
@@ -105,6 +98,8 @@ def _with_old_keywords(function: FunctionType, words: dict[str, str]) -> Callabl
     import inspect  # takes 10 ms, and commands don't get here
 
     def call(*arguments: object, **keywords: object) -> Any:
+        if not keywords:
+            return function(*arguments)
         given = {new: keywords.pop(old) for old, new in renamed.items() if old in keywords}
         return function(*arguments, **keywords, **given)
 
