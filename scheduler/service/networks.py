@@ -146,11 +146,12 @@ async def _prepare(
 ) -> Callable[[TransactionContext], NetworkDetails]:
     """With `vlans`, the tag is chosen from them. Tag and VNI are chosen in the transaction that records them."""
     tools, project = context.tools, request.project
-    network_id = request.id or tools.new_id()
+    random_id = tools.new_id()  # a VNI that followed from a chosen id could be that of a deleted network
+    network_id = request.id or random_id
 
     def complete(others: list[NetworkRecord]) -> NewNetwork:
         if wanted.overlay:
-            return replace(wanted, vni=wanted.vni or overlays.free_vni(network_id, {each.vni for each in others}))
+            return replace(wanted, vni=wanted.vni or overlays.free_vni(random_id, {each.vni for each in others}))
         return wanted if vlans is None else replace(wanted, vlan=_free_tag(vlans, others))
 
     draft = subnets.new_network(network_id, network_id if request.any_name else request.name, project, complete([]))

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Final
 
 import trio
+from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.claims.check import check_project_quota
@@ -43,7 +44,7 @@ from scheduler.server_import import devices
 from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES, BadFile, Machine
 from scheduler.server_import.reading import HEAD_BYTES, describe
 from scheduler.service.defaults import with_defaults
-from scheduler.service.repeats import placed, repeatable, task_id_of
+from scheduler.service.repeats import own_record, placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import WAIT_S_MAX, await_claim
@@ -79,10 +80,19 @@ async def plan_import(request: PlanImport, context: Context) -> ImportPlan:
     return plan
 
 
+def _same_import(
+    connection: Connection, kind: type[ServerRecord], request: BeginImport, chosen: str
+) -> ServerRecord | None:
+    """The client goes on to fill the server's disks, so the server must be waiting for this very file."""
+    server = own_record(connection, kind, request, chosen)
+    return server if server and server.options.importing == request.wanted.key(request.machine) else None
+
+
 @handles(BeginImport)
 @repeatable(
     ServerRecord,
     lambda transaction, server: ImportBegun(server.id, task_id_of(transaction, server.id, "build"), ()),
+    find=_same_import,
     wait=placed,
 )
 async def begin_import(request: BeginImport, context: Context) -> ImportBegun:

@@ -24,10 +24,10 @@ VNI_FIRST: Final = 1 << 16
 """Lower ones are left to VXLAN devices that operators make by hand."""
 
 
-def free_vni(network_id: str, taken: Collection[int]) -> int:
+def free_vni(random_id: str, taken: Collection[int]) -> int:
     """As random as the id. A host that was away then does not take a new network for a deleted one."""
     count = VNI_MAX + 1 - VNI_FIRST
-    start = int.from_bytes(hashlib.sha256(network_id.encode()).digest()[:8], "big")
+    start = int.from_bytes(hashlib.sha256(random_id.encode()).digest()[:8], "big")
     return next(vni for step in range(count) if (vni := VNI_FIRST + (start + step) % count) not in taken)
 
 

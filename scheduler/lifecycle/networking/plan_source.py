@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from sqlalchemy import Connection
@@ -21,6 +21,7 @@ from scheduler.networks.plan.groups import group_part
 from scheduler.networks.plan.records import PlanRecords, Site, read_records
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.records import store
+from scheduler.records.balancers import CertificateRecord
 from scheduler.records.networks import RuleRecord
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.records.types import HostRecord
@@ -38,6 +39,10 @@ def _disabled_hosts(connection: Connection) -> frozenset[str]:
     return frozenset(each.id for each in store.all_of(connection, HostRecord) if each.maintenance or not each.enabled)
 
 
+def _certificate_records(connection: Connection, ids: frozenset[str]) -> list[CertificateRecord]:
+    return store.find_all(connection, CertificateRecord, ids)
+
+
 @dataclass
 class RecordedPlan:
     """A `PlanSource`. `settings` is the plan's cluster without its hosts."""
@@ -47,6 +52,8 @@ class RecordedPlan:
     settings: Cluster
     secrets: PoolSecrets | None = None
     _last: tuple[PlanRecords, Site, BuiltPlan] | None = None
+    _decrypted: dict[CertificateRecord, str] = field(default_factory=dict, repr=False)
+    """By record, because a new certificate may have the id of a deleted one."""
 
     async def whole(self, hosts: Sequence[Peer]) -> BuiltPlan:
         """Built anew only if something has changed. Before the pool's bridges are known, it would lack their networks."""
@@ -66,15 +73,16 @@ class RecordedPlan:
         return built
 
     async def _certificates(self, records: PlanRecords) -> dict[str, str]:
-        """A certificate never changes, so each is decrypted once. One that can't be is left out."""
-        known, secrets = self._last[1].certificates if self._last else {}, self.secrets
+        """Each is decrypted once. One that can't be is left out."""
         used = {key for each in records.balancers.values() for one in each.listeners for key, _ in one.certificates}
-        found = {key: known[key] for key in used & known.keys()}
-        if secrets is not None:
-            for key in used - known.keys():
+        found = {}
+        if used and self.secrets is not None:
+            for each in await self.database.read_cached(_certificate_records, frozenset(used)):
+                decrypt = partial(self.secrets.open_certificate, certificate_id=each.id)
                 with suppress(SecretUnreadable):
-                    found[key] = await self.database.transact(partial(secrets.open_certificate, certificate_id=key))
-        return found
+                    found[each] = self._decrypted.get(each) or await self.database.transact(decrypt)
+        self._decrypted = found
+        return {each.id: pem for each, pem in found.items()}
 
     async def group(self, group_id: str) -> Group:
         """With one query."""

@@ -17,24 +17,27 @@ import trio
 from sqlalchemy import select
 
 from scheduler import references
+from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.keys import generate
 from scheduler.lifecycle import hardware_choice, import_operations
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.import_operations import NewImport
+from scheduler.lifecycle.networking.plan_source import RecordedPlan
 from scheduler.lifecycle.networking.port_forwarding import Forwarding
 from scheduler.lifecycle.networking.subnet_pools import PoolSettings
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import NewServer
 from scheduler.networks.addresses import mac_of_port
-from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip
+from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMember, NewPool, Vip
 from scheduler.networks.ports import NewCard
 from scheduler.networks.rules import NewRule
 from scheduler.records import store
 from scheduler.records.networks import Direction, SecurityGroupRecord
 from scheduler.records.quota_table import COUNTED
-from scheduler.records.types import GroupRecord, HostRecord
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.types import GroupRecord, HostRecord, ServerRecord
 from scheduler.requests.qos_policies import Limit
 from scheduler.server_import.machine import Disk, Machine
 from scheduler.service import routers
@@ -212,6 +215,9 @@ async def test_requests_for_pools_repeat(tmp_path, monkeypatch):
         monkeypatch.setattr(hardware_choice, "why_unfit", lambda *_, **__: "")
         for request in on_pools():
             await check_repeats(site, request, site.settle)
+        other_file = replace(request, machine=replace(request.machine, fingerprint="other"))
+        for server in site.records(ServerRecord):
+            assert await refusal(site, with_id(other_file, server.id)) == in_use(server.id), "it is not this import"
         old = R.CreateSchedule("old", "demo", ScheduleSettings(volumes=("data",)), id=str(uuid.uuid4()))
         await site.ask(old)
         await site.settle()
@@ -231,6 +237,30 @@ async def test_a_chosen_id_captures_nothing(cloud):
     rule = (await cloud.ask(R.AddRule("default", "ann", NewRule()))).record.id
     await cloud.ask(R.AddRule("mine", "bob", NewRule(), id=rule[:8] + name[8:]))
     await cloud.ask(R.RemoveRule("default", "ann", rule[:8]))
+
+
+async def test_a_reused_id_inherits_no_vni(cloud):
+    """A host that was cut off may still have the deleted network's guests on it."""
+    chosen = str(uuid.uuid4())
+    old = await cloud.ask(R.CreateProjectNetwork("lan", "ann", id=chosen))
+    await cloud.ask(R.DeleteNetwork("lan", "ann"))
+    await cloud.idle()
+    assert (await cloud.ask(R.CreateProjectNetwork("lan", "ann", id=chosen))).record.vni != old.record.vni
+
+
+async def test_a_reused_id_inherits_no_private_key(cloud):
+    """A second controller may build no plan between a certificate's deletion and the next use of its id."""
+    chosen, tools, served = str(uuid.uuid4()), cloud.controller.tools, set()
+    source = RecordedPlan(tools.database, tools.pools.links["hosts"], Cluster(), PoolSecrets(bytes(32)))
+    listener = NewListener(443, settings=ListenerSettings(certificate="www"))
+    for project in ("ann", "bob"):
+        await cloud.ask(R.CreateProjectNetwork("lan", project, NewSubnet("10.0.0.0/24")))
+        await cloud.ask(R.CreateCertificate("www", project, certificate_pem(), id=chosen))
+        made = await cloud.ask(R.CreateBalancer("front", project, Vip("lan"), (listener,)))
+        served.update((await source.whole(())).plan.balancers[made.id].listeners[0].certificates)
+        await cloud.ask(R.DeleteBalancer("front", project))
+        await cloud.ask(R.DeleteCertificate("www", project))
+    assert len(served) == 2
 
 
 def test_one_of_concurrent_transactions_gets_an_id(engine):
