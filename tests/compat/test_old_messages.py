@@ -25,7 +25,9 @@ RECORDED = json.loads((Path(__file__).parent / "2" / "messages.json").read_text(
 MESSAGES = sorted((each["message"] for each in RECORDED), key=lambda each: each["do"].endswith(("delete", "disown")))
 """Deletions come last, so that the other messages find what they name."""
 FIRST_ANSWER = {"keypairs": [{"name": "mine", "id": "k1"}], "pools": [{"name": "p1", "id": "p1"}]} | {
-    noun: [] for noun in ("servers", "srs", "used")
+    "servers": [],
+    "srs": [],
+    "used": {"routers": 0, "floating_ips": 0},
 }
 """Serves the questions that some commands ask before their main request."""
 
