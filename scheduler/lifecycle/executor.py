@@ -101,16 +101,18 @@ class Executor:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Perform tasks until cancelled."""
+
+        async def start_tasks() -> None:
+            self._wake = trio.Event()
+            while self._working < self._settings.tasks_max and (task := await self._take()) is not None:
+                self._working += 1
+                nursery.start_soon(self._work, task)
+
+        jobs = self._tools.jobs
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_writing_end_marks)
+            nursery.start_soon(jobs.repeat, "task-marks", lambda: write_end_marks(self._tools), END_MARKS_S)
             task_status.started()
-            while True:
-                self._wake = trio.Event()
-                while self._working < self._settings.tasks_max and (task := await self._take()) is not None:
-                    self._working += 1
-                    nursery.start_soon(self._work, task)
-                with trio.move_on_after(self._settings.poll_s):
-                    await self._wake.wait()
+            await jobs.repeat("tasks", start_tasks, self._settings.poll_s, wake=lambda: self._wake.wait())
 
     async def run_until_idle(self) -> None:
         """Work until there is nothing that can be done now; for tests."""
@@ -119,27 +121,12 @@ class Executor:
             self._working += 1
             await self._work(task)
 
-    async def _keep_writing_end_marks(self) -> None:
-        while True:
-            try:
-                await write_end_marks(self._tools)
-            except DBAPIError as error:
-                log.warning("the database cannot be used now", reason=str(error.orig))
-            except Exception:  # an unexpected error from one pool must not stop all tasks
-                log.exception("writing end marks failed unforeseen")
-            await trio.sleep(END_MARKS_S)
-
     async def _take(self) -> TaskRecord | None:
         def take(connection: Connection) -> TaskRecord | None:
             now_s, lease_now_s = self._tools.now_s(), self._lease_now(connection)
             return tasks.take(connection, self._owner, now_s, self._settings.lease_s, lease_now_s=lease_now_s)
 
-        try:
-            return await self._tools.database.transact(take)
-        except DBAPIError as error:
-            log.warning("the database cannot be used now", reason=str(error.orig))
-            await trio.sleep(self._settings.poll_s)
-            return None
+        return await self._tools.database.transact(take)
 
     async def _work(self, task: TaskRecord) -> None:
         """Perform stages until the task is closed, must wait, or is taken over."""
