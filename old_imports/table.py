@@ -399,9 +399,10 @@ RENAMED = {
         **_now_in("ringstead.commands.cloud.printing", "say short show_list show_pairs state_text table"),
         **_now_in("ringstead.commands.sizes", "LIMIT SIZE BinarySize"),
     },
-    "ringstead.commands.cloud.servers": _now_in(
-        "ringstead.commands.cloud.server_groups", "group group_create group_delete group_list"
-    ),
+    "ringstead.commands.cloud.servers": {
+        "console": "ringstead.commands.cloud.console.console",
+        **_now_in("ringstead.commands.cloud.server_groups", "group group_create group_delete group_list"),
+    },
     "ringstead.commands.cloud.volumes": {
         **_now_in("ringstead.commands.cloud.flavors", "flavor flavor_create flavor_delete flavor_list"),
         **_now_in("ringstead.commands.cloud.images", "image image_create image_delete image_list image_show"),
