@@ -75,7 +75,7 @@ class RecordedPlan:
     async def _certificates(self, records: PlanRecords) -> dict[str, str]:
         """Each is decrypted once. One that can't be is left out."""
         used = {key for each in records.balancers.values() for one in each.listeners for key, _ in one.certificates}
-        found = {}
+        found: dict[CertificateRecord, str] = {}
         if used and self.secrets is not None:
             for each in await self.database.read_cached(_certificate_records, frozenset(used)):
                 decrypt = partial(self.secrets.open_certificate, certificate_id=each.id)
