@@ -19,7 +19,7 @@ from scheduler.records.quota_table import CLAIMED, QUOTAS
 from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota, ShowQuota
 
 
-def _options(command: Callable[..., None]) -> Callable[..., None]:
+def _options(command: Callable[..., object]) -> Callable[..., object]:
     for each in reversed(QUOTAS):
         command = click.option(
             "--" + each.words.lower().replace(" ", "-"),
