@@ -80,7 +80,7 @@ class RecordedPlan:
             for each in await self.database.read_cached(_certificate_records, frozenset(used)):
                 decrypt = partial(self.secrets.open_certificate, certificate_id=each.id)
                 with suppress(SecretUnreadable):
-                    found[each] = self._decrypted.get(each) or await self.database.transact(decrypt)
+                    found[each] = self._decrypted.get(each, "") or await self.database.transact(decrypt)
         self._decrypted = found
         return {each.id: pem for each, pem in found.items()}
 
