@@ -500,7 +500,11 @@ RENAMED = {
         "PORTS_MAX": "old_imports.members.constants.PORTS_MAX",
         "PROTOCOLS": "old_imports.members.constants.PROTOCOLS",
     },
+    "scheduler.lifecycle.networking.hosts": {"networks_wanted": "scheduler.lifecycle.server_networks.networks_wanted"},
     "scheduler.lifecycle.operations": {
+        "BlockDevice": "scheduler.lifecycle.new_server.BlockDevice",
+        "DefaultNetwork": "scheduler.lifecycle.new_server.DefaultNetwork",
+        "NewServer": "scheduler.lifecycle.new_server.NewServer",
         "Found": "scheduler.lifecycle.takeover_operations.Found",
         "POWER_STATES": "scheduler.lifecycle.server_operations.POWER_STATES",
         "START_ORDER_MAX": "scheduler.lifecycle.server_operations.START_ORDER_MAX",

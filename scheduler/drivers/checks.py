@@ -92,3 +92,13 @@ def check_verbs(hypervisor: Hypervisor) -> CheckVerbs:
     if verbs is None:
         raise Refused(f"pool {hypervisor.name}: its driver does not support checks")
     return cast("CheckVerbs", verbs)
+
+
+@dataclass(frozen=True, slots=True)
+class Disowned:
+    """A scratch VM and its volume while they carry no marks. Only their uuids prove whose they are."""
+
+    server_id: str
+    vm: str
+    disk_id: str
+    disk: str

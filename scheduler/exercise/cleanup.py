@@ -14,9 +14,10 @@ from dataclasses import dataclass
 from functools import partial
 
 from scheduler.drivers.capabilities import mark_verbs
+from scheduler.drivers.checks import Disowned
 from scheduler.drivers.hypervisor import Adoption, Hypervisor, HypervisorError, PoolInventory, Unreachable
 from scheduler.drivers.networking import networking_of
-from scheduler.exercise.scratch import PREFIX, SERVERS, Disowned, scratch_id
+from scheduler.exercise.scratch import PREFIX, SERVERS, scratch_id
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from scheduler.drivers.checks import check_verbs
+from scheduler.drivers.checks import Disowned, check_verbs
 from scheduler.drivers.hypervisor import (
     DiskSpec,
     Hardware,
@@ -105,16 +105,6 @@ class Guest:
     def disk_bytes_max(self) -> int:
         """What it needs of an SR: on thick storage the root disk, its base and its snapshot each take the full size."""
         return 3 * self.disk_bytes + SMALL_DISKS_BYTES_MAX
-
-
-@dataclass(frozen=True, slots=True)
-class Disowned:
-    """A scratch VM and its volume while they carry no marks. Only their uuids prove whose they are."""
-
-    server_id: str
-    vm: str
-    disk_id: str
-    disk: str
 
 
 def scratch_id(run: str, what: str) -> str:

@@ -10,9 +10,9 @@ import trio
 from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.capabilities import backup_verbs, console_verbs, disown_verbs, serial_verbs
 from scheduler.drivers.changes import change_verbs
-from scheduler.drivers.checks import check_verbs
+from scheduler.drivers.checks import Disowned, check_verbs
 from scheduler.drivers.hypervisor import Adoption, Hardware, Migration, PowerAction, PowerState, ServerSpec
-from scheduler.exercise.scratch import Content, Disowned, Mismatch, Problem, Scratch, Skip, expect
+from scheduler.exercise.scratch import Content, Mismatch, Problem, Scratch, Skip, expect
 from scheduler.records.types import Firmware
 
 CONSOLE_S_MAX: Final = 30.0

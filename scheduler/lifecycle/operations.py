@@ -26,9 +26,6 @@ from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
 from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle import holds, tasks
-from scheduler.lifecycle.new_server import BlockDevice as BlockDevice
-from scheduler.lifecycle.new_server import DefaultNetwork as DefaultNetwork
-from scheduler.lifecycle.new_server import NewServer as NewServer
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.task_data import Uses

@@ -13,9 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from scheduler.drivers.checks import Finding
+from scheduler.drivers.checks import Disowned, Finding
 from scheduler.drivers.hypervisor import PowerAction, PowerState
-from scheduler.exercise.scratch import Disowned
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields, converter
 from scheduler.records.types import Firmware, ServerOptions, TaskData, TaskRecord

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from scheduler.lifecycle.clones.request import NewClone
     from scheduler.lifecycle.labels import Labels
     from scheduler.lifecycle.migrations import ServerMigration
-    from scheduler.lifecycle.operations import NewServer
+    from scheduler.lifecycle.new_server import NewServer
     from scheduler.lifecycle.server_notes import ServerNotes
     from scheduler.lifecycle.summaries import ServerSummary
     from scheduler.placement.request import Policy

@@ -17,7 +17,7 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.guest import hostname_for
-from scheduler.lifecycle.operations import DefaultNetwork, NewServer
+from scheduler.lifecycle.new_server import DefaultNetwork, NewServer
 from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord

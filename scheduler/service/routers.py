@@ -26,7 +26,8 @@ from scheduler.lifecycle.networking import host_routers, hosts, keeper, router_k
 from scheduler.lifecycle.networking.fabric import fabric_status, host_count
 from scheduler.lifecycle.networking.notes import annotate, changed
 from scheduler.lifecycle.networking.status import guests_of
-from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
+from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.networks import host_limits, ports, router_config
 from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout, read_router_layout
 from scheduler.records import store

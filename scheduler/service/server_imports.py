@@ -29,8 +29,10 @@ from scheduler.lifecycle.hardware_choice import check_upgraded, hosts_without_ha
 from scheduler.lifecycle.import_operations import NO_NETWORK, target_of
 from scheduler.lifecycle.import_operations import NewImport as NewImport
 from scheduler.lifecycle.networking import hosts as network_hosts
-from scheduler.lifecycle.operations import NewServer, TransactionContext, WrongStateForThis
+from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.requests import request_of
+from scheduler.lifecycle.server_networks import networks_wanted
 from scheduler.lifecycle.task_data import BuildData
 from scheduler.networks import ports
 from scheduler.networks.addresses import parse_mac
@@ -197,7 +199,7 @@ def _record(
     for nic in (each for each in machine.nics if target_of(wanted, each.network) != NO_NETWORK):
         alone = NewServer(server.name, server.project, "", network=target_of(wanted, nic.network))
         alone = with_defaults(connection, alone, operator=context.is_operator)
-        networks = network_hosts.networks_wanted(connection, pools, alone)
+        networks = networks_wanted(connection, pools, alone)
         mac = parse_mac(nic.mac) if wanted.keep_macs and nic.mac else ""
         if mac and any(each.project != server.project for each in networks):
             context.require_operator("keep a MAC address on another project's network")

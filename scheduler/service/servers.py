@@ -31,9 +31,11 @@ from scheduler.lifecycle.hardware_choice import check_upgraded, hosts_without_ha
 from scheduler.lifecycle.labels import check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
-from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
+from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.operations import TransactionContext, known_zone
 from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import request_of
+from scheduler.lifecycle.server_networks import networks_wanted, wanted_obstacle
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.layout import Layout, read_layout, read_own_layout
 from scheduler.placement import reasons
@@ -145,7 +147,7 @@ async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str]
     """
     pools = context.pools
     networks, obstacle = await context.tools.database.look_up(
-        lambda c: (network_hosts.networks_wanted(c, pools, wanted), network_hosts.wanted_obstacle(c, wanted))
+        lambda c: (networks_wanted(c, pools, wanted), wanted_obstacle(c, wanted))
     )
     unfit = network_hosts.without_xcp(pools, obstacle) | await network_hosts.unfit_hosts(pools, networks)
     options = ServerOptions(hardware=wanted.hardware, drivers_iso=wanted.drivers_iso)

@@ -18,8 +18,8 @@ from scheduler.database import Database
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.executor import ExecutorSettings
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.observed.repair import compare
-from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.settings import PlacementSettings

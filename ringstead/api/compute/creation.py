@@ -28,7 +28,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
+from scheduler.lifecycle.new_server import BlockDevice, DefaultNetwork, NewServer
 from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.networks.ports import DEFAULT_GROUP, NewCard
 from scheduler.requests.hosts import ListZones

@@ -21,7 +21,7 @@ from ringstead.api.ec2.volumes import PLAIN_TYPE, wanted_snapshot, wanted_type
 from scheduler.drivers.replication import RING
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
+from scheduler.lifecycle.new_server import BlockDevice, DefaultNetwork, NewServer
 from scheduler.networks.ports import NewCard
 
 _ROOT_DEVICES: Final = (ROOT_DEVICE, "/dev/vda", "/dev/sda", "/dev/sda1")

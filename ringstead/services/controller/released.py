@@ -20,7 +20,8 @@ from ringstead.services.controller.old_messages.reading import Message, Reader, 
 from ringstead.services.controller.old_messages.storage import storage_readers
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.controller import Controller
-from scheduler.lifecycle.operations import NewServer, check_id, known_zone
+from scheduler.lifecycle.new_server import NewServer
+from scheduler.lifecycle.operations import check_id, known_zone
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.resources import Zone

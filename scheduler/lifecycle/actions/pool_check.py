@@ -17,12 +17,12 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from scheduler.drivers.checks import Finding, Status, check_verbs
+from scheduler.drivers.checks import Disowned, Finding, Status, check_verbs
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, TryAgain, Unreachable
 from scheduler.errors import Conflict, SchedulerError
 from scheduler.exercise.cleanup import Removal, remove_scratch
 from scheduler.exercise.places import Place, first_places, second_places
-from scheduler.exercise.scratch import MIB, Disowned, Guest, Problem, Scratch, scratch_id
+from scheduler.exercise.scratch import MIB, Guest, Problem, Scratch, scratch_id
 from scheduler.exercise.server_steps import VCPU_COUNT_MAX
 from scheduler.exercise.steps import AREA, STEPS, failed, first_cause, run_steps
 from scheduler.lifecycle import from_image

@@ -6,25 +6,21 @@ Creating, moving, draining and adding a card all ask here, so a server never rea
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import NetworkFacts, Refused
 from scheduler.drivers.networking import Networking, networking_of
 from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.fabric import bridges_of
-from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.pools import PoolLink, Pools
 from scheduler.lifecycle.requests import parse_zone
-from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.plan.networks import ETHERNET_MTU, uplink_of
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SecurityGroupRecord, SubnetRecord
+from scheduler.records.networks import NetworkRecord, Protection
 
 
 def networking(link: PoolLink) -> Networking:
@@ -159,36 +155,8 @@ def check_unmanaged(connection: Connection, pools: Pools, name: str, project: st
         )
 
 
-def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> list[NetworkRecord]:
-    """The managed networks of a new server. RequestError, as `check_unmanaged`."""
-    cards = ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards)
-    if wanted.network and not cards:
-        check_unmanaged(connection, pools, wanted.network, wanted.project)
-    return [ports.network_of(connection, card, wanted.project) for card in cards]
-
-
 def without_xcp(pools: Pools, obstacle: str) -> dict[str, str]:
     """The hosts of all XCP-ng pools with this reason, if there is one: uuid -> reason."""
     links = [link for link in pools.links.values() if obstacle and not is_own_nodes(link.record.url)]
     hosts = (host for link in links if link.inventory for host in link.inventory.hosts)
     return {host.uuid: f"host {host.name} cannot protect this server: {obstacle}" for host in hosts}
-
-
-def wanted_obstacle(connection: Connection, wanted: NewServer) -> str:
-    """In a cluster with both kinds of pool: why XCP-ng could not run a new server; empty if it could."""
-    if not xcp_limits.pool_kinds(connection).is_mixed:
-        return ""
-    return next(filter(None, (_card_obstacle(connection, wanted, card) for card in wanted.cards)), "")
-
-
-def _card_obstacle(connection: Connection, wanted: NewServer, card: ports.NewCard) -> str:
-    if card.port:
-        return xcp_limits.port_obstacle(connection, references.owned(connection, PortRecord, card.port, wanted.project))
-    network, group_ids = ports.network_of(connection, card, wanted.project), set()
-    if network.protection is Protection.SECURITY_GROUPS:
-        for name in wanted.security_groups or (ports.default_groups(network) if card.default_group else ()):
-            with suppress(store.NoSuchRecord):  # the default group is made with the server
-                group_ids.add(references.owned(connection, SecurityGroupRecord, name, wanted.project).id)
-    subnets = [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
-    draft = PortRecord("", wanted.project, network.id, "", 0, "")
-    return xcp_limits.settings_obstacle(draft, network, subnets) or xcp_limits.groups_obstacle(connection, group_ids)

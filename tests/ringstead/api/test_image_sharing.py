@@ -13,7 +13,7 @@ import pytest
 from proxy.identity.projects import Projects
 from proxy.identity.registry import Project
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.records import store
 from scheduler.records.deleted_images import DeletedImageRecord
 from scheduler.records.tables import IMAGES as IMAGES_TABLE

@@ -17,7 +17,7 @@ from sqlalchemy import update
 from scheduler.images import qemu
 from scheduler.lifecycle import holds
 from scheduler.lifecycle.machine import Event
-from scheduler.lifecycle.operations import BlockDevice
+from scheduler.lifecycle.new_server import BlockDevice
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tasks import forget_closed
 from scheduler.lifecycle.tools import Job, Outcome

@@ -6,7 +6,7 @@ import pytest
 
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import BlockDevice, NewServer
+from scheduler.lifecycle.new_server import BlockDevice, NewServer
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests import backups, images, server_changes, servers, volumes

@@ -24,8 +24,9 @@ from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.creation_operations import create_server
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.observed.refresh import Refresher
-from scheduler.lifecycle.operations import NewServer, TransactionContext
+from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink, Pools
 from scheduler.lifecycle.tools import Tools
 from scheduler.lifecycle.volume_operations import create_flavor, register_image

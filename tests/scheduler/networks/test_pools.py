@@ -14,7 +14,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.networks import router_agent, router_config
 from scheduler.networks.ports import NewCard
 from scheduler.records.networks import Direction, Protection

@@ -12,7 +12,7 @@ from scheduler.drivers.table import LIBVIRT
 from scheduler.lifecycle.actions import server_build as building
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.port_security import WantedPair
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.networks.ports import NewCard
 from scheduler.networks.rules import NewRule
 from scheduler.records import store

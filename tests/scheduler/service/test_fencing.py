@@ -17,7 +17,7 @@ from scheduler.drivers.fencing import Signs
 from scheduler.drivers.hypervisor import PowerAction, PowerState, Refused, VmFacts
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.controller import Controller
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.metadata import METADATA
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind

@@ -21,7 +21,7 @@ from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnet_pools import PoolSettings
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.lifecycle.operations import DefaultNetwork, NewServer
+from scheduler.lifecycle.new_server import DefaultNetwork, NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.metadata import METADATA
 from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip

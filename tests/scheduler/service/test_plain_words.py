@@ -8,7 +8,7 @@ import pytest
 
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.task_names import task_text
 from scheduler.records import store
 from scheduler.records.types import TaskRecord

@@ -28,7 +28,7 @@ from scheduler.lifecycle.networking.plan_source import RecordedPlan
 from scheduler.lifecycle.networking.port_forwarding import Forwarding
 from scheduler.lifecycle.networking.subnet_pools import PoolSettings
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.networks.addresses import mac_of_port
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMember, NewPool, Vip
 from scheduler.networks.ports import NewCard

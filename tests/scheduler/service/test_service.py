@@ -19,7 +19,7 @@ import scheduler.requests
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.import_operations import NewImport
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.metadata import METADATA
 from scheduler.placement.claim import Quota
 from scheduler.records.types import ServerRecord

@@ -28,8 +28,8 @@ from scheduler.lifecycle import (
     snapshot_operations,
     volume_operations,
 )
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.observed import repair
-from scheduler.lifecycle.operations import NewServer
 from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.xen.pool import ownership
 from scheduler.xensim.model.database import Row

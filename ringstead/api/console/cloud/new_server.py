@@ -15,7 +15,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.networks.ports import NewCard
 from scheduler.records.types import LEAVE_ZONE, Firmware
 from scheduler.requests.guests import ListKeyPairs

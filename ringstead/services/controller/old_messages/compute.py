@@ -11,7 +11,7 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
 from scheduler.requests import guests, hosts, images, pools, projects, server_changes, servers, tasks, volumes

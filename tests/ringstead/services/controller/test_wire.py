@@ -15,7 +15,7 @@ import pytest
 
 from ringstead.services.controller import wire
 from scheduler.errors import ServiceError
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.requests.base import Request
 from scheduler.requests.servers import CreateServer
 

@@ -21,7 +21,7 @@ from scheduler.libvirt.wire import Access, Agent
 from scheduler.lifecycle import controller, executor, periodic
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.failover import keeper
-from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.pool_notes import DatabaseNotes
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.tools import Tools
