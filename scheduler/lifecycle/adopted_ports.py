@@ -23,7 +23,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.hosts import is_switched
 from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.task_data import AdoptVmData
+from scheduler.lifecycle.task_data.servers import AdoptVmData
 from scheduler.networks import ports
 from scheduler.networks.layout import read_ports
 from scheduler.records import store

@@ -14,7 +14,7 @@ from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.first_boot.drive import DRIVE_BYTES
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, InUse, TransactionContext, check_name, idle_server
-from scheduler.lifecycle.task_data import AdoptVmData
+from scheduler.lifecycle.task_data.servers import AdoptVmData
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.layout import read_layout
 from scheduler.networks.ports import find_group

@@ -34,7 +34,8 @@ from scheduler.lifecycle.operations import (
 )
 from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.lifecycle.server_operations import power, submit_unshelve
-from scheduler.lifecycle.task_data import ImageData, PowerData, RebuildData, ResizeData, ServerSize, StartData
+from scheduler.lifecycle.task_data.common import StartData
+from scheduler.lifecycle.task_data.servers import ImageData, PowerData, RebuildData, ResizeData, ServerSize
 from scheduler.networks import router_config
 from scheduler.records import store
 from scheduler.records.networks import RouterRecord

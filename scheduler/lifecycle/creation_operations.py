@@ -27,7 +27,7 @@ from scheduler.lifecycle.operations import (
     check_zone,
     ready_image,
 )
-from scheduler.lifecycle.task_data import BuildData
+from scheduler.lifecycle.task_data.servers import BuildData
 from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX

@@ -31,7 +31,7 @@ from scheduler.lifecycle.actions.drain import requests_on
 from scheduler.lifecycle.failover.rejoining import note_failure
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.silence import Look, Silence, after_look
-from scheduler.lifecycle.task_data import HostsData
+from scheduler.lifecycle.task_data.hosts import HostsData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord

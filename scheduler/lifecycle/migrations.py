@@ -15,7 +15,7 @@ from sqlalchemy import Connection, select
 
 from scheduler.drivers.hypervisor import PowerState
 from scheduler.lifecycle.operations import WrongStateForThis
-from scheduler.lifecycle.task_data import MoveData, ResizeData
+from scheduler.lifecycle.task_data.servers import MoveData, ResizeData
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, TASKS
 from scheduler.records.types import HostRecord, TaskRecord, TaskState

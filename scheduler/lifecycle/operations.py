@@ -28,7 +28,7 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
-from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.task_data.common import Uses
 from scheduler.lifecycle.task_names import stage_text, task_text
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import LOCAL, SHARED

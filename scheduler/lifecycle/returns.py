@@ -19,7 +19,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import return_requests
 from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.fencing import CLOUD_PROJECT
-from scheduler.lifecycle.task_data import HostsData
+from scheduler.lifecycle.task_data.hosts import HostsData
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.resources import zone_name
 from scheduler.records import store

@@ -19,7 +19,7 @@ from scheduler.lifecycle.operations import (
     check_zone,
     idle_server,
 )
-from scheduler.lifecycle.task_data import (
+from scheduler.lifecycle.task_data.servers import (
     UNSHELVE,
     DeleteData,
     MoveData,

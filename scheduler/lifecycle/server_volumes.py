@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from sqlalchemy import Connection
 
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.task_data import VolumeDeleteData
+from scheduler.lifecycle.task_data.storage import VolumeDeleteData
 from scheduler.records import store
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 

@@ -16,7 +16,8 @@ from scheduler.lifecycle.operations import (
     check_own_root,
     idle_server,
 )
-from scheduler.lifecycle.task_data import CaptureData, NewSnapshotData, RevertData, SnapshotData
+from scheduler.lifecycle.task_data.servers import CaptureData
+from scheduler.lifecycle.task_data.storage import NewSnapshotData, RevertData, SnapshotData
 from scheduler.records import store
 from scheduler.records.types import (
     ImageRecord,

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from scheduler import references
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.operations import TransactionContext, check_name
-from scheduler.lifecycle.task_data import AdoptData, VolumeAdoptData
+from scheduler.lifecycle.task_data.servers import AdoptData
+from scheduler.lifecycle.task_data.storage import VolumeAdoptData
 from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records import store
 from scheduler.records.types import (

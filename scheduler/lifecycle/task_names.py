@@ -14,7 +14,7 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from scheduler.lifecycle.task_data import UNSHELVE, ResizeData
+from scheduler.lifecycle.task_data.servers import UNSHELVE, ResizeData
 from scheduler.lifecycle.task_kinds import all_kinds, kind_of
 from scheduler.public_names import zone_label
 from scheduler.records import store

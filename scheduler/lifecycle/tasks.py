@@ -23,7 +23,8 @@ from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
 from old_imports import renamed_in
 from scheduler import statements
-from scheduler.lifecycle.task_data import FAILOVER, RestartData, Uses
+from scheduler.lifecycle.task_data.common import Uses
+from scheduler.lifecycle.task_data.servers import FAILOVER, RestartData
 from scheduler.lifecycle.task_kinds import all_kinds
 from scheduler.lifecycle.task_names import subject_names
 from scheduler.records import store

@@ -36,13 +36,13 @@ from scheduler.lifecycle.operations import (
 )
 from scheduler.lifecycle.requests import type_on
 from scheduler.lifecycle.server_operations import migrate_server
-from scheduler.lifecycle.task_data import (
+from scheduler.lifecycle.task_data.common import Uses
+from scheduler.lifecycle.task_data.storage import (
     AttachData,
     DetachData,
     ExtendData,
     NewSnapshotData,
     SnapshotData,
-    Uses,
     VolumeCreateData,
     VolumeDeleteData,
     VolumeMoveData,

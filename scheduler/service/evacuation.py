@@ -17,7 +17,7 @@ from scheduler.lifecycle.actions.move import needs_fence, require_fenced, server
 from scheduler.lifecycle.failover.rejoining import keep_closed
 from scheduler.lifecycle.fencing import CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext
-from scheduler.lifecycle.task_data import HostsData
+from scheduler.lifecycle.task_data.hosts import HostsData
 from scheduler.placement.moves import MovePlan
 from scheduler.records import store
 from scheduler.records.types import HostRecord, ServerRecord

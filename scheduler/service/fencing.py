@@ -19,7 +19,7 @@ from scheduler.lifecycle.failover.rejoining import KEPT_OUT, after_failure, note
 from scheduler.lifecycle.fencing import fence, forget_bmc, stored_login, submit_restarts
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.recovery import recovery_of
-from scheduler.lifecycle.task_data import MoveData
+from scheduler.lifecycle.task_data.servers import MoveData
 from scheduler.records import store
 from scheduler.records.bmcs import BmcRecord
 from scheduler.records.host_failures import HostFailuresRecord

@@ -11,7 +11,7 @@ from scheduler.lifecycle.change_operations import Work
 from scheduler.lifecycle.creation_operations import ready_iso
 from scheduler.lifecycle.hardware_choice import check_upgraded
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_not_offloaded, idle_server
-from scheduler.lifecycle.task_data import CdData, HardwareData
+from scheduler.lifecycle.task_data.servers import CdData, HardwareData
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.answers.servers import ServerWork

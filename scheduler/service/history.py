@@ -9,7 +9,7 @@ from sqlalchemy import Connection, or_, select
 
 from scheduler.lifecycle.backups.operations import queue_of
 from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.task_data.common import Uses
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import TASK_SERVERS, TASKS

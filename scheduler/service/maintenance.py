@@ -20,7 +20,7 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.returns import submit_return
 from scheduler.lifecycle.ring_upkeep.replacements import groups_of
-from scheduler.lifecycle.task_data import HostsData
+from scheduler.lifecycle.task_data.hosts import HostsData
 from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import HostRecord, ServerRecord

@@ -20,7 +20,7 @@ from scheduler.lifecycle.networking.notes import annotate, rename
 from scheduler.lifecycle.networking.subnets import NewNetwork
 from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.task_data import VlanData
+from scheduler.lifecycle.task_data.networks import VlanData
 from scheduler.networks import nodes, ports
 from scheduler.networks.addresses import free_count, version_of
 from scheduler.networks.guest_services import read_settings

@@ -8,7 +8,7 @@ from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle.networking import hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.operations import TransactionContext, idle_server
-from scheduler.lifecycle.task_data import CardData
+from scheduler.lifecycle.task_data.networks import CardData
 from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_own_layout

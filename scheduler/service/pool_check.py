@@ -21,7 +21,7 @@ from scheduler.images import sandbox
 from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.actions.pool_check import KIND, subject_of
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_data import PoolCheckData
+from scheduler.lifecycle.task_data.hosts import PoolCheckData
 from scheduler.networks import nodes
 from scheduler.records import store
 from scheduler.records.secrets import login_stamp

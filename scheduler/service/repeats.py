@@ -28,7 +28,7 @@ from scheduler.errors import ErrorKind, RequestError, SchedulerError, ServiceErr
 from scheduler.lifecycle.creation_operations import first_task
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.operations import TransactionContext, check_id, check_name
-from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.task_data.common import Uses
 from scheduler.lifecycle.tasks import open_task
 from scheduler.records import store
 from scheduler.records.networks import RouterRecord

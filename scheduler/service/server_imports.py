@@ -33,7 +33,7 @@ from scheduler.lifecycle.new_server import NewServer
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.server_networks import networks_wanted
-from scheduler.lifecycle.task_data import BuildData
+from scheduler.lifecycle.task_data.servers import BuildData
 from scheduler.networks import ports
 from scheduler.networks.addresses import parse_mac
 from scheduler.networks.errors import MacTaken

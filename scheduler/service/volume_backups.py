@@ -19,7 +19,7 @@ from scheduler.lifecycle.display_names import DISPLAY_CHARACTERS_MAX
 from scheduler.lifecycle.image_catalog import inherited_metadata
 from scheduler.lifecycle.labels import changed_metadata, check_description
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name, check_zone
-from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.task_data.common import Uses
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord

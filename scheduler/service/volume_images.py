@@ -13,7 +13,7 @@ from scheduler.images import export, qemu
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_labels, firmware_named
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
-from scheduler.lifecycle.task_data import VolumeUploadData
+from scheduler.lifecycle.task_data.storage import VolumeUploadData
 from scheduler.lifecycle.volume_operations import idle_volume, image_metadata_of
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, Visibility, VolumeRecord, VolumeState

@@ -9,7 +9,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_data import Dismissed, Uses
+from scheduler.lifecycle.task_data.common import Dismissed, Uses
 from scheduler.lifecycle.task_kinds import kind_of
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState

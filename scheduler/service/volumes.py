@@ -19,7 +19,7 @@ from scheduler.lifecycle.backups.notes import check_not_backing_up, check_overwr
 from scheduler.lifecycle.image_catalog import FIRMWARE_KEYS, image_metadata
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, known_zone
-from scheduler.lifecycle.task_data import NewSnapshotData, VolumeRevertData
+from scheduler.lifecycle.task_data.storage import NewSnapshotData, VolumeRevertData
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, VOLUMES

@@ -17,7 +17,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.task_data import PowerData, ResizeData
+from scheduler.lifecycle.task_data.servers import PowerData, ResizeData
 from scheduler.records.types import (
     TaskRecord,
     TaskState,

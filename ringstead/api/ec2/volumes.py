@@ -16,7 +16,8 @@ from ringstead.api.volume.storage import find_type, stored_type
 from ringstead.api.volume.volumes import device_path
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.task_data import SnapshotData, Uses
+from scheduler.lifecycle.task_data.common import Uses
+from scheduler.lifecycle.task_data.storage import SnapshotData
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 from scheduler.requests import volumes

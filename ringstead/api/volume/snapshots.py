@@ -21,7 +21,8 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, since
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.task_data import NewSnapshotData, SnapshotData, Uses
+from scheduler.lifecycle.task_data.common import Uses
+from scheduler.lifecycle.task_data.storage import NewSnapshotData, SnapshotData
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import (
     SnapshotRecord,

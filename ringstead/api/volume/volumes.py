@@ -42,7 +42,7 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.image_catalog import image_metadata
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.pools import UUID
-from scheduler.lifecycle.task_data import VolumeMoveData
+from scheduler.lifecycle.task_data.storage import VolumeMoveData
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import (
     VolumeRecord,

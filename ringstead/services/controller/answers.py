@@ -14,7 +14,7 @@ from typing import Any, Final
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.safety.disks import DiskSafety, worst
-from scheduler.lifecycle.task_data import MovesProgress
+from scheduler.lifecycle.task_data.hosts import MovesProgress
 from scheduler.lifecycle.task_names import stage_text, task_text, verb_of
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.stamps import without_stamps

@@ -19,7 +19,8 @@ from scheduler.lifecycle.machine import DONE, Event, claiming, step
 from scheduler.lifecycle.observed.adoption import adoption_of
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
-from scheduler.lifecycle.task_data import AdoptData, VolumeAdoptData
+from scheduler.lifecycle.task_data.servers import AdoptData
+from scheduler.lifecycle.task_data.storage import VolumeAdoptData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.networks.ports import ports_of

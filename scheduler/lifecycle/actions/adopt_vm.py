@@ -30,7 +30,7 @@ from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
 from scheduler.lifecycle.networking import hosts, keeper
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
-from scheduler.lifecycle.task_data import AdoptVmData
+from scheduler.lifecycle.task_data.servers import AdoptVmData
 from scheduler.lifecycle.task_kinds import TaskKind, always
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.networks import ports, xcp_limits

@@ -41,7 +41,7 @@ from scheduler.lifecycle.backups.operations import Source, backup_store, reposit
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
 from scheduler.lifecycle.storage_choice import saved_type
-from scheduler.lifecycle.task_data import BackupData, BackupProgress, NewBackupData, PruneData, VerifyData
+from scheduler.lifecycle.task_data.backups import BackupData, BackupProgress, NewBackupData, PruneData, VerifyData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store

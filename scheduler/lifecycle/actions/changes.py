@@ -31,7 +31,9 @@ from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
 from scheduler.lifecycle.hardware_choice import combined, firmware_for, host_for_image
 from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
-from scheduler.lifecycle.task_data import ImageData, RebuildData, RestoreData, StartData
+from scheduler.lifecycle.task_data.backups import RestoreData
+from scheduler.lifecycle.task_data.common import StartData
+from scheduler.lifecycle.task_data.servers import ImageData, RebuildData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store

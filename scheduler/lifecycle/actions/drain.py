@@ -41,7 +41,8 @@ from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import move_request_of
 from scheduler.lifecycle.ring_upkeep.replacements import groups_of
 from scheduler.lifecycle.safety.disks import BEHIND, current_without, majority, members
-from scheduler.lifecycle.task_data import DrainProgress, HostsData, MoveData, MovesProgress
+from scheduler.lifecycle.task_data.hosts import DrainProgress, HostsData, MovesProgress
+from scheduler.lifecycle.task_data.servers import MoveData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.task_names import ZONE_PREFIX
 from scheduler.lifecycle.tools import Job, Outcome, Tools

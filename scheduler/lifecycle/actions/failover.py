@@ -23,7 +23,7 @@ from scheduler.lifecycle.actions.move import abort_move, claim_target, settle_mo
 from scheduler.lifecycle.actions.server_power import start_again
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
-from scheduler.lifecycle.task_data import FAILOVER, FailoverData
+from scheduler.lifecycle.task_data.servers import FAILOVER, FailoverData
 from scheduler.lifecycle.task_kinds import TaskKind, always, kind_of
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store

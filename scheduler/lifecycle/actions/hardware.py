@@ -12,7 +12,7 @@ from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.changes import Subject
 from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
-from scheduler.lifecycle.task_data import CdData, HardwareData
+from scheduler.lifecycle.task_data.servers import CdData, HardwareData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Change, Job, Outcome
 

@@ -20,7 +20,8 @@ from sqlalchemy import Connection
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import await_moves, failures_of, requests_on
 from scheduler.lifecycle.machine import DONE, Event, step
-from scheduler.lifecycle.task_data import HostsData, LevelProgress, MoveData
+from scheduler.lifecycle.task_data.hosts import HostsData, LevelProgress
+from scheduler.lifecycle.task_data.servers import MoveData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement.moves import MovePlan

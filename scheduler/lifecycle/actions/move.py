@@ -42,7 +42,7 @@ from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.pools import networks_between as networks_between
 from scheduler.lifecycle.requests import converted, move_request_of, parse_zone, type_on
-from scheduler.lifecycle.task_data import MoveData
+from scheduler.lifecycle.task_data.servers import MoveData
 from scheduler.lifecycle.task_kinds import TaskKind, always
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.zones import RecordedZones

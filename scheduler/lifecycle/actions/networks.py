@@ -19,7 +19,7 @@ from scheduler.lifecycle.hardware_choice import hosts_without_hardware
 from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
 from scheduler.lifecycle.networking import hosts, router_kinds
 from scheduler.lifecycle.networking.subnets import forget_network
-from scheduler.lifecycle.task_data import CardData, VlanData
+from scheduler.lifecycle.task_data.networks import CardData, VlanData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.networks import ports, xcp_limits

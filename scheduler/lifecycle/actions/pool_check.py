@@ -28,7 +28,7 @@ from scheduler.exercise.steps import AREA, STEPS, failed, first_cause, run_steps
 from scheduler.lifecycle import from_image
 from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.task_data import PoolCheckData
+from scheduler.lifecycle.task_data.hosts import PoolCheckData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, LostLease, Outcome
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role

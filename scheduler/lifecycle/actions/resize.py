@@ -26,7 +26,7 @@ from scheduler.lifecycle.actions.unshelve import claim_again
 from scheduler.lifecycle.machine import DONE, FAILED, Event, claiming, step, until_done
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import memory_claim_mib, move_request_of
-from scheduler.lifecycle.task_data import MoveData, ResizeData
+from scheduler.lifecycle.task_data.servers import MoveData, ResizeData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons

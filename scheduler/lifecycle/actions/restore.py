@@ -38,14 +38,9 @@ from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
 from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_data import (
-    DeleteData,
-    RestoreData,
-    RestoreNewData,
-    RestoreProgress,
-    RestoreServerData,
-    StartData,
-)
+from scheduler.lifecycle.task_data.backups import RestoreData, RestoreNewData, RestoreProgress, RestoreServerData
+from scheduler.lifecycle.task_data.common import StartData
+from scheduler.lifecycle.task_data.servers import DeleteData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tasks import open_task
 from scheduler.lifecycle.tools import Job, Outcome

@@ -51,9 +51,7 @@ from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.storage_choice import storage_of_copy
-from scheduler.lifecycle.task_data import (
-    BuildData,
-)
+from scheduler.lifecycle.task_data.servers import BuildData
 from scheduler.lifecycle.task_kinds import TaskKind, always
 from scheduler.lifecycle.tools import Job, Outcome, mac_of
 from scheduler.lifecycle.volume_limits import apply_limits

@@ -11,9 +11,7 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import DONE, FAILED, Event, step, until_done
-from scheduler.lifecycle.task_data import (
-    CaptureData,
-)
+from scheduler.lifecycle.task_data.servers import CaptureData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store

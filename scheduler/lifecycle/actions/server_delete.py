@@ -14,9 +14,7 @@ from scheduler.lifecycle import server_volumes
 from scheduler.lifecycle.actions.servers import assert_identified, read_server
 from scheduler.lifecycle.machine import DONE, Event, until_done
 from scheduler.lifecycle.observed.adoption import identified
-from scheduler.lifecycle.task_data import (
-    DeleteData,
-)
+from scheduler.lifecycle.task_data.servers import DeleteData
 from scheduler.lifecycle.task_kinds import TaskKind, always
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.networks import ports

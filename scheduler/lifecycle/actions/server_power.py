@@ -27,11 +27,8 @@ from scheduler.lifecycle.actions.servers import read_server, state_change
 from scheduler.lifecycle.machine import DONE, Event, step
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.offloading import claim_host, release_host
-from scheduler.lifecycle.task_data import (
-    PowerData,
-    RestartData,
-    StopData,
-)
+from scheduler.lifecycle.task_data.common import StopData
+from scheduler.lifecycle.task_data.servers import PowerData, RestartData
 from scheduler.lifecycle.task_kinds import TaskKind, always, kind_of
 from scheduler.lifecycle.task_names import work_text
 from scheduler.lifecycle.tools import Job, Outcome

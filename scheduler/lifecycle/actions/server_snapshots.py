@@ -14,11 +14,7 @@ from scheduler.lifecycle.actions.networks import put_cards
 from scheduler.lifecycle.actions.servers import apply_size, read_server, state_change
 from scheduler.lifecycle.machine import Event, step
 from scheduler.lifecycle.observed.changes import STATES
-from scheduler.lifecycle.task_data import (
-    NewSnapshotData,
-    RevertData,
-    SnapshotData,
-)
+from scheduler.lifecycle.task_data.storage import NewSnapshotData, RevertData, SnapshotData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.networks import ports

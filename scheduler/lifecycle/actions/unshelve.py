@@ -11,7 +11,7 @@ from scheduler.lifecycle.actions.servers import has_traits, read_server
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.offloading import check_quota, claim_host
 from scheduler.lifecycle.requests import move_request_of, parse_zone
-from scheduler.lifecycle.task_data import MoveData
+from scheduler.lifecycle.task_data.servers import MoveData
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.placement.claim import Claim

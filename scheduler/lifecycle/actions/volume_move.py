@@ -26,7 +26,7 @@ from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.machine import DONE, FAILED, Event, claiming, step, until_done
 from scheduler.lifecycle.requests import volume_request_of
-from scheduler.lifecycle.task_data import VolumeMoveData
+from scheduler.lifecycle.task_data.storage import VolumeMoveData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.zones import RecordedZones, preferred_zone

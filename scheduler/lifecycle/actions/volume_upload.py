@@ -15,7 +15,7 @@ from scheduler.images import export
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.machine import DONE, Event, step
-from scheduler.lifecycle.task_data import VolumeUploadData
+from scheduler.lifecycle.task_data.storage import VolumeUploadData
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.task_results import set_fault
 from scheduler.lifecycle.tools import Job, Outcome

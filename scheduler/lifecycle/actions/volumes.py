@@ -16,7 +16,7 @@ from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, claiming, on_host, step, until_done
 from scheduler.lifecycle.requests import volume_request_of
 from scheduler.lifecycle.storage_choice import storage_of_copy, storage_of_restored
-from scheduler.lifecycle.task_data import (
+from scheduler.lifecycle.task_data.storage import (
     AttachData,
     DetachData,
     ExtendData,

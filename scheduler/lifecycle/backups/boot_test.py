@@ -42,7 +42,7 @@ from scheduler.lifecycle.backups.description import saved_first_boot
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.task_data import ScratchData
+from scheduler.lifecycle.task_data.common import ScratchData
 from scheduler.lifecycle.tools import Job
 from scheduler.placement.claim import Claim
 from scheduler.placement.request import OFF_RING, Disk, Flavor, ServerRequest

@@ -28,7 +28,7 @@ from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
 from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone
 from scheduler.lifecycle.storage_choice import has_ring_in
-from scheduler.lifecycle.task_data import BuildData
+from scheduler.lifecycle.task_data.servers import BuildData
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken
 from scheduler.networks.layout import read_ports

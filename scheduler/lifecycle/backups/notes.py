@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import named_backup, queue_of
 from scheduler.lifecycle.operations import InUse, WrongStateForThis, check_no_backup_waits
-from scheduler.lifecycle.task_data import Uses
+from scheduler.lifecycle.task_data.common import Uses
 from scheduler.records import store
 from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind

@@ -22,7 +22,8 @@ from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
 from scheduler.lifecycle.storage_choice import saved_type
-from scheduler.lifecycle.task_data import NewBackupData, PruneData, ScratchData, Uses, VerifyData
+from scheduler.lifecycle.task_data.backups import NewBackupData, PruneData, VerifyData
+from scheduler.lifecycle.task_data.common import ScratchData, Uses
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupDisk, BackupRecord, BackupState, SourceKind

@@ -26,7 +26,8 @@ from scheduler.lifecycle.backups import operations
 from scheduler.lifecycle.backups.operations import Source, queue_of
 from scheduler.lifecycle.backups.schedules import sources_of
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.task_data import BackupData, Uses
+from scheduler.lifecycle.task_data.backups import BackupData
+from scheduler.lifecycle.task_data.common import Uses
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord

@@ -30,7 +30,8 @@ from scheduler.lifecycle.backups.operations import COMPLETE, queue_of, repositor
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.lifecycle.machine import DONE, FAILED, step, until_done
 from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, check_name
-from scheduler.lifecycle.task_data import RecoverData, Uses
+from scheduler.lifecycle.task_data.backups import RecoverData
+from scheduler.lifecycle.task_data.common import Uses
 from scheduler.lifecycle.task_kinds import TaskKind
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store

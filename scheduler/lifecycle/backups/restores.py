@@ -27,15 +27,10 @@ from scheduler.lifecycle.operations import (
 )
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.requests import parse_zone
-from scheduler.lifecycle.task_data import (
-    BackupData,
-    BuildData,
-    NewDiskData,
-    RestoreData,
-    RestoreNewData,
-    RestoreServerData,
-    VolumeCreateData,
-)
+from scheduler.lifecycle.task_data.backups import BackupData, RestoreData, RestoreNewData, RestoreServerData
+from scheduler.lifecycle.task_data.common import NewDiskData
+from scheduler.lifecycle.task_data.servers import BuildData
+from scheduler.lifecycle.task_data.storage import VolumeCreateData
 from scheduler.lifecycle.tools import Job
 from scheduler.lifecycle.volume_operations import idle_volume, type_id_of
 from scheduler.public_names import zone_label

@@ -18,7 +18,7 @@ from scheduler.lifecycle.image_catalog import inherited_metadata
 from scheduler.lifecycle.operations import Busy, TransactionContext, check_name, check_zone, idle_server
 from scheduler.lifecycle.snapshot_operations import snapshot_of
 from scheduler.lifecycle.storage_choice import saved_type
-from scheduler.lifecycle.task_data import CloneData
+from scheduler.lifecycle.task_data.servers import CloneData
 from scheduler.lifecycle.zones import RecordedZones
 from scheduler.networks import ports
 from scheduler.records import store

@@ -21,7 +21,7 @@ from scheduler.lifecycle.failover import plan, rejoining
 from scheduler.lifecycle.failover.forecast import plan_for
 from scheduler.lifecycle.failover.history import failover_tasks
 from scheduler.lifecycle.observed.refresh import Refresher
-from scheduler.lifecycle.task_data import FAILOVER, FailoverData
+from scheduler.lifecycle.task_data.servers import FAILOVER, FailoverData
 from scheduler.lifecycle.task_names import verb_of
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store

@@ -25,7 +25,8 @@ from scheduler.lifecycle.observed.reconcile import LOST, Difference, Kind, Pictu
 from scheduler.lifecycle.observed.recorded import identities, read_records
 from scheduler.lifecycle.offloading import claim_host
 from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.lifecycle.task_data import DeleteData, Uses
+from scheduler.lifecycle.task_data.common import Uses
+from scheduler.lifecycle.task_data.servers import DeleteData
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
 from scheduler.placement.request import Membership, Policy

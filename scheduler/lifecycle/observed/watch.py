@@ -37,7 +37,7 @@ from scheduler.lifecycle.observed.recorded import Records, identities, read_reco
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.observed.waiting import stalls_in
 from scheduler.lifecycle.offloading import claim_host
-from scheduler.lifecycle.task_data import RestartData
+from scheduler.lifecycle.task_data.servers import RestartData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.server_cache import ServerCache

@@ -10,7 +10,7 @@ from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.exercise.steps import AREA
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign
 from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.task_data import PoolCheckData
+from scheduler.lifecycle.task_data.hosts import PoolCheckData
 from scheduler.lifecycle.zones import reported_zones, zones_of_pool
 from scheduler.placement.resources import zone_name
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState

@@ -22,7 +22,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
 )
 from scheduler.lifecycle import server_operations, snapshot_operations, volume_operations
-from scheduler.lifecycle.task_data import PowerData
+from scheduler.lifecycle.task_data.servers import PowerData
 from scheduler.records.types import TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
 from tests.scheduler.lifecycle.world import GIB, World

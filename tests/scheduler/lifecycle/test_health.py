@@ -15,7 +15,7 @@ from scheduler.lifecycle.health.cloud import cloud_health
 from scheduler.lifecycle.health.facts import FAILOVER_SHOWN_S, SUBJECTS_MAX, read_facts
 from scheduler.lifecycle.health.loss import routers_without
 from scheduler.lifecycle.new_server import NewServer
-from scheduler.lifecycle.task_data import FAILOVER, FailoverData
+from scheduler.lifecycle.task_data.servers import FAILOVER, FailoverData
 from scheduler.placement.settings import PlacementSettings
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind

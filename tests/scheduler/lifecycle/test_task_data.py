@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState
-from scheduler.lifecycle import task_data as kinds
+from scheduler.lifecycle.task_data import backups, common, hosts, networks, servers, storage
 from scheduler.lifecycle.task_kinds import all_kinds
 from scheduler.records import store
 from scheduler.records.hardware import VirtualHardware
@@ -24,54 +24,54 @@ RESTORE = {"backup": "b", "scratch": "s", "targets": {"d": 0}, "pool": "p1", "bo
 PLACE = {"to_zone": "", "to_pool": "", "to_sr": "sr2", "near_host": "", "type": "", "type_id": ""}
 RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
     ("rename eject disown detach network-delete", TaskData, {"user": "u", "request": "r", "refusals": 2}),
-    ("build", kinds.BuildData, {"stopped": True, "volume_order": ["v"], "only_hosts": ["h1"], "plain_cards": []}),
-    ("build", kinds.BuildData, {"backup": "b", "plain_cards": [["lan", ""]], "again": False, "excluded": ["h1"]}),
-    ("delete", kinds.DeleteData, {"pool": "", "vm": "uuid"}),
-    ("power", kinds.PowerData, {"action": "SHUT_DOWN", "or_hard": False, "shelve": True}),
-    ("restart", kinds.RestartData, {"order": 0}),
-    ("failover", kinds.FailoverData, {"order": 1, "together": ["a", "b"], **MOVED}),
-    ("migrate evacuate", kinds.MoveData, {"to_hosts": [], "to_zone": "", "copy_disks": False, "any_zone": False, **MOVED}),
-    ("resize", kinds.ResizeData, {"start": False, "or_hard": False, "wanted": {**SIZE, "resized_from": SIZE}, **MOVED}),
-    ("resize", kinds.ResizeData, {"start": True, "wanted": {"disk_bytes": 1 << 30, "resized_from": {}}}),
-    ("rebuild", kinds.RebuildData, {"start": False, "image": "i", "firmware": "", "drive": False}),
-    ("rescue", kinds.ImageData, {"start": False, "image": "i"}),
-    ("cd", kinds.CdData, {"image": "i", "drivers": False}),
-    ("hardware", kinds.HardwareData, {"wanted": asdict(VirtualHardware(disk_bus="sata")), "newest_machine": False}),
-    ("unrescue", kinds.StartData, {"start": False}),
-    ("capture", kinds.CaptureData, {"image": "i", "object": "o", "frozen": "f", "format": "vhd", "pool": "p1"}),
-    ("adopt", kinds.AdoptData, {"pool": "p1", "vm": "uuid"}),
-    ("adopt-vm", kinds.AdoptVmData, {"own": {"uuid": "d"}, "scratch": "s", "addresses": [], "groups": [], "notices": []}),
-    ("snapshot volume-snapshot", kinds.NewSnapshotData, {"snapshot": "s", "name": "n", "fields": {"display_name": None}}),
-    ("snapshot-delete", kinds.SnapshotData, {"snapshot": "s"}),
-    ("revert", kinds.RevertData, {"snapshot": "s", "start": False}),
-    ("volume-create", kinds.VolumeCreateData, {"near_host": "", "storage": "", "copy_of": "d", "copy_pool": "p1"}),
-    ("volume-create", kinds.VolumeCreateData, {"near_host": "h1", "backup": "b", "disk_index": 0, "lacks": "quota"}),
-    ("volume-delete", kinds.VolumeDeleteData, {"pool": "", "disk": ""}),
-    ("volume-adopt", kinds.VolumeAdoptData, {"pool": "p1", "disk": "uuid"}),
-    ("attach", kinds.AttachData, {"server": "s", "read_only": False, "delete_with_server": False}),
-    ("extend", kinds.ExtendData, {"size_bytes": 1 << 30}),
-    ("volume-move", kinds.VolumeMoveData, {**PLACE, "scratch": "s", "to_attach": True, "sr": "sr2", "pool": "p1"}),
-    ("nic-add nic-remove", kinds.CardData, {"mac": "02:00:00:00:00:01"}),
-    ("network-create network-extend", kinds.VlanData, {"pools": ["p1"], "notices": []}),
-    ("backup", kinds.NewBackupData, {"backup": "b", "lock_s": 0, "full": False, "described": {}, "untracked": [0]}),
-    ("backup", kinds.BackupProgress, {"has_base": False, "reason": "cancelled"}),
-    ("backup-verify backup-test", kinds.VerifyData, {"backup": "b", "scratch": "s"}),
-    ("snapshot-backup", kinds.NewBackupData, {"backup": "b", "lock_s": 0, "full": True, "snapshot": "s", "pool": "p1"}),
-    ("volume-revert", kinds.VolumeRevertData, {"snapshot": "s", "scratch": "x", "pool": "p1"}),
-    ("volume-upload", kinds.VolumeUploadData, {"image": "i", "bytes_max": 1, "scratch": "x", "pool": "p1"}),
-    ("backup-recover", kinds.RecoverData, {"backup": "b", "bucket": "site-b/vault"}),
-    ("backup-prune", kinds.PruneData, {"source": "s"}),
-    ("restore", kinds.RestoreServerData, {**RESTORE, "start": False}),
-    ("volume-restore", kinds.RestoreData, RESTORE),
-    ("restore-new", kinds.RestoreNewData, {"backup": "b", "volumes": [[1, "v", "data"]], "start": True, "notices": []}),
-    ("pool-check", kinds.PoolCheckData, {
+    ("build", servers.BuildData, {"stopped": True, "volume_order": ["v"], "only_hosts": ["h1"], "plain_cards": []}),
+    ("build", servers.BuildData, {"backup": "b", "plain_cards": [["lan", ""]], "again": False, "excluded": ["h1"]}),
+    ("delete", servers.DeleteData, {"pool": "", "vm": "uuid"}),
+    ("power", servers.PowerData, {"action": "SHUT_DOWN", "or_hard": False, "shelve": True}),
+    ("restart", servers.RestartData, {"order": 0}),
+    ("failover", servers.FailoverData, {"order": 1, "together": ["a", "b"], **MOVED}),
+    ("migrate evacuate", servers.MoveData, {"to_hosts": [], "to_zone": "", "copy_disks": False, "any_zone": False, **MOVED}),
+    ("resize", servers.ResizeData, {"start": False, "or_hard": False, "wanted": {**SIZE, "resized_from": SIZE}, **MOVED}),
+    ("resize", servers.ResizeData, {"start": True, "wanted": {"disk_bytes": 1 << 30, "resized_from": {}}}),
+    ("rebuild", servers.RebuildData, {"start": False, "image": "i", "firmware": "", "drive": False}),
+    ("rescue", servers.ImageData, {"start": False, "image": "i"}),
+    ("cd", servers.CdData, {"image": "i", "drivers": False}),
+    ("hardware", servers.HardwareData, {"wanted": asdict(VirtualHardware(disk_bus="sata")), "newest_machine": False}),
+    ("unrescue", common.StartData, {"start": False}),
+    ("capture", servers.CaptureData, {"image": "i", "object": "o", "frozen": "f", "format": "vhd", "pool": "p1"}),
+    ("adopt", servers.AdoptData, {"pool": "p1", "vm": "uuid"}),
+    ("adopt-vm", servers.AdoptVmData, {"own": {"uuid": "d"}, "scratch": "s", "addresses": [], "groups": [], "notices": []}),
+    ("snapshot volume-snapshot", storage.NewSnapshotData, {"snapshot": "s", "name": "n", "fields": {"display_name": None}}),
+    ("snapshot-delete", storage.SnapshotData, {"snapshot": "s"}),
+    ("revert", storage.RevertData, {"snapshot": "s", "start": False}),
+    ("volume-create", storage.VolumeCreateData, {"near_host": "", "storage": "", "copy_of": "d", "copy_pool": "p1"}),
+    ("volume-create", storage.VolumeCreateData, {"near_host": "h1", "backup": "b", "disk_index": 0, "lacks": "quota"}),
+    ("volume-delete", storage.VolumeDeleteData, {"pool": "", "disk": ""}),
+    ("volume-adopt", storage.VolumeAdoptData, {"pool": "p1", "disk": "uuid"}),
+    ("attach", storage.AttachData, {"server": "s", "read_only": False, "delete_with_server": False}),
+    ("extend", storage.ExtendData, {"size_bytes": 1 << 30}),
+    ("volume-move", storage.VolumeMoveData, {**PLACE, "scratch": "s", "to_attach": True, "sr": "sr2", "pool": "p1"}),
+    ("nic-add nic-remove", networks.CardData, {"mac": "02:00:00:00:00:01"}),
+    ("network-create network-extend", networks.VlanData, {"pools": ["p1"], "notices": []}),
+    ("backup", backups.NewBackupData, {"backup": "b", "lock_s": 0, "full": False, "described": {}, "untracked": [0]}),
+    ("backup", backups.BackupProgress, {"has_base": False, "reason": "cancelled"}),
+    ("backup-verify backup-test", backups.VerifyData, {"backup": "b", "scratch": "s"}),
+    ("snapshot-backup", backups.NewBackupData, {"backup": "b", "lock_s": 0, "full": True, "snapshot": "s", "pool": "p1"}),
+    ("volume-revert", storage.VolumeRevertData, {"snapshot": "s", "scratch": "x", "pool": "p1"}),
+    ("volume-upload", storage.VolumeUploadData, {"image": "i", "bytes_max": 1, "scratch": "x", "pool": "p1"}),
+    ("backup-recover", backups.RecoverData, {"backup": "b", "bucket": "site-b/vault"}),
+    ("backup-prune", backups.PruneData, {"source": "s"}),
+    ("restore", backups.RestoreServerData, {**RESTORE, "start": False}),
+    ("volume-restore", backups.RestoreData, RESTORE),
+    ("restore-new", backups.RestoreNewData, {"backup": "b", "volumes": [[1, "v", "data"]], "start": True, "notices": []}),
+    ("pool-check", hosts.PoolCheckData, {
         "run": "r", "pool_id": "p1", "image_id": "i", "sr": "s", "unclean_runs": ["r"], "stop": True, "step": "reset",
         "step_done": 0.5, "disowned": [{"server_id": "s", "vm": "u", "disk_id": "d", "disk": "v"}],
         "findings": [{"area": "a", "subject": "s", "status": "ok", "seen": "", "remedy": "", "took_s": 1.0}],
     }),
-    ("drain level", kinds.HostsData, {"hosts": ["h1"], "any_zone": False}),
-    ("drain", kinds.DrainProgress, {"stranded": {}, "children": [], "moved": 0, "failed": ["s"], "looks": 1, "stuck": []}),
-    ("level", kinds.LevelProgress, {"failed": {"s": "why"}, "asked": ["s"], "moved": 0, "children": [7]}),
+    ("drain level", hosts.HostsData, {"hosts": ["h1"], "any_zone": False}),
+    ("drain", hosts.DrainProgress, {"stranded": {}, "children": [], "moved": 0, "failed": ["s"], "looks": 1, "stuck": []}),
+    ("level", hosts.LevelProgress, {"failed": {"s": "why"}, "asked": ["s"], "moved": 0, "children": [7]}),
 ]  # fmt: skip
 
 
@@ -93,14 +93,15 @@ def test_every_kind_of_task_has_a_sample() -> None:
 
 def test_every_class_compares_by_its_json() -> None:
     """With the default options of `dataclass`, a class would stop being equal to the dict that released versions had."""
-    classes = [each for each in vars(kinds).values() if isinstance(each, type) and issubclass(each, JsonFields)]
+    values = [each for module in (backups, common, hosts, networks, servers, storage) for each in vars(module).values()]
+    classes = [each for each in values if isinstance(each, type) and issubclass(each, JsonFields)]
     assert [each for each in classes if each.__eq__ is not JsonFields.__eq__] == []
 
 
 def test_words_become_enums() -> None:
     """An action is stored by its name, and a power state by its value."""
-    assert kinds.PowerData.of({"action": "SHUT_DOWN"}).action is PowerAction.SHUT_DOWN
-    assert kinds.MoveData.of(MOVED).power is PowerState.RUNNING
+    assert servers.PowerData.of({"action": "SHUT_DOWN"}).action is PowerAction.SHUT_DOWN
+    assert servers.MoveData.of(MOVED).power is PowerState.RUNNING
 
 
 def test_a_task_of_another_version_is_finished_with_its_keys() -> None:

@@ -1,0 +1,62 @@
+"""The data that several kinds of task share."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
+from scheduler.records.types import TaskData
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Uses(JsonFields):
+    """The ids that a task of any kind names beside its subject, for code that looks at all tasks. Empty if it has none."""
+
+    server: str = ""
+    snapshot: str = ""
+    frozen: str = ""
+    backup: str = ""
+    scratch: str = ""
+    image: str = ""
+    drivers_image: str = ""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class StartData(TaskData):
+    """`unrescue`, and the base of other tasks that stop their server."""
+
+    start: bool
+    """Whether the server is started at the end."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class StopData(TaskData):
+    """Of tasks that ask a guest to shut down or reboot."""
+
+    or_hard: bool = False
+    """Cut the power if the guest does not obey in time."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class ScratchData(TaskData):
+    """Of tasks that make temporary disks."""
+
+    scratch: str
+    """A random part of those disks' ids."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class NewDiskData(TaskData):
+    """Of tasks that make a disk, which may be restored from a backup."""
+
+    backup: str = ""
+    disk_index: int = 0
+    """Which of the backup's disks."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Dismissed(TaskData):
+    """Of a failed task of any kind."""
+
+    dismissed: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """Its project has deleted the message about it."""
